@@ -568,8 +568,15 @@ NAMES: dict[str, dict[str, str]] = {
     "features.setup.installing.supersede": _moved("_compat.setup", "leave_former_dcs"),
     "features.setup.installing.trust": _moved("_compat.setup", "check_etcd_restart"),
     "features.upgrade.postgresql": {"HOOK_SECONDS": "features.upgrade.postgresql.upgrader:HOOK_SECONDS"},
-    "features.upgrade.postgresql.conversion": _moved("postgresql.directory.directories", "reused_links"),
-    "features.upgrade.postgresql.kept": {"bring_back": "features.upgrade.postgresql.kept:restore_old_data"},
+    "features.upgrade.postgresql.conversion": {
+        **_moved("postgresql.directory.directories", "reused_links"),
+        **_moved("postgresql.directory._replaced_version", "replaced"),
+    },
+    "features.upgrade.postgresql.kept": {
+        "bring_back": "features.upgrade.postgresql.kept:restore_old_data",
+        "expire": "_compat.upgrade_expiry:expire_old_data",
+    },
+    "features.upgrade.postgresql.seed": {"expire": "_compat.upgrade_expiry:expire_seed"},
     "features.upgrade.postgresql.upgrader": _upgrader_methods("features.upgrade.postgresql.upgrader", "Upgrader"),
     "features.upgrade.port": {
         **_upgrader_methods("features.upgrade.port", "Upgrader", "NoUpgrades"),

@@ -30,6 +30,8 @@ class Disposal(Struct, frozen=True):
 PROTECTED = Disposal()
 UNCOMPARED = "its WAL was too old to be compared with the primary's"
 """Why the old data of a rebuilt standby are kept. The primary may have been reset, or returned to a snapshot."""
+FOR_ROLLBACK = "a rollback of the major upgrade needs it"
+"""Why the data from before a major upgrade are kept."""
 
 
 class KeptDirectory(Struct, frozen=True):

@@ -71,7 +71,7 @@ class Housekeeper:
     def _remove_expired(self) -> None:
         keeper = self._keeper()
         keeper.prune()
-        keeper.relieve_disks()  # Expendable copies go before the data for a rollback.
+        keeper.relieve_disks()
         for cleanup in self._features:
             cleanup(self._runtime)
 

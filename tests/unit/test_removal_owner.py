@@ -30,7 +30,7 @@ OTHERS = {
     "system/files.py": "replacing",
     # Copies that the same module has created
     "features/upgrade/postgresql/kept.py": "detach",
-    "features/upgrade/postgresql/seed.py": "expire fetch_wal",
+    "features/upgrade/postgresql/seed.py": "remove_if_expired fetch_wal",
     "features/upgrade/postgresql/upgrader.py": "_keep_wal",
     "postgresql/copies/replica.py": "_run_inside remove_trigger_file",
     "postgresql/server/cut_off.py": "repair",
@@ -55,7 +55,7 @@ OTHERS = {
     "postgresql/configuration/recovery.py": "write_signal remove_stale_signal remove_signals",
     "postgresql/directory/primary_slots.py": "unmark",
     "postgresql/directory/reuse.py": "unmark give_up",
-    "postgresql/directory/sidecar_notes.py": "remove",
+    "postgresql/directory/sidecar_notes.py": "remove move_to",
     "postgresql/directory/unfinished.py": "mark_complete",
     "postgresql/lifecycle/archive.py": (
         "archive_ready_segments mark_already_archived can_restore mark_copied_wal_archived keep_unarchived "

@@ -30,6 +30,8 @@ _REMOVED_LAST = ("global", "pg_control.old", KEPT_LABEL)
 STAGING = "patroni.clone"
 """A backup is copied into this subdirectory of a tablespace or WAL directory that also contains other files, because
 pg_basebackup would refuse them and pgBackRest would remove them. See `unstage`."""
+UPGRADE_WAL = "pg_wal/pgsql_tmp.upgrade"
+"""The last WAL from before a major upgrade. Here it is on the WAL's file system, and pg_rewind skips it."""
 
 
 # ---------------------------------------------------------------- reading
@@ -242,6 +244,11 @@ def remove_tree(path: str, data_dir: str) -> None:
     if os.path.isdir(path):
         Protection([data_dir]).require_unused(path)
         shutil.rmtree(path)
+
+
+def remove_upgrade_wal(data_dir: str) -> None:
+    """Remove the WAL that an upgraded primary keeps for standbys of the old version. Raises OSError."""
+    _remove(os.path.join(data_dir, UPGRADE_WAL))
 
 
 def remove_hidden(data_dir: str, keep: Collection[str]) -> None:

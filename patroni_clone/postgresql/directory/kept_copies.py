@@ -12,7 +12,8 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -25,9 +26,10 @@ from ..server.inventory import Inventory
 from ..server.permissions import write_atomically
 from ..server.postmaster import runs_in
 from ..server.settings import PgSettings
-from . import directories, reuse, saved_wal, unfinished
+from . import _replaced_version, directories, reuse, saved_wal, unfinished
 from .disk_usage import CloneSpace, is_short_of_space, needs_space_of, size_of
-from .sidecar_notes import parse_stamp, stamp
+from .note_names import BEFORE, FORMER
+from .sidecar_notes import noted_place, parse_stamp, stamp
 
 logger = logging.getLogger(__name__)
 
@@ -36,6 +38,7 @@ _STAMP = re.compile(r"(\d{8}T\d{6}Z)(-\d+)?$")
 _DAY = 86400
 _SETTING = "postgresql.keep_data_directories"
 _DISCARD = "patronictl reinit --discard-data"
+_SHORT = "Less than 10% of its disk was free."
 _deleting = threading.Lock()  # Both the housekeeper and a long action delete kept directories.
 _freeing_space = threading.Lock()
 """It keeps the housekeeper from deleting saved WAL for the space that its data directory is about to free."""
@@ -347,26 +350,66 @@ class Keeper:
     def relieve_disks(self, *, cloning: bool = False) -> bool:
         """Delete expendable directories while one of their disks needs the space. Return False after an error.
 
-        They stay if the member neither has other data nor is receiving them."""
-        succeeded, interim, expendable = True, bool(self._interim()), self._expendable()
-        for index, path in enumerate(expendable):
-            if _freeing_space.locked():
-                break
-            with contextlib.suppress(OSError):
-                # A larger directory is due sooner, so the data of a rebuild go as soon as any directory is due.
-                deciding = expendable[index:] if _is_from_rebuild(path) else [path]
-                due = any(self._must_yield_space(each, interim=interim) for each in deciding)
-                if due and not runs_in(path) and (cloning or read_head(self._data_dir).system_identifier):
-                    succeeded &= self._delete(path, "Less than 10% of its disk was free.")
+        They stay if the member neither has other data nor is receiving them. The data for the rollback of a major
+        upgrade go last, or as soon as the rollback has been given up. This needs no disk space and no server."""
+        succeeded = True
+        try:
+            for delete in self._due_deletions():
+                if _freeing_space.locked() or not (cloning or read_head(self._data_dir).system_identifier):
+                    break
+                succeeded &= delete()
+        except OSError as error:
+            logger.warning("The data from before the major upgrade could not be removed: %s", error)
+            return False
         return succeeded
 
-    def _must_yield_space(self, path: str, *, interim: bool) -> bool:
-        if not is_short_of_space(path):
-            return False
+    def _due_deletions(self) -> Iterator[Callable[[], bool]]:
+        """Yield the deletions that are due, the least valuable data first. The disks are measured again after each."""
+        data_dir, interim, expendable = self._data_dir, bool(self._interim()), self._expendable()
+        for_rollback = _replaced_version.removable(data_dir, BEFORE)
+        given_up = self._inventory.without_rollback
+        if given_up and noted_place(data_dir, BEFORE) and given_up == read_head(data_dir).system_identifier:
+            yield partial(self._delete_replaced, BEFORE, "The rollback of the major upgrade was given up.")
+        # These are mostly hard links, which free little. The upgrade removes them once the new server has started.
+        if self._must_yield_space(_replaced_version.removable(data_dir, FORMER), reluctantly=True):
+            yield partial(self._delete_replaced, FORMER, _SHORT)
+        for index, path in enumerate(expendable):
+            # A larger directory is due sooner, so the data of a rebuild go as soon as any directory is due.
+            deciding = [*expendable[index:], for_rollback] if _is_from_rebuild(path) else [path]
+            # An interim copy is about to yield its space, so more valuable data wait for that.
+            due = (
+                self._must_yield_space(each, reluctantly=interim and not _is_from_rebuild(each)) for each in deciding
+            )
+            if any(due) and not runs_in(path):
+                yield partial(self._delete, path, _SHORT)
+        if self._must_yield_space(os.path.join(data_dir, directories.UPGRADE_WAL), reluctantly=False):
+            yield self._delete_upgrade_wal
+        if self._must_yield_space(for_rollback, reluctantly=interim):
+            yield partial(self._delete_replaced, BEFORE, f"{_SHORT} A rollback to these data is no longer possible.")
+
+    def _must_yield_space(self, path: str, *, reluctantly: bool) -> bool:
+        """Return True if a disk needs the space of this directory. With `reluctantly`, the disk must be nearly full."""
         listed = {each.path: each.size for each in self._inventory.kept}  # Measuring takes too long for every second.
-        # An interim copy is about to yield its space, so diverged data stay until the disk is nearly full.
-        size = 0 if interim and not _is_from_rebuild(path) else listed.get(path) or size_of(path)
-        return needs_space_of(path, size) and not runs_in(path)
+        try:
+            if not (os.path.isdir(path) and is_short_of_space(path)):
+                return False
+            size = 0 if reluctantly else listed.get(path) or size_of(path)
+            return needs_space_of(path, size) and not runs_in(path)
+        except OSError:
+            return False
+
+    def _delete_replaced(self, note: str, why: str) -> bool:
+        removed, size = _replaced_version.remove(self._data_dir, note)
+        if removed:
+            self._inventory.record_deletion(removed, size, why)
+        return True  # A failed removal is not repeated, because its note is gone.
+
+    def _delete_upgrade_wal(self) -> bool:
+        path = os.path.join(self._data_dir, directories.UPGRADE_WAL)
+        size = size_of(path)
+        directories.remove_upgrade_wal(self._data_dir)
+        self._inventory.record_deletion(path, size, f"{_SHORT} Standbys that lack this WAL will be cloned again.")
+        return True
 
     def prune(self) -> None:
         """Remove the directories beyond the configured number or age, but only if the data directory holds a database

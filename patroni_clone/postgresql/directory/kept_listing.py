@@ -7,7 +7,7 @@ import glob
 import os
 from collections.abc import Iterator
 
-from ...domain.kept_data import KeptDirectory
+from ...domain.kept_data import FOR_ROLLBACK, KeptDirectory
 from ..server.settings import PgSettings
 from . import note_names
 from .directories import linked_directories
@@ -45,7 +45,7 @@ class KeptListing:
         if os.path.isdir(path := noted_place(data_dir, note_names.BEFORE)):
             with contextlib.suppress(OSError):
                 expires = keeper.expiry(os.stat(Note(data_dir, note_names.BEFORE).path).st_mtime)
-                yield KeptDirectory(path, self._size(path), "a rollback of the major upgrade needs it", expires, True)
+                yield KeptDirectory(path, self._size(path), FOR_ROLLBACK, expires, True)
 
     def _size(self, path: str) -> int:
         try:

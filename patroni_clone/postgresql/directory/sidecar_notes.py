@@ -81,6 +81,16 @@ class Note:
             os.removexattr(self._data_dir, self._attribute)
             fsync_directory(self._data_dir)
 
+    def move_to(self, what: str) -> None:
+        """Give the note another name durably. A file is not written again, so this works on a full disk."""
+        new = Note(self._data_dir, what)
+        if os.path.isfile(self.path):
+            os.rename(self.path, new.path)
+            fsync_directory(os.path.dirname(self.path) or ".")
+        else:
+            new.write(self.read() or "")
+        self.remove()
+
     def discard(self) -> None:
         """Remove the note if possible. Errors are logged."""
         try:

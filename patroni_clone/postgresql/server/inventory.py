@@ -26,6 +26,8 @@ class Inventory:
         self._deletions: deque[Incident] = deque()
         self.kept: tuple[KeptDirectory, ...] = ()
         """The housekeeper assigns this."""
+        self.without_rollback = ""
+        """The system identifier of data whose upgrade this member will not roll back. The loop assigns this."""
 
     def record_deletion(self, path: str, size: int, why: str) -> None:
         """Log a deletion, and queue it for `events`. `why` is a sentence. Any thread may call this."""

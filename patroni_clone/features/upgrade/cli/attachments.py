@@ -19,7 +19,8 @@ def notes(cluster: Cluster) -> Iterator[str]:
     key, behind = cluster.upgrade, [m for m in cluster.members if m.upgrade]
     if key is not None and key.holders and key.phase in (Phase.FOLLOW, Phase.DONE):
         where = ", ".join(key.holders)
-        yield f" {where}: the data of {key.from_version} are kept for a rollback until `patronictl upgrade --finish`"
+        until = "until `patronictl upgrade --finish`, unless disk space has run short"
+        yield f" {where}: the data of {key.from_version} are kept for a rollback {until}"
     if key is None or (not behind and key.phase in (Phase.DONE, Phase.ROLLBACK, Phase.CANCELLED)):
         return
     parts = [f" Upgrade {key.from_version} -> {key.to_version}: {key.phase}"]

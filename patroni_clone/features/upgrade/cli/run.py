@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 
 import click
@@ -12,7 +12,9 @@ from msgspec.structs import replace
 from ....cli.selection import confirm
 from ....cli.session import ApiError, Session, Store
 from ....cli.table import dump_document
+from ....domain.cluster import Member
 from ....domain.dynamic import kind_of_slot
+from ....domain.kept_data import FOR_ROLLBACK, parse_kept
 from ....domain.timing import Deadline
 from ....domain.upgrading import Phase, Upgrade
 from ....domain.values import format_major, lookup
@@ -24,6 +26,7 @@ from .major import Wish
 LOOK_SECONDS = 1.0
 SILENT_SECONDS = 120.0
 """How long the DCS may be unreachable while the command follows an upgrade."""
+_REMOVAL_SECONDS = 120.0
 _KEEP = {"auto": True, "none": False}
 """The REST API's values for these two choices of `--keep`. The other choices are sent unchanged."""
 _PHASES: dict[str, str] = {
@@ -215,7 +218,25 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
         question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
         confirm(question, "Nothing was done", force)
     click.echo(_send(dcs, view, view.leader, {"action": "finish"}))
-    return 0
+    holders = view.upgrade.holders if view.upgrade is not None and plan.way_back(view) else ()
+    deadline = Deadline(_REMOVAL_SECONDS + 2 * view.settings.timing.loop_wait)
+    return _await_removal(lambda: dcs.read().members, holders, deadline) if holders else 0
+
+
+def _await_removal(read: Callable[[], Sequence[Member]], holders: Sequence[str], deadline: Deadline) -> int:
+    """Wait until no member lists data for a rollback, and name those that may still have them. Return the exit code."""
+    while True:
+        listed = {member.name: parse_kept(member.data.get("kept")) for member in read()}
+        left = {name: each.path for name, kept in listed.items() for each in kept if each.reason == FOR_ROLLBACK}
+        if not left or deadline.passed:
+            break
+        time.sleep(LOOK_SECONDS)
+    for name in holders:
+        if name not in listed:
+            click.echo(f"{name} is down. It removes its old data when its daemon runs again")
+    for name, path in left.items():
+        click.echo(f"{name} has not removed {path} yet. If patronictl status keeps listing it, remove it manually")
+    return 1 if left else 0
 
 
 def _send_to_any(dcs: Store, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:

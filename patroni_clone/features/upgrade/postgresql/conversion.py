@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from ....domain.values import format_major
 from ....postgresql.configuration.guc import quoted
-from ....postgresql.directory import directories, note_names
+from ....postgresql.directory import _replaced_version, directories, note_names
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.protection import ProtectedError
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
@@ -136,12 +136,11 @@ class Conversion(Struct, frozen=True):
         if not found and of_others(self.config_dir):
             raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
         former = self.replaced_dir  # left by an earlier upgrade
-        if (
-            former != self.data_dir
-            and os.path.lexists(former)
-            and not (_is_obsolete(former) and directories.remove_data_directory(former, [self.data_dir]))
-        ):
-            raise ConversionError(f"{former} exists. Remove it if it is not needed")
+        with _replaced_version.lock:
+            if former != self.data_dir and os.path.lexists(former):
+                obsolete = _replaced_version.is_obsolete(former)
+                if not (obsolete and directories.remove_data_directory(former, [self.data_dir])):
+                    raise ConversionError(f"{former} exists. Remove it if it is not needed")
         self.write_note()
         self._clean()
         os.makedirs(os.path.dirname(self.new_dir), exist_ok=True)
@@ -396,30 +395,4 @@ def forget_former(data_dir: str) -> str:
 
     They are hard links to the same files, and would keep a dropped table's disk space in use.
     """
-    former = noted_place(data_dir, FORMER)
-    if not former:
-        return ""
-    removed = False
-    if _is_obsolete(former):
-        removed = directories.remove_data_directory(former, [data_dir])
-        if not removed:
-            text = (
-                "%s could not be removed. Remove it manually, because until then dropping a table frees no disk space"
-            )
-            logger.warning(text, former)
-    Note(data_dir, FORMER).discard()
-    return former if removed else ""
-
-
-def _is_obsolete(former: str) -> bool:
-    """Return True for replaced data, and for the empty directories that their interrupted removal leaves."""
-    with contextlib.suppress(OSError):
-        if all(name == "global" and _is_empty(os.path.join(former, name)) for name in os.listdir(former)):
-            return True
-    return replaced(former)
-
-
-def replaced(data_dir: str) -> bool:
-    """Return True if an upgrade has replaced these data. The new data share their files."""
-    control = os.path.join(data_dir, "global", "pg_control")
-    return os.path.exists(f"{control}.old") and not os.path.exists(control)
+    return _replaced_version.remove(data_dir, FORMER)[0]

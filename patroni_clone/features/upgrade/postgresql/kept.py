@@ -15,15 +15,15 @@ import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
-from ....postgresql.directory import note_names
+from ....postgresql.directory import _replaced_version, note_names
+from ....postgresql.directory._replaced_version import replaced
 from ....postgresql.directory.directories import disable, enable, rename, rename_aside, reused_links
-from ....postgresql.directory.disk_usage import is_short_of_space, needs_space_of, size_of
 from ....postgresql.directory.kept_copies import move_kept_copies, write_label
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
 from ....postgresql.server.controldata import read_head
 from ....postgresql.server.durable import flush_disks
 from ....system.free_space import disk_space
-from .conversion import FORMER, KEPT, REPLACED, Conversion, ConversionError, replaced
+from .conversion import KEPT, REPLACED, Conversion, ConversionError
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +64,7 @@ def can_clone(directories: Iterable[str]) -> bool:
 
 
 def can_copy(directory: str, size: int) -> bool:
-    """Return True if `size` more bytes would not leave the disk so full that `expire` removes the old data. Raises
+    """Return True if `size` more bytes would not leave the disk so full that the old data are deleted. Raises
     OSError."""
     disk = disk_space(directory)
     return disk.free - size >= disk.reserve_beside(size)
@@ -98,26 +98,7 @@ def identifier(data_dir: str) -> str:
 
 def forget(data_dir: str) -> None:
     """Release the kept data, which are removed once the server is running. Raises OSError."""
-    directory = noted_place(data_dir, KEPT)
-    if directory:
-        Note(data_dir, FORMER).write(directory)
-        Note(data_dir, KEPT).remove()
-
-
-def expire(data_dir: str) -> None:
-    """Release the kept data if a disk is nearly full. Their share grows over time, and the server needs the space for
-    WAL."""
-    directory = location(data_dir)
-    if not directory:
-        return
-    try:
-        if is_short_of_space(data_dir) and needs_space_of(data_dir, size_of(directory)):
-            logger.warning(
-                "Removing %s, because a disk is nearly full. A rollback to these data is no longer possible", directory
-            )
-            forget(data_dir)
-    except OSError as error:
-        logger.warning("The free disk space for %s could not be checked: %s", directory, error)
+    _replaced_version.release(data_dir)
 
 
 def location(data_dir: str) -> str:
@@ -142,12 +123,14 @@ def restore_old_data(
     This is recorded as a conversion whose result already exists, so that the next daemon can complete it. With `keep`,
     the replaced data are moved aside instead of being removed. `report` is as for `Conversion.finish`.
     """
-    directory = location(data_dir)
-    if not directory or not os.path.isdir(directory):
-        raise ConversionError(f"{directory or 'the directory'} with the data of PostgreSQL {version} no longer exists")
-    new_dir = f"{_original_path(data_dir, noted_place(data_dir, KEPT))}.new"
-    if directory != new_dir:
-        rename(directory, new_dir)
+    with _replaced_version.lock:
+        directory = location(data_dir)
+        if not directory or not os.path.isdir(directory):
+            what = directory or "the directory"
+            raise ConversionError(f"{what} with the data of PostgreSQL {version} no longer exists")
+        new_dir = f"{_original_path(data_dir, noted_place(data_dir, KEPT))}.new"
+        if directory != new_dir:
+            rename(directory, new_dir)
     enable(new_dir)
     os.stat(os.path.join(new_dir, "global", "pg_control"))  # Data without it must not replace the server's.
     conversion = Conversion(data_dir, new_dir, f"{new_dir}.work", version=version, whole=True, aside=keep, back=True)

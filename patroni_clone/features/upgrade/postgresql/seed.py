@@ -24,16 +24,14 @@ from msgspec import Struct, convert, to_builtins
 
 from ....domain.upgrading import Upgrade
 from ....domain.values import format_major
-from ....postgresql.directory.disk_usage import size_of
+from ....postgresql.directory.directories import UPGRADE_WAL
 from ....postgresql.server.durable import flush_disks
 from ....postgresql.server.permissions import directory_mode
 from ....system.files import fsync_directory
-from ....system.free_space import disk_space
 
 PLACE = "pgsql_tmp.upgrade"
 """The seed's directory inside the new data directory. Base backups skip this name, and restarts keep it."""
-WAL_PLACE = f"pg_wal/{PLACE}"
-"""The old primary's last WAL. Here it is on the WAL's file system, and pg_rewind skips it."""
+WAL_PLACE = UPGRADE_WAL
 _CHUNK = 8 << 20
 _DAY = 86400
 _TIMELINES = 50
@@ -190,18 +188,12 @@ def links(place: str) -> list[tuple[str, str]]:
         return [(new, old) for new, old in json.load(listed)["links"]]
 
 
-def expire(data_dir: str) -> None:
-    """Remove an expired seed, because it contains password hashes, and later members must be cloned anyway.
-
-    The saved WAL is removed earlier if its disk is nearly full.
-    """
-    directory, wal = os.path.join(data_dir, PLACE), os.path.join(data_dir, WAL_PLACE)
+def remove_if_expired(data_dir: str) -> None:
+    """Remove an expired seed, because it contains password hashes, and later members must be cloned anyway."""
+    directory = os.path.join(data_dir, PLACE)
     with suppress(OSError):
-        old = time.time() - os.stat(directory).st_mtime > _DAY
-        disk = disk_space(wal if os.path.isdir(wal) else directory)
-        if old or disk.needs_space_of(size_of(wal)):
-            shutil.rmtree(wal, ignore_errors=True)
-        if old:
+        if time.time() - os.stat(directory).st_mtime > _DAY:
+            shutil.rmtree(os.path.join(data_dir, WAL_PLACE), ignore_errors=True)
             shutil.rmtree(directory)
 
 

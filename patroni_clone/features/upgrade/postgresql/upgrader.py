@@ -20,6 +20,7 @@ from ....domain.upgrading import Examination, Finding, Upgrade
 from ....domain.values import format_major, mapping_at, parse_int, parse_lsn
 from ....postgresql.configuration.conninfo import source_conn
 from ....postgresql.configuration.pgpass import secret_environment
+from ....postgresql.directory._replaced_version import replaced
 from ....postgresql.directory.directories import remove_data_directory
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.sidecar_notes import noted_place
@@ -32,7 +33,7 @@ from ..port import UpgradeError
 from . import archiving, carry_over, kept, layout, rollback_slots, seed
 from .checks import QUERY_SECONDS, Checker
 from .cleanup import remove_former
-from .conversion import FORMER, KEPT, Conversion, ConversionError, replaced
+from .conversion import FORMER, KEPT, Conversion, ConversionError
 from .empty_server import EmptyServerError, initdb_options
 from .target import TO_SERVE, Target, version_in
 from .trial import Trial
@@ -73,8 +74,6 @@ class Upgrader(port.Upgrader):
         """
         self._runtime, self._section_for, self._switch, self._own_slot = runtime, section_for, switch, own_slot
         self._hold_wal = hold_wal
-        self._keeps = True
-        """True if this member may still have the data from before an upgrade."""
         self._no_space = False
         """True if there is no disk space to keep those data."""
         self._one_at_a_time = threading.Lock()
@@ -119,13 +118,8 @@ class Upgrader(port.Upgrader):
     def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
         """See `port.Upgrader`."""
         self._hold_wal(upgrade.wal_waits(system_identifier))
-        settings = self._runtime.settings
-        if self._keeps and system_identifier == upgrade.identifier and settings.name not in upgrade.holders:
-            self._keeps = False
-            try:
-                kept.forget(settings.data_dir)
-            except OSError as error:
-                logger.error("The data from before the upgrade could not be removed: %s", error)
+        given_up = system_identifier == upgrade.identifier and self._runtime.settings.name not in upgrade.holders
+        self._runtime.inventory.without_rollback = system_identifier if given_up else ""
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
         """See `port.Upgrader`."""
@@ -258,7 +252,7 @@ class Upgrader(port.Upgrader):
         conversion = self._begun[0]
         with _as_upgrade_error(OSError):
             conversion.complete()
-        self._begun, self._keeps = None, True
+        self._begun = None
         self._switch(conversion.version, upgrade.wal_waits(upgrade.new))
 
     def remove_old_data(self) -> None:
@@ -414,7 +408,7 @@ class Upgrader(port.Upgrader):
                 )
                 self._no_space = True
             raise UpgradeError(_error_message(error)) from None
-        self._keeps, self._no_space = True, False
+        self._no_space = False
         self._switch(upgrade.to_version, upgrade.wal_waits(upgrade.new))
         return ""
 
