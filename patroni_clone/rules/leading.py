@@ -274,7 +274,7 @@ def _primary_upkeep(obs: Observation) -> list[Step]:
     """Return a primary's routine steps for its role, `/history`, and the checkpoint that pg_rewind needs."""
     steps: list[Step] = []
     server = obs.server
-    if server.role is not Role.PRIMARY:
+    if server.role is not Role.PRIMARY and server.in_recovery is False:  # A slow promotion makes the query time out.
         steps.append(SetRole(Role.PRIMARY))
     if obs.memory.recovery.crash_recovery_done:
         steps.append(recovery_memory.OUTAGE_ENDED)  # The outage is over, however the server was started.
