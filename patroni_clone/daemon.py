@@ -12,6 +12,7 @@ import os
 import re
 import shutil
 import signal
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
@@ -46,6 +47,7 @@ from .rules.replication import slots
 from .rules.startup.divergence import COMMITS_KEPT
 from .rules.steps import Decision, Reason, done
 from .system import foreign_unit, helper
+from .system._waits import is_waiting
 from .system.claim import Claim
 from .system.journal import print_fatal
 from .system.log import Logs
@@ -330,6 +332,7 @@ class _Daemon:
             election_note=self._election_note,
             hooks=tuple(feature.hooks for feature in self._features),
             check_switchover=self._check_switchover,
+            loop_waits=partial(is_waiting, threading.get_ident()),
         )
         self._loop = HaLoop(
             parts,
@@ -582,7 +585,6 @@ class _Daemon:
         config, effective = self._config, self._config.effective
 
         def reload_dcs() -> Sequence[str]:
-            self._dcs.set_timing(config.timing)
             return self._dcs.reload(section) if (section := client_section(effective, self._dcs_section)) else ()
 
         def reload(step: Callable[[], Sequence[str] | None]) -> list[str]:
@@ -596,11 +598,13 @@ class _Daemon:
                 return [text]
 
         failures = reload(lambda: self._logs.reload(effective["log"]))
+        # The timers precede the parts that may wait, because the lock keeper needs them.
+        failures += reload(lambda: self._watchdog.reload(effective["watchdog"], config.timing))
+        failures += reload(lambda: self._dcs.set_timing(config.timing))
         failures += reload(lambda: self._peers.reload(effective))
         failures += reload(lambda: self._survey.reload(effective))
         failures += reload(lambda: self._leader_watch.reload(effective))
         failures += reload(self._reload_rest)
-        failures += reload(lambda: self._watchdog.reload(effective["watchdog"], config.timing))
         # The server publishes its own remark.
         server_failed = reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))
         failures += reload(self._inspector.reload)

@@ -22,6 +22,7 @@ from .domain.node import Answer, NodeStatus, Request
 from .domain.parameter import Catalogue
 from .domain.upgrading import Examination
 from .domain.values import slot_name
+from .loop._lock_keeper import LockKeeper
 from .loop._reports import Reports
 from .loop.error_policy import FailedCycles
 from .loop.executor import Executor
@@ -47,6 +48,7 @@ from .rules.model import Observation
 from .rules.reason_codes import Code
 from .rules.replication import readers, slots
 from .rules.steps import Decision, Demote, Reason, done
+from .system._waits import waiting
 
 _CYCLE_MARGIN = 1.2  # the next cycle may need this much longer than the last one to renew the lock
 _DCS_WAIT_SHARE = 1 / 6  # the share of a short ttl for which a read or a renewal in failsafe mode waits for the DCS
@@ -98,6 +100,9 @@ class HaLoop:
         self._action = LongAction(parts, self._mutex, self.wake)
         self._scheduler = Scheduler(self._state, self._action, self._alarm)
         self._executor = Executor(self._state, self._action, features=self._features)
+        self._keeper = LockKeeper(
+            self._state, self._scheduler, self._executor, lambda: self._dcs_deadline(in_cycle=True)
+        )
         self._failed_cycles = FailedCycles(self._state, self._action, self._executor.carry_out)
         self._observer = Observer(self._state, self._action)
         self._replay_watch = ReplayWatch(self._state)
@@ -123,6 +128,7 @@ class HaLoop:
         """Run cycles until `stop` is called or a decision is fatal, then shut down. Return the daemon's exit code."""
         while not self._stop and self._state.fatal is None:
             self._enforcer.start()
+            self._keeper.start()
             self.run_cycle()
             self._on_cycle()
             if not self._stop and self._state.fatal is None:
@@ -130,6 +136,7 @@ class HaLoop:
         if (fatal := self._state.fatal) is not None:
             logger.critical("%s", fatal)
             self.report_stop("of the error that it has just logged")
+        self._keeper.end()
         Shutdown(self._state, self._action, self._write_member_key, self.on_silence).leave(pause=self._dynamic.pause)
         self._enforcer.end()
         self._requests.close()
@@ -327,13 +334,15 @@ class HaLoop:
         changed = False
         if config is not None and config.valid and config.data and config.revision != self._config_revision:
             self._config_revision = config.revision
-            changed = self._parts.config.set_dynamic(config.data)
+            with self._keeper.excluded:
+                changed = self._parts.config.set_dynamic(config.data)
         for feature in self._features:
             feature.after_cycle(self._state, self._action)
         local = self._requests.reload_requested
         self._requests.reload_requested = False
         if local:
-            self._parts.config.reload_local()
+            with waiting():  # It reads files, and runs the commands that supply passwords.
+                self._parts.config.reload_local()
         if changed or local:
             self._state.lease.shorten()
             self._state.apply(recovery_memory.FAILURES_FORGOTTEN)  # the old configuration may have caused them
@@ -524,7 +533,7 @@ class HaLoop:
                 dcs_error=(obs.dcs_error if obs else None) or "",
                 optime_since=state.memory.observed.optime_since,
                 lease_until=state.lease.until,
-                next_run_at=self._scheduler.next_run,
+                next_run_at=max(self._scheduler.next_run, self._keeper.acted_at),
                 dynamic=self._dynamic,
                 tags=self._parts.config.tags,
                 action=action.name if action else None,

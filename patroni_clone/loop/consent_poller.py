@@ -47,6 +47,7 @@ class ConsentPoller:
     def __init__(self, parts: Parts, lease: Lease) -> None:
         self._parts, self._runtime, self._lease = parts, parts.runtime, lease
         self._mutex, self._answered = parts.runtime.lock(), parts.runtime.alarm()
+        self._awaiting = parts.runtime.lock()  # The lock keeper asks too, and only one thread may wait for an alarm.
         self._request: _Request | None = None
         """None while no thread runs."""
         self._rounds: dict[bool, tuple[_Terms, ConsentRound]] = {}
@@ -65,9 +66,10 @@ class ConsentPoller:
             except RuntimeError:  # Failsafe mode must work even if the system cannot start a thread.
                 self._request = None
                 return ask()
-        self._answered.wait(0)
-        if self._recent(terms, agreed=True) is None:
-            self._answered.wait(ANSWER_SECONDS)
+        with self._awaiting:
+            self._answered.wait(0)
+            if self._recent(terms, agreed=True) is None:
+                self._answered.wait(ANSWER_SECONDS)
         found = self._best(terms)
         now = self._runtime.monotonic()
         if found is None:

@@ -242,6 +242,13 @@ class Lease:
                 self._failsafe.written = self._dcs.publish_leader_state(status, members)
             return result
 
+    def extend(self, leader: Leader | None) -> bool:
+        """Renew a running lease, unless the primary must already stop. Return True on success. Raises DcsError."""
+        with self.renewal() as since:
+            if since is None or since >= min(self._until, self.stop_at):
+                return False
+            return self._send_renewal(leader, since) is Renewal.RENEWED
+
     def renew_while_stopping(self, leader: Leader | None) -> bool:
         """Renew a running lease if it is half of `loop_wait` old. Return False if the lock has just been lost.
 

@@ -66,3 +66,5 @@ class Parts(Struct, frozen=True):
     site: str | None = None
     election_note: DataNote | None = None
     check_switchover: SwitchoverCheck | None = None
+    loop_waits: Callable[[], bool] | None = None
+    """Returns True while the loop's thread waits for a disk or name server that is slow, but does not hang."""

@@ -8,6 +8,7 @@ import threading
 import time
 from typing import Any
 
+from ._waits import LOOKUP_SECONDS, waiting
 from .threads import try_start_thread
 
 _RETRY_SECONDS = 5.0  # The pause after a failed lookup. It is short, because a member may boot before the DNS server.
@@ -19,6 +20,7 @@ class UnknownAddress(OSError):
     """No address of the name is known."""
 
 
+@waiting(LOOKUP_SECONDS)
 def resolve(host: str | None, port: int | None = None, *, listening: bool = False) -> list[Any]:
     """Return the result of `socket.getaddrinfo` for TCP. This function has no timeout and raises the same errors."""
     flags = socket.AI_PASSIVE if listening else 0
@@ -93,7 +95,7 @@ class Names:
         """Return the addresses of a host, waiting at most `seconds`. Raises UnknownAddress."""
         if is_address(host):
             return (host,)
-        with self._changed:
+        with waiting(LOOKUP_SECONDS), self._changed:
             wait = 0.0
             if time.monotonic() >= self._due.get(host, 0.0) and host not in self._in_progress:
                 if try_start_thread(f"lookup of {host}", self._refresh, host):

@@ -8,6 +8,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from ._waits import waiting
+
 _MFD_CLOEXEC = 1
 
 
@@ -32,7 +34,7 @@ def replacing(path: str, *, mode: int = 0o600, sync: bool = True, temporary: str
             stream.flush()
             os.fchmod(descriptor, mode)
             if sync:
-                os.fsync(descriptor)
+                fsync(descriptor)
         os.replace(temporary, path)
     except BaseException:
         with suppress(OSError):
@@ -42,6 +44,7 @@ def replacing(path: str, *, mode: int = 0o600, sync: bool = True, temporary: str
         fsync_directory(directory or ".")
 
 
+@waiting()
 def replace_file(path: str, content: str | bytes, *, mode: int = 0o600, sync: bool = True) -> None:
     """Replace or create a file atomically, as `replacing` does. A string is written as UTF-8. Raises OSError."""
     with replacing(path, mode=mode, sync=sync) as stream:
@@ -68,10 +71,16 @@ def memory_file(name: str) -> int:
     return descriptor
 
 
+@waiting()
+def fsync(descriptor: int) -> None:
+    """Flush an open file to disk. Unlike `os.fsync`, this does not delay the renewal of the leader lock."""
+    os.fsync(descriptor)
+
+
 def fsync_directory(path: str) -> None:
     """Flush a directory to disk, so that new and renamed entries survive a power failure. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        fsync(descriptor)
     finally:
         os.close(descriptor)

@@ -6,7 +6,6 @@ import logging
 import os
 import shutil
 import signal
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -14,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from ...domain.model import ControlData, PgState, Role
+from ...system._waits import DiskMutex
 from ..server import syncfs
 from ..server.connection import Connection, QueryError, Unreachable
 from ..server.permissions import directory_mode, inside
@@ -52,7 +52,7 @@ class Configuration:
     def __init__(self, runtime: ServerRuntime, place_of: Callable[[str], str] = lambda _: "") -> None:
         self.runtime = runtime
         self._unapplied = UnappliedParameters(runtime.remarks, place_of)
-        self._lock = threading.RLock()
+        self._lock = DiskMutex()
         self.files = ConfigFiles(runtime.settings)
         self._check, self._recovery_check = self._new_check(), self._new_check()
         self._users_file = UsersFile(runtime.settings, self.files.base, self._check)

@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ...system.files import fsync_directory
+from ...system.files import fsync, fsync_directory
 from ..server.durable import make_durable
 from ..server.permissions import inside
 from . import note_names, other_files
@@ -121,7 +121,7 @@ def _move_wal(wal: str, target: str, reused: bool) -> None:
             make_durable(shutil.copytree(old, new))
         else:
             with open(shutil.copy2(old, new), "rb") as stream:
-                os.fsync(stream.fileno())
+                fsync(stream.fileno())
     fsync_directory(target)
     replace_by_link(wal, target)
     logger.info("%s links to %s, as it did before", wal, target)

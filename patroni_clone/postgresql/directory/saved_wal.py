@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from ...system.files import fsync_directory
+from ...system.files import fsync, fsync_directory
 from .protection import WAL_LINKS
 
 _SEGMENT = re.compile(r"([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(\.partial)?")
@@ -46,6 +46,6 @@ def save(segments: Iterable[Path], directory: str, *, link: bool) -> None:
         if not saved.exists():
             shutil.copy(segment, saved)
         with saved.open("rb") as file:
-            os.fsync(file.fileno())
+            fsync(file.fileno())
     fsync_directory(directory)
     fsync_directory(os.path.dirname(directory))

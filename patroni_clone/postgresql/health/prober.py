@@ -25,6 +25,7 @@ from collections.abc import Callable
 
 from ...domain.health import MAX_LEADER_INTERVAL, Probe, Vitals, Watch
 from ...domain.model import PgState, Role
+from ...system._waits import waiting
 from ...system.threads import start_thread
 from ..directory import ballast
 from ..server import processes
@@ -84,6 +85,7 @@ class Prober:
         """Return True if the last probe of a disk found it full. Takes no lock."""
         return self._disks.full()
 
+    @waiting()
     def ask_disk(self) -> None:
         """Let the child process read the data directory before the caller does, so that only the child can hang.
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from itertools import pairwise
 
 from ...domain.model import ControlData
-from ...system.files import fsync_directory
+from ...system.files import fsync, fsync_directory
 from ..configuration.parameters import value_after_restart
 from ..server.commands import Commands, Completed
 from ..server.controldata import major_version, read_head, wal_dir
@@ -317,7 +317,7 @@ def keep_unarchived(settings: PgSettings, reserve: int = 0) -> str:
             made += [f"{target}.new"] if os.path.exists(target) else [f"{target}.new", target]
             shutil.copy2(os.path.join(directory, segment), f"{target}.new")
             with open(f"{target}.new", "rb") as stream:
-                os.fsync(stream.fileno())  # this will soon be the only copy
+                fsync(stream.fileno())  # this will soon be the only copy
             os.replace(f"{target}.new", target)
         fsync_directory(location)
         fsync_directory(os.path.dirname(location))

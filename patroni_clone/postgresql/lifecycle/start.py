@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from ...domain.model import ControlData, PgState, Role, StartResult
 from ...domain.ports import CriticalTask
 from ...domain.values import format_major, parse_bool
+from ...system.addresses import resolve
 from ..configuration import Configuration, recovery
 from ..configuration.configfiles import ConfigError
 from ..configuration.conninfo import parse_conninfo
@@ -359,7 +360,7 @@ class Starter:
     def _port_taken(self) -> str:
         settings = self.runtime.settings
         try:
-            found = socket.getaddrinfo(settings.local_host, settings.port, type=socket.SOCK_STREAM)
+            found = resolve(settings.local_host, settings.port)
             family, kind, protocol, _, address = found[0]
             with socket.socket(family, kind, protocol) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -15,6 +15,7 @@ import psutil
 from msgspec import Struct
 
 from ...config.environment import looks_secret
+from ...system._waits import waiting
 from ...system.files import memory_file
 from ...system.threads import start_thread
 
@@ -157,6 +158,7 @@ def kill_all(processes: Iterable[psutil.Process]) -> None:
             logger.warning("Process %d belongs to another OS user and cannot be killed", process.pid)
 
 
+@waiting()
 def run_short(
     argv: Sequence[str], env: Mapping[str, str], timeout: float, *, inherit: bool = False
 ) -> subprocess.CompletedProcess[str]:

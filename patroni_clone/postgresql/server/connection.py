@@ -16,6 +16,7 @@ import psycopg2
 from psycopg2 import _psycopg, extensions
 
 from ...domain.timing import Deadline, milliseconds
+from ...system._waits import waiting
 from ...system.addresses import Names, UnknownAddress
 from . import commands, login_errors
 from .login_errors import LoginError
@@ -149,6 +150,7 @@ class Connection:
         self._timed_out = False
         self._prepared: dict[str, str] = {}  # the session's prepared statements, and their names
 
+    @waiting()
     def query(
         self,
         sql: str,

@@ -19,7 +19,7 @@ import tempfile
 
 from msgspec import Struct
 
-from ...system.files import fsync_directory
+from ...system.files import fsync, fsync_directory
 from .timelines import local_history
 
 _SEGMENT = re.compile("[0-9A-F]{24}")
@@ -90,7 +90,7 @@ def repair(found: CutOff) -> None:
                 copy.write(bytes(min(_PIECE, found.size - copy.tell())))
             os.fchmod(copy.fileno(), os.fstat(stream.fileno()).st_mode & 0o777)
             copy.flush()
-            os.fsync(copy.fileno())
+            fsync(copy.fileno())
         os.link(temporary, os.path.join(found.wal_dir, found.copy))
     except FileExistsError:
         return

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import NoReturn
 
+from ...system.files import fsync
 from ...system.threads import start_thread
 
 _THREADS = 8
@@ -70,7 +71,7 @@ def flush_file(path: str) -> None:
     except FileNotFoundError:
         return  # a server that is starting removes some of its files
     try:
-        os.fsync(descriptor)
+        fsync(descriptor)
     except OSError as error:
         if error.errno not in (errno.EBADF, errno.EINVAL) or not stat.S_ISDIR(os.fstat(descriptor).st_mode):
             raise  # some file systems cannot sync a directory, and PostgreSQL accepts that, too

@@ -13,7 +13,8 @@ import os
 import re
 import stat
 
-from ...system.files import read_or_empty, replacing
+from ...system._waits import waiting
+from ...system.files import fsync, read_or_empty, replacing
 
 logger = logging.getLogger(__name__)
 
@@ -122,9 +123,10 @@ def _write_in_place(path: str, content: bytes, mode: int) -> None:
         stream.truncate(len(content))
         with contextlib.suppress(OSError):
             os.fchmod(descriptor, mode)
-        os.fsync(descriptor)
+        fsync(descriptor)
 
 
+@waiting()
 def write_atomically(path: str, content: str | bytes, *, mode: int) -> None:
     """Replace a file, or the target of a link, durably through a temporary file. Raises OSError.
 
