@@ -8,9 +8,9 @@ from typing import Any
 
 from ..domain.inspection import Finding
 from ..domain.node import NodeStatus
+from ..postgresql.server._logins import Logins
 from ..postgresql.server.connection import QueryError
 from ..postgresql.server.runtime import ServerRuntime
-from ..reports._probes.logins import Logins
 from ..reports._probes.member import examine_server
 
 

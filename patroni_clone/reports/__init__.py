@@ -16,6 +16,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from ..postgresql._streaming import Segment, removed_segment
+    from ..postgresql.server._logins import Logins
     from ._events.decision_log import account
     from ._events.incident_reports import guardian_kill
     from ._findings.findings import is_accepted
@@ -35,9 +37,7 @@ if TYPE_CHECKING:
     from ._loop_reports import LoopReports
     from ._probes.client_programs import find_older_pg_dump
     from ._probes.leader_watch import LeaderWatch
-    from ._probes.logins import Logins
     from ._probes.sites import dcs_majority
-    from ._probes.streaming import Segment, removed_segment
     from ._probes.tls import file_expiry_time, server_expiry_time
     from ._recording.recorder import ROUTINE, Recorder
     from ._state.overview import Evidence, MemberState, Overview, Problem, State, combined, members_to_ask, overview
@@ -112,9 +112,9 @@ _DEFINED_IN = {
     "LoopReports": "_loop_reports:LoopReports",
     "find_older_pg_dump": "_probes.client_programs:find_older_pg_dump",
     "dcs_majority": "_probes.sites:dcs_majority",
-    "Logins": "_probes.logins:Logins",
-    "Segment": "_probes.streaming:Segment",
-    "removed_segment": "_probes.streaming:removed_segment",
+    "Logins": ".postgresql.server._logins:Logins",
+    "Segment": ".postgresql._streaming:Segment",
+    "removed_segment": ".postgresql._streaming:removed_segment",
     "file_expiry_time": "_probes.tls:file_expiry_time",
     "server_expiry_time": "_probes.tls:server_expiry_time",
     "ROUTINE": "_recording.recorder:ROUTINE",
@@ -137,4 +137,4 @@ if not TYPE_CHECKING:  # mypy would accept any attribute of a module that has `_
         if name not in _DEFINED_IN:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         module, _, attribute = _DEFINED_IN[name].partition(":")
-        return getattr(import_module(f"{__name__}.{module}"), attribute)
+        return getattr(import_module(f".{module}", __name__), attribute)

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from patroni_clone.domain.inspection import Need
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.postgresql.configuration import next_start
+from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.reports._probes import successors
-from patroni_clone.reports._probes.logins import Logins
 from patroni_clone.system.httpclient import ApiClient
 from tests.support import api
 from tests.support.certificates import CertificateAuthority

@@ -21,10 +21,10 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.inspection import Cause, InspectionRequest, Need, Outcome, ProbeResult
 from patroni_clone.domain.member_status import MemberStatus
 from patroni_clone.domain.node import NodeStatus
+from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.postgresql.server.connection import QueryError, run_once
 from patroni_clone.reports._inspector.collector import Inspector
 from patroni_clone.reports._probes import addresses, local, queries, servers, successors
-from patroni_clone.reports._probes.logins import Logins
 from patroni_clone.reports._probes.primary import NEEDS, probe, probe_from_outside
 from patroni_clone.watchdog import Watchdog
 from tests.support.api import GivenNode

@@ -17,9 +17,10 @@ from patroni_clone.domain import cluster as keys
 from patroni_clone.domain.inspection import Inspection, InspectionRequest
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
+from patroni_clone.postgresql import _streaming as streaming
+from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.reports._inspector.collector import Inspector
-from patroni_clone.reports._probes import other_primaries, streaming
-from patroni_clone.reports._probes.logins import Logins
+from patroni_clone.reports._probes import other_primaries
 from patroni_clone.watchdog import Watchdog
 from tests.support.api import GivenNode
 from tests.support.certificates import CertificateAuthority

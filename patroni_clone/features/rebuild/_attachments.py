@@ -17,9 +17,10 @@ from ...loop.hooks import Hooks
 from ...loop.log import logged, logger
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
+from ...postgresql._streaming import Segment
 from ...postgresql.directory.kept_copies import Keeper
 from ...postgresql.server.runtime import ServerRuntime
-from ...reports import Check, Intervals, Segment
+from ...reports import Check, Intervals
 from ...rest.feature import RestFeature
 from ...rules.model import Observation, upstream_of
 from ...rules.steps import Reclone

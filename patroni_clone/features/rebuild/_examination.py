@@ -9,11 +9,12 @@ from ...domain.model import Upstream
 from ...domain.values import parse_int
 from ...loop import replaced_data
 from ...loop.state import LoopState
+from ...postgresql._streaming import Segment, removed_segment
 from ...postgresql.configuration.parameters import value_after_restart
 from ...postgresql.configuration.recovery import in_files
+from ...postgresql.server._logins import Logins
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
-from ...reports import Logins, Segment, removed_segment
 from ...rules.model import Observation
 from . import _daily_limit, _rules, _wal_reset
 

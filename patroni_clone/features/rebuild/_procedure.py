@@ -7,7 +7,7 @@ from ...domain.ports import CriticalTask
 from ...loop.following import follow_current_leader
 from ...loop.log import logger
 from ...loop.state import LoopState
-from ...reports import Segment
+from ...postgresql._streaming import Segment
 from ...rules.memory import health_memory, rewind_memory
 from ...rules.model import Observation, upstream_of
 from ...rules.startup.bootstrap import clone_sources

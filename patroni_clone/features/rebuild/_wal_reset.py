@@ -10,7 +10,7 @@ import struct
 
 from ...domain.model import Upstream
 from ...postgresql.copies.source_sessions import address
-from ...reports import Logins
+from ...postgresql.server._logins import Logins
 
 _SECONDS = 5.0
 _HEADERS = struct.Struct("=16xI20xI4xQ")

@@ -17,7 +17,9 @@ from ...domain.fingerprint import SETTINGS
 from ...domain.inspection import Inspection, Need, ProbeResult
 from ...domain.node import Node, NodeStatus
 from ...domain.values import lookup
+from ...postgresql import _streaming
 from ...postgresql.configuration.manager import Configuration
+from ...postgresql.server._logins import Logins
 from ...postgresql.server.runtime import ServerRuntime
 from ...system.httpclient import ApiClient, among_members
 from ...system.log_once import LogOnce
@@ -32,12 +34,10 @@ from .._probes import (
     primary,
     programs,
     promotion,
-    streaming,
     successors,
 )
 from .._probes.dcs import probe_results
 from .._probes.fingerprint import Fingerprinter
-from .._probes.logins import Logins
 from .._state import timers
 from .schedule import Check, Intervals
 
@@ -211,7 +211,7 @@ class Plan:
 
     def _streaming(self) -> Inspection:
         self._require_disk()
-        return streaming.probe(self._logins, self._node.status().server.receive_lsn)
+        return _streaming.probe(self._logins, self._node.status().server.receive_lsn)
 
     def _commits(self) -> Inspection:
         node, status = self._node, self._node.status()

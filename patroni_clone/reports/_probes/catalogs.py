@@ -13,9 +13,9 @@ from ...domain.values import mapping_at
 from ...postgresql.configuration.roles import identifier
 from ...postgresql.copies import sort_order
 from ...postgresql.health import collations
+from ...postgresql.server._logins import SECONDS, Logins
 from ...postgresql.server.connection import Connection, QueryError, Unreachable
 from .._findings import unlogged
-from .logins import SECONDS, Logins
 
 _EXPIRED_ROLES = """
 WITH logins AS (SELECT oid, rolname, rolvaliduntil, rolpassword IS NOT NULL AND rolvaliduntil < now() AS expired

@@ -21,11 +21,11 @@ from ...domain.fingerprint import HBA, IDENT, AccessRule, Fingerprint, Parameter
 from ...domain.values import mapping_at
 from ...postgresql.configuration.parameters import COMMAND_LINE
 from ...postgresql.configuration.recovery import RECOVERY_PARAMETERS
+from ...postgresql.server._logins import SECONDS
 from ...postgresql.server.connection import Connection
 from ...postgresql.server.controldata import read_control_data
 from ...postgresql.server.runtime import ServerRuntime
 from . import access_rules
-from .logins import SECONDS
 from .parameters import AUTO_CONF, Setting
 
 _ROLES = ("primary", "replica", "standby_leader")

@@ -11,9 +11,9 @@ from ...domain.inspection import Need, ProbeResult
 from ...postgresql.configuration import next_start
 from ...postgresql.configuration.manager import NO_RESPONSE, Configuration
 from ...postgresql.health import collations
+from ...postgresql.server._logins import SECONDS, Logins
 from ...postgresql.server.connection import QueryError
 from . import catalogs, extensions
-from .logins import SECONDS, Logins
 
 _NOT_COPIED = frozenset(
     ("pg_dynshmem", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat_tmp", "pg_subtrans", "pgsql_tmp")

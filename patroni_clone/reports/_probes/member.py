@@ -19,12 +19,12 @@ from ...domain.diagnosis import MemberFacts, Severity, encode_finding
 from ...domain.inspection import DcsServer, Finding, Inspection
 from ...domain.node import NodeStatus
 from ...domain.values import lookup, mapping_at, split_host_port
+from ...postgresql.server._logins import Logins
 from ...system.addresses import Names
 from ...system.worker_pool import map_in_parallel
 from .._forecast.risks import hosts_of
 from . import access_rules, catalogs, client_programs, machine, parameters, queries, servers, sites, tls
 from .fingerprint import Fingerprinter
-from .logins import Logins
 
 _DCS_SECONDS = 1.3
 _CA_FILES = (

@@ -8,9 +8,9 @@ from ...domain.cluster import Member
 from ...domain.inspection import Inspection, Need
 from ...domain.model import Upstream
 from ...postgresql.configuration.conninfo import source_conn
+from ...postgresql.server._logins import SECONDS, Logins
 from ...postgresql.server.connection import QueryError
 from . import successors
-from .logins import SECONDS, Logins
 
 _CONNECT_SECONDS = 0.5  # The machine is usually down, which must not delay a report.
 

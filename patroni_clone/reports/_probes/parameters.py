@@ -11,8 +11,8 @@ from typing import NamedTuple
 from ...domain.diagnosis import CheckResult, Effect, Topic
 from ...domain.values import parse_bool, parse_int, parse_real
 from ...postgresql.configuration.parameters import COMMAND_LINE
+from ...postgresql.server._logins import SECONDS
 from ...postgresql.server.connection import Connection
-from .logins import SECONDS
 
 AUTO_CONF = "postgresql.auto.conf"
 _SERVER_SOURCES = ("default", "environment variable", "configuration file", "command line", "override")

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from ...domain.diagnosis import Effect, Topic, encode_finding
 from ...domain.inspection import Inspection, Need, ProbeResult, merged
 from ...domain.values import parse_bool
+from ...postgresql.server._logins import SECONDS, Logins, failure
 from ...postgresql.server.connection import Connection, QueryError
 from ...postgresql.server.status import CONNECTIONS_QUERY
-from .logins import SECONDS, Logins, failure
 
 NEEDS = (Need.LOGIN, Need.WRITABLE, Need.CONNECTIONS, Need.TRANSACTION_IDS)
 _READ_ONLY = "default_transaction_read_only"

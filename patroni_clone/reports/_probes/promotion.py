@@ -7,8 +7,8 @@ import time
 from ...config._programs import command_obstacle
 from ...domain.inspection import Need, ProbeResult
 from ...postgresql.lifecycle.archive import request_absent_file
+from ...postgresql.server._logins import SECONDS
 from ...postgresql.server.settings import PgSettings
-from .logins import SECONDS
 
 
 def restore_command(settings: PgSettings, command: str, seconds: float = SECONDS) -> ProbeResult:

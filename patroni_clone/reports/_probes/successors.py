@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -16,13 +15,14 @@ from ...domain.inspection import Need, ProbeResult
 from ...domain.member_status import MemberStatus
 from ...domain.model import Upstream
 from ...domain.values import parse_int
+from ...postgresql._streaming import as_wal_receiver
 from ...postgresql.configuration.conninfo import primary_conninfo, source_conn
+from ...postgresql.server._logins import SECONDS, Logins, failure
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
 from ...postgresql.server.settings import PgSettings
 from ...system.httpclient import ApiClient, ApiUnreachable
 from . import access_rules, addresses
-from .logins import SECONDS, Logins, failure
 
 _MOST_SUCCESSORS = 3
 _FEW_SENDERS = "too few WAL senders are free"
@@ -95,15 +95,6 @@ def probe(
     if Need.REWIND in wanted:
         results.append(log_in(Need.REWIND, rewind_login(runtime, successor), "SELECT 1"))
     return tuple(results)
-
-
-def as_wal_receiver(settings: PgSettings, conninfo: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the parameters with which the daemon connects as a WAL receiver with this `primary_conninfo` does."""
-    conn = {**conninfo, "replication": "1"}
-    for key in ("sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir"):
-        if conn.get(key, "") not in ("", "system"):  # The walreceiver runs in the data directory.
-            conn[key] = os.path.join(settings.data_dir, conn[key])
-    return conn
 
 
 def reach(

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from ...domain.inspection import Inspection
-from ...domain.model import Upstream
-from ...domain.values import format_lsn
-from ...postgresql.configuration.conninfo import parse_conninfo, primary_conninfo
-from ...postgresql.configuration.recovery import in_files
-from ...postgresql.lifecycle.obstacles import awaited_segment
-from ...postgresql.server.connection import Connection, QueryError
-from ...postgresql.server.controldata import read_control_data
-from ...postgresql.server.timelines import parse_history
-from .logins import SECONDS, Logins
-from .successors import as_wal_receiver
+from ..domain.inspection import Inspection
+from ..domain.model import Upstream
+from ..domain.values import format_lsn
+from .configuration.conninfo import parse_conninfo, primary_conninfo
+from .configuration.recovery import in_files
+from .lifecycle.obstacles import awaited_segment
+from .server._logins import SECONDS, Logins
+from .server.connection import Connection, QueryError
+from .server.controldata import read_control_data
+from .server.settings import PgSettings
+from .server.timelines import parse_history
 
 _UNDEFINED_FILE = "58P01"
 _STREAM_SECONDS = 1.0
@@ -43,6 +45,15 @@ def removed_segment(logins: Logins, receive_lsn: int, source: Upstream | None = 
     """Return the segment that the standby waits for, if `source`, or else its upstream, answers that it is gone."""
     result, segment = _probe(logins, receive_lsn, source)
     return segment if result.wal_removed else None
+
+
+def as_wal_receiver(settings: PgSettings, conninfo: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the parameters with which the daemon connects as a WAL receiver with this `primary_conninfo` does."""
+    conn = {**conninfo, "replication": "1"}
+    for key in ("sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir"):
+        if conn.get(key, "") not in ("", "system"):  # The walreceiver runs in the data directory.
+            conn[key] = os.path.join(settings.data_dir, conn[key])
+    return conn
 
 
 def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[Inspection, Segment | None]:

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from ...domain.inspection import ProbeResult
-from ...postgresql.server.connection import Connection, QueryError, Unreachable
-from ...postgresql.server.login_errors import LoginError
-from ...postgresql.server.runtime import ServerRuntime
+from .connection import Connection, QueryError, Unreachable
+from .login_errors import LoginError
+from .runtime import ServerRuntime
 
 SECONDS = 5.0
 """The time limit for a login together with its first statement."""
