@@ -27,8 +27,9 @@ from ...rules.steps import Reclone
 from ...system.log_once import LogOnce
 from ...system.threads import try_start_thread
 from . import _rules
-from ._examination import KEPT_REASON, ArchiveDoubt, Examination, Postponed
+from ._examination import ArchiveDoubt, Examination
 from ._procedure import rebuild
+from ._rules import KEPT_REASON, Postponed, Step
 
 _INTERVAL_SECONDS, _LONGEST_INTERVAL_SECONDS = 5.0, 120.0
 _IDLE_FACTOR = 10
@@ -67,18 +68,26 @@ class Rebuilds:
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
         obs, claim = state.last, self._claim
         leader = obs.cluster.leader_member if obs else None
-        if obs is None or leader is None or obs.action or action.current or state.ending:
+        if obs is None or leader is None or action.current or state.ending:
             self._claim = None
-        elif not (self._runtime.settings.remove_on_missing_wal and _rules.is_detached(obs)):
-            self._claim, self._obstacle = None, ""
-            if obs.server.running and (obs.server.receiving or obs.owner) and self._keeps_old_data():
-                self._start_if_due(partial(self._release_old_data, state, upstream_of(leader)))
-        elif claim is None:
+            return
+        step = _rules.next_step(
+            obs,
+            enabled=self._runtime.settings.remove_on_missing_wal,
+            claimed_from=claim.primary.name if claim else None,
+            expired=claim is not None and time.monotonic() > claim.until,
+        )
+        if step is Step.EXAMINE:
             self._start_if_due(partial(self._examine, state, obs, upstream_of(leader)))
-        elif _rules.obstacle(obs) or leader.name != claim.primary.name or time.monotonic() > claim.until:
-            self._claim = None
-        elif _rules.has_turn(obs):
+        elif step is Step.BEGIN:
+            assert claim
             self._begin(state, action, obs, claim)
+        elif step is Step.WITHDRAW:
+            self._claim = None
+        elif step is not Step.WAIT:
+            self._claim, self._obstacle = None, ""
+            if step is Step.RELEASE and self._keeps_old_data():
+                self._start_if_due(partial(self._release_old_data, state, upstream_of(leader)))
 
     def _start_if_due(self, work: Callable[[], None]) -> None:
         began = time.monotonic()

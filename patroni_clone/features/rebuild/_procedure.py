@@ -12,7 +12,8 @@ from ...rules.memory import health_memory, rewind_memory
 from ...rules.model import Observation, upstream_of
 from ...rules.startup.bootstrap import clone_sources
 from . import _daily_limit
-from ._examination import Postponed, choose_disposal
+from ._examination import choose_disposal
+from ._rules import Postponed
 
 
 def rebuild(

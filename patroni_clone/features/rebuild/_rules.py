@@ -1,16 +1,71 @@
-"""Decides whether the state of the cluster permits the rebuild of this standby."""
+"""Decides whether this standby is rebuilt, and what happens to its old data. The functions are pure."""
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable
+from enum import Enum, auto
+
+from msgspec import Struct
 
 from ...domain.cluster import Member
+from ...domain.kept_data import UNCOMPARED, Disposal
 from ...domain.model import PeerAnswer, PgState, RemotePosition
+from ...domain.values import parse_int
 from ...rules import data_version
 from ...rules.model import Observation
 
 CLAIM = "rebuilding"
 """The field of the member key with which a member announces its rebuild, from before its beginning until its end."""
+KEPT_REASON = "no other standby was streaming when its rebuild began"
+WAL_HEADERS = struct.Struct("=16xI20xI4xQ")
+"""`xlp_rem_len` of a segment's first page, and `xl_tot_len` and `xl_prev` of its first record."""
+
+
+class Postponed(Exception):
+    """The standby is not rebuilt now. The message is a clause that can follow "because"."""
+
+
+class Step(Enum):
+    """What the feature does after a cycle."""
+
+    WITHDRAW = auto()
+    """Give up the claim, if there is one."""
+    REST = auto()
+    """No rebuild is wanted, so forget its obstacle too."""
+    RELEASE = auto()
+    """The server works, so also make the data that a rebuild has protected expendable."""
+    EXAMINE = auto()
+    WAIT = auto()
+    BEGIN = auto()
+
+
+class Evidence(Struct, frozen=True, kw_only=True):
+    """One finding about a standby whose upstream lacks a segment. No default prevents a rebuild."""
+
+    apply_delay: str = ""
+    restore_command: str = ""
+    """This setting and the delay are "?" if PostgreSQL cannot read them."""
+    archive_doubt: str = ""
+    note_error: str = ""
+    rebuilt_today: bool = False
+    wal_error: str | None = None
+    wal_was_reset: bool = False
+    unconfirmed_segment: str = ""
+    """The name of the segment, unless the primary has answered that it is gone."""
+
+
+def next_step(obs: Observation, *, enabled: bool, claimed_from: str | None, expired: bool) -> Step:
+    """Choose the step after a cycle. `claimed_from` names the primary that this member's claim was examined with."""
+    if obs.action:
+        return Step.WITHDRAW
+    if not (enabled and is_detached(obs)):
+        return Step.RELEASE if obs.server.running and (obs.server.receiving or obs.owner) else Step.REST
+    if claimed_from is None:
+        return Step.EXAMINE
+    if obstacle(obs) or obs.cluster.leader_name != claimed_from or expired:
+        return Step.WITHDRAW
+    return Step.BEGIN if has_turn(obs) else Step.WAIT
 
 
 def is_detached(obs: Observation) -> bool:
@@ -39,6 +94,48 @@ def obstacle(obs: Observation) -> str:
         if other.state == PgState.CREATING_REPLICA or (other.data.get(CLAIM) and other.name < obs.name):
             return f"{other.name} is being cloned"
     return ""
+
+
+def obstacle_in(evidence: Evidence) -> str:
+    """Return why the evidence forbids a rebuild, as a clause that can follow "because", or ''."""
+    if "?" in (evidence.apply_delay, evidence.restore_command):
+        return "PostgreSQL cannot read its configuration files"
+    if parse_int(evidence.apply_delay or "0", "ms") != 0:
+        return "it is a delayed standby"
+    if evidence.archive_doubt:
+        return evidence.archive_doubt
+    if evidence.note_error:
+        return f"the time of the rebuild cannot be recorded: {evidence.note_error}"
+    if evidence.rebuilt_today:
+        return "its last rebuild began less than a day ago"
+    if evidence.wal_error is not None:
+        return f"the primary's WAL cannot be read with the rewind credentials: {evidence.wal_error}"
+    if evidence.wal_was_reset:
+        return "pg_resetwal was run on the primary, which may therefore lack commits that this standby has"
+    if evidence.unconfirmed_segment:
+        return f"the primary may still have the segment {evidence.unconfirmed_segment}"
+    return ""
+
+
+def shows_reset(segment_start: bytes) -> bool:
+    """Return True if a WAL segment begins with a record that has no predecessor, as after pg_resetwal."""
+    continued, length, previous = WAL_HEADERS.unpack(segment_start.ljust(WAL_HEADERS.size, b"\0"))
+    return bool(length) and not (continued or previous)
+
+
+def disposal(
+    reason_to_keep: str, primary: RemotePosition | None, answers: Iterable[PeerAnswer], segment_end: int
+) -> tuple[str, Disposal]:
+    """Return why the old directory is kept, and for how long it is protected. Raises Postponed.
+
+    `reason_to_keep` says why the standby may have commits that the primary lacks, or is empty."""
+    if reason_to_keep:
+        raise Postponed(reason_to_keep)
+    if primary is None:
+        raise Postponed("the primary does not answer")
+    if another_streams(answers, primary, segment_end):
+        return UNCOMPARED, Disposal(expendable=True)
+    return KEPT_REASON, Disposal(superseded_at=(primary.timeline, segment_end))
 
 
 def has_turn(obs: Observation) -> bool:

@@ -6,15 +6,13 @@ have the only copy of the last commits, and the only consistent data."""
 from __future__ import annotations
 
 import os
-import struct
 
 from ...domain.model import Upstream
 from ...postgresql.copies.source_sessions import address
 from ...postgresql.server._logins import Logins
+from ._rules import WAL_HEADERS, shows_reset
 
 _SECONDS = 5.0
-_HEADERS = struct.Struct("=16xI20xI4xQ")
-"""`xlp_rem_len` of a segment's first page, and `xl_tot_len` and `xl_prev` of its first record."""
 _OLDEST_SEGMENT = """
 SELECT pg_catalog.pg_read_binary_file(%s || '/' || name, 0, %s, false)
 FROM (SELECT name FROM pg_catalog.pg_ls_dir(%s, false, false) AS name WHERE name ~ '^[0-9A-F]{24}$'
@@ -28,6 +26,5 @@ def was_reset(logins: Logins, primary: Upstream) -> bool:
     conn = {**address(primary, settings.rewind_login(logins.runtime.major)), "dbname": settings.database}
     directory = os.path.basename(settings.wal_dir)
     with logins.session(conn) as session:
-        [[content]] = session.query(_OLDEST_SEGMENT, [directory, _HEADERS.size, directory], timeout=_SECONDS)
-    continued, length, previous = _HEADERS.unpack(bytes(content).ljust(_HEADERS.size, b"\0"))
-    return bool(length) and not (continued or previous)
+        [[content]] = session.query(_OLDEST_SEGMENT, [directory, WAL_HEADERS.size, directory], timeout=_SECONDS)
+    return shows_reset(bytes(content))

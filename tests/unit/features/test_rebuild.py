@@ -8,12 +8,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import RemotePosition
+from patroni_clone.domain.kept_data import UNCOMPARED, Disposal
+from patroni_clone.domain.model import PgState, RemotePosition
 from patroni_clone.domain.restoring import Restore, RestorePlan
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.rebuild import _daily_limit, _rules
+from patroni_clone.features.rebuild._rules import Evidence, Postponed, Step
 from patroni_clone.postgresql.directory.sidecar_notes import stamp
+from patroni_clone.rules.model import RunningAction
 from tests.support.rules import POSITION, PRIMARY, STANDBY, cluster, member, observation, peer
 
 DETACHED = replace(STANDBY, receiving=False, replication_state=None)
@@ -80,6 +83,74 @@ def test_another_standby_counts_only_if_it_streams_past_the_gap(change) -> None:
     answer, primary = peer("n3", streaming=True, timeline=2), RemotePosition(2, False)
     assert _rules.another_streams([answer], primary, POSITION)
     assert not _rules.another_streams([replace(answer, **change)], primary, POSITION)
+
+
+CLAIMED = seen_by_n2(n2=CLAIMS)
+
+
+@pytest.mark.parametrize(
+    ("obs", "change", "step"),
+    [
+        (CLAIMED, {}, Step.BEGIN),
+        (CLAIMED, {"enabled": False}, Step.REST),
+        (CLAIMED, {"claimed_from": None}, Step.EXAMINE),
+        (CLAIMED, {"claimed_from": "n3"}, Step.WITHDRAW),
+        (CLAIMED, {"expired": True}, Step.WITHDRAW),
+        (seen_by_n2(), {}, Step.WAIT),
+        (replace(CLAIMED, dcs_error="timed out"), {}, Step.WITHDRAW),
+        (replace(CLAIMED, action=RunningAction("restart", 0)), {}, Step.WITHDRAW),
+        (replace(CLAIMED, server=replace(DETACHED, postmaster_alive=False)), {}, Step.REST),
+        (replace(CLAIMED, server=replace(STANDBY, state=PgState.STARTING)), {}, Step.REST),
+        (replace(CLAIMED, server=STANDBY), {}, Step.RELEASE),
+        (replace(CLAIMED, server=STANDBY), {"enabled": False}, Step.RELEASE),
+        (observation(DETACHED, cluster("n1")), {}, Step.RELEASE),
+    ],
+)
+def test_a_rebuild_begins_only_with_the_setting_and_a_valid_claim(obs, change, step) -> None:
+    assert _rules.next_step(obs, **{"enabled": True, "claimed_from": "n4", "expired": False} | change) is step
+
+
+@pytest.mark.parametrize(
+    ("evidence", "words"),
+    [
+        (Evidence(), ""),
+        (Evidence(apply_delay="0s", restore_command="pgbackrest"), ""),
+        (Evidence(apply_delay="?"), "cannot read its configuration"),
+        (Evidence(restore_command="?"), "cannot read its configuration"),
+        (Evidence(apply_delay="1h"), "delayed"),
+        (Evidence(archive_doubt="the archive is down"), "the archive is down"),
+        (Evidence(note_error="read-only"), "cannot be recorded"),
+        (Evidence(rebuilt_today=True), "less than a day"),
+        (Evidence(wal_error="denied"), "rewind credentials"),
+        (Evidence(wal_was_reset=True), "pg_resetwal"),
+        (Evidence(unconfirmed_segment="0A"), "may still have the segment 0A"),
+    ],
+)
+def test_each_doubt_prevents_a_rebuild(evidence, words) -> None:
+    found = _rules.obstacle_in(evidence)
+    assert words in found if words else not found
+
+
+@pytest.mark.parametrize(
+    ("continued", "length", "previous", "reset"),
+    [(0, 114, 0, True), (0, 114, POSITION, False), (80, 114, 0, False), (0, 0, 0, False)],
+)
+def test_only_a_first_record_without_a_predecessor_shows_a_reset(continued, length, previous, reset) -> None:
+    assert _rules.shows_reset(_rules.WAL_HEADERS.pack(continued, length, previous)) is reset
+
+
+@pytest.mark.parametrize(
+    ("why", "primary", "words"), [("it has diverged", RemotePosition(2, False), "diverged"), ("", None, "not answer")]
+)
+def test_data_that_the_primary_may_lack_are_not_replaced(why, primary, words) -> None:
+    with pytest.raises(Postponed, match=words):
+        _rules.disposal(why, primary, [peer("n3", streaming=True, timeline=2)], POSITION)
+
+
+def test_the_old_data_are_expendable_only_if_another_standby_streams() -> None:
+    answer, primary = peer("n3", streaming=True, timeline=2), RemotePosition(2, False)
+    assert _rules.disposal("", primary, [answer], POSITION) == (UNCOMPARED, Disposal(expendable=True))
+    assert _rules.disposal("", primary, [], POSITION) == (_rules.KEPT_REASON, Disposal(superseded_at=(2, POSITION)))
 
 
 @pytest.mark.parametrize(("hours", "reached"), [(23, True), (25, False), (-1, True), (-1000, False)])
