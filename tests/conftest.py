@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import gc
 import os
-import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, is_hypothesis_test, settings
+from hypothesis import HealthCheck, settings
 
-from tests import seeds, skips
+from tests import needs, quick, seeds, skips
 from tests.resume import Resume
 from tests.time_log import TimeLog
 
@@ -24,12 +23,6 @@ settings.register_profile(
     "shared", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True, derandomize=True
 )
 settings.load_profile("shared")
-
-# These start many programs, read the whole source, or load earlier releases.
-_SLOW_MODULES = re.compile(
-    r"tests/unit/(scripts/|features/setup/test_(maintenance|revisions)|postgresql/test_interrupted_operations"
-    r"|test_(daemon_cli|console|recorded_types|packaging)|.*test_released|.*_owners?\.py)"
-)
 
 # A shell (nohup, too) starts what runs in its background with these ignored, and every child would inherit that.
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
@@ -46,6 +39,10 @@ def _keep_test_variables() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--all", action="store_true", help="without a path, consider all tests and not only the quick ones"
+    )
+    parser.addoption("--list-needs", action="store_true", help="print what the tests need, and run none")
     parser.addoption("--cluster-version", help="the major version of PostgreSQL for tests/cluster, or 'system'")
     parser.addoption("--part", metavar="I/N", help="divide the modules and classes into N parts, and run part I")
     parser.addoption("--resume", type=Path, metavar="FILE", help="record the outcomes, and omit what has passed before")
@@ -53,10 +50,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     seeds.add_options(parser)
 
 
+@pytest.hookimpl(wrapper=True)  # xdist reads the options in the same hook.
+def pytest_cmdline_main(config: pytest.Config):
+    config.option.collectonly |= config.getoption("--list-needs")
+    quick.select(config)
+    return (yield)
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "ci(*subjects): CI runs this real scenario, for these DCS types or features")
     config.addinivalue_line("markers", "repeat: further seeds of the simulation, which only scripts/complete runs")
-    config.addinivalue_line("markers", "slow: the quick tests leave this unit test to CI")
+    config.addinivalue_line("markers", "slow: the quick tests leave this test to CI")
+    config.addinivalue_line("markers", "needs(*names): the test needs these entries of tests/needs.py")
+    config.pluginmanager.register(quick)
+    config.pluginmanager.register(needs)
+    if config.getoption("--list-needs"):
+        config.pluginmanager.register(needs.Listing())
     config.pluginmanager.register(seeds)
     if path := config.getoption("--resume"):
         config.pluginmanager.register(Resume(config, path))
@@ -76,18 +85,8 @@ def pytest_collection():
         gc.enable()
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare each worker of the quick tests the import of the slow modules."""
-    is_slow = _SLOW_MODULES.match(os.path.relpath(collection_path, config.rootpath))
-    return True if is_slow and config.getoption("markexpr") == "not slow" else None
-
-
-@pytest.hookimpl(tryfirst=True)  # The option -m must see the marker.
+@pytest.hookimpl(tryfirst=True)  # The parts must not depend on the options -k and -m.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in items:
-        is_property = item.nodeid.startswith("tests/unit/") and is_hypothesis_test(getattr(item, "obj", None))
-        if is_property or _SLOW_MODULES.match(item.nodeid):
-            item.add_marker(pytest.mark.slow)
     if part := config.getoption("--part"):
         number, count = map(int, part.split("/"))
         chosen = sorted({item.parent.nodeid for item in items})[number - 1 :: count]

@@ -372,7 +372,7 @@ need_tree() {
     mkdir "$new/src" "$new/bin" "$new/home"
     tar -C "$checkout" --exclude=./.git --exclude=__pycache__ --exclude='./.*_cache' --exclude=./.hypothesis \
         --exclude='*.egg-info' --exclude=./build --exclude=./dist --exclude=./site --exclude=./data \
-        --exclude=./demo-data -cf - . | tar -C "$new/src" --no-same-owner -xf -
+        --exclude=./demo-data --exclude-tag-all=pyvenv.cfg -cf - . | tar -C "$new/src" --no-same-owner -xf -
     key=$(cd "$new/src" && { printf '%s\n' "$venv" "$(account)"; find . -type f -print0 | sort -z |
         xargs -0 sha256sum; } | sha256sum | cut -c 1-12)
     tree=$cache/tree-$key

@@ -13,6 +13,7 @@ from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, ChangeConfig
 from tests.support.api import GivenNode, LivingNode, node_status, running
 from tests.support.certificates import CertificateAuthority
+from tests.support.programs import needed
 
 LOGIN = {"authentication": {"username": "admin", "password": "s:cret"}}
 
@@ -30,7 +31,7 @@ def ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
 def curl(*arguments: str) -> str:
     """What curl prints, without a configuration file and without proxies."""
     return subprocess.run(
-        ["curl", "-q", "--noproxy", "*", "-sS", "--max-time", "60", *arguments],
+        [needed("curl"), "-q", "--noproxy", "*", "-sS", "--max-time", "60", *arguments],
         capture_output=True, check=True, text=True,
     ).stdout  # fmt: skip
 
@@ -101,7 +102,7 @@ def test_client_certificates(
 
 def s_client(port: int, *arguments: str) -> tuple[int, str]:
     done = subprocess.run(
-        ["openssl", "s_client", "-connect", f"127.0.0.1:{port}", "-quiet", *arguments],
+        [needed("openssl"), "s_client", "-connect", f"127.0.0.1:{port}", "-quiet", *arguments],
         input=b"HEAD /primary HTTP/1.0\r\n\r\n", capture_output=True, timeout=60,
     )  # fmt: skip
     return done.returncode, done.stdout.decode()

@@ -20,6 +20,7 @@ import urllib3
 from tests.support.cluster import AUTHORIZATION, TestCluster, foreign_launcher, running_cluster
 from tests.support.etcd import etcdctl
 from tests.support.postgres import SUPERUSER
+from tests.support.programs import needed
 
 PROGRAMS = os.environ.get("PATRONI_TEST_REFERENCE", "")
 """The directory with the programs of Patroni 4.1.6, which `scripts/test` installs."""
@@ -173,7 +174,7 @@ class Comparison:
 @contextmanager
 def beside_patroni(expected: Callable[[Difference], bool], **settings: Any) -> Iterator[Comparison]:
     """Two clusters of `n1` and `n2` that are not started yet. `settings` are those of `TestCluster`."""
-    assert os.access(f"{PROGRAMS}/patroni", os.X_OK), "Patroni is not installed. Run this test with scripts/test"
+    needed(f"{PROGRAMS}/patroni")
     settings = {"etcd": True, "count": 2, "plain": True, **settings}
     with running_cluster(**settings) as patroni, running_cluster(**settings) as ours:
         yield Comparison([Side(patroni, patroni=True), Side(ours, patroni=False)], expected)

@@ -12,6 +12,8 @@ from selenium import webdriver
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 
+from tests.support.programs import needed
+
 # It talks to nobody but the page: no updates, no lists, no synchronization.
 FLAGS = (
     "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
@@ -25,10 +27,8 @@ def browser() -> Iterator[webdriver.Chrome]:
     """A browser with an empty profile, which is removed with it. `get_log("browser")` tells what its console says."""
     profile = Path(tempfile.mkdtemp(prefix="pc-browser-"))
     options = Options()
-    program = shutil.which("chromium") or shutil.which("chromium-browser")
-    assert program, "chromium is not installed"
-    driver_program = shutil.which("chromedriver")
-    assert driver_program, "chromedriver is not installed"  # Selenium would try to download one.
+    program = shutil.which("chromium") or needed("chromium-browser")
+    driver_program = needed("chromedriver")  # Selenium would try to download one.
     options.binary_location = program
     for flag in (*FLAGS, f"--user-data-dir={profile}"):
         options.add_argument(flag)

@@ -21,8 +21,7 @@ from patroni_clone.dcs.consul import Consul
 from patroni_clone.domain.timing import Timing
 from tests.support.etcd import LONG_TIMEOUTS, wait_stopped, wait_until
 from tests.support.ports import free_ports
-
-CONSUL = shutil.which("consul") or "/usr/bin/consul"
+from tests.support.programs import needed
 
 
 class ConsulServer:
@@ -104,7 +103,7 @@ class ConsulServer:
 
     def start(self) -> None:
         """Begin to run; see `wait_ready`."""
-        command = [*self.launcher, CONSUL, "agent", "-config-file", str(self._directory / "config.json")]
+        command = [*self.launcher, needed("consul"), "agent", "-config-file", str(self._directory / "config.json")]
         command += [] if self._lasting else ["-dev"]
         with (self._directory / "log").open("ab") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=log)

@@ -24,11 +24,12 @@ import urllib3
 from patroni_clone.dcs import Dcs, OnChange, create_dcs
 from patroni_clone.domain.timing import Timing
 from tests.support.ports import free_ports
+from tests.support.programs import needed
 
 QUICK = Timing(ttl=10, loop_wait=1, retry_timeout=3)
 LONG_TIMEOUTS = Timing(ttl=60, loop_wait=10, retry_timeout=20)
 """For clients whose requests succeed: on a busy machine a thread or a server may stand still for seconds."""
-ETCD = shutil.which("etcd") or "/usr/bin/etcd"
+ETCD = shutil.which("etcd") or "etcd"
 RELEASES = ("etcd", "etcd-trixie", "etcd-sid")
 """Program names of the installed etcd and of those of later Debian releases, which scripts/test unpacks."""
 
@@ -119,7 +120,14 @@ class EtcdServer:
     def start(self) -> None:
         """Begin to run; see `wait_ready`."""
         url = f"{'https' if self.tls else 'http'}://{self.host}:{self.port}"
-        command = [*self.launcher, self.program, "--name", self.name, "--data-dir", str(self._directory / self.name)]
+        command = [
+            *self.launcher,
+            needed(self.program),
+            "--name",
+            self.name,
+            "--data-dir",
+            str(self._directory / self.name),
+        ]
         command += ["--listen-client-urls", url, "--advertise-client-urls", url]
         command += ["--listen-peer-urls", self._peer, "--initial-advertise-peer-urls", self._peer]
         command += ["--initial-cluster", self.cluster, "--log-level", "error", "--listen-metrics-urls"]
@@ -179,7 +187,7 @@ class EtcdServer:
         assert self._process is not None
         pid = self._process.pid
         calls = ("-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:delay_enter=100000000")
-        tracer = subprocess.Popen(["strace", "-f", "-qq", "-o", "/dev/null", *calls, "-p", str(pid)])
+        tracer = subprocess.Popen([needed("strace"), "-f", "-qq", "-o", "/dev/null", *calls, "-p", str(pid)])
 
         def traced() -> bool:
             threads = Path(f"/proc/{pid}/task").glob("*/status")
@@ -290,7 +298,7 @@ def leader_and_follower(servers: Sequence[EtcdServer]) -> tuple[EtcdServer, Etcd
 def etcdctl(server: EtcdServer, *arguments: str, text: str = "") -> str:
     """Run etcdctl against one server, with `text` as its standard input; its output."""
     timeouts = ("--dial-timeout", "50s", "--command-timeout", "50s")  # it has 2 s to connect and log in, else
-    command = ["etcdctl", *server.endpoint_options, *timeouts, *arguments]
+    command = [needed("etcdctl"), *server.endpoint_options, *timeouts, *arguments]
     environment = {"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin:/usr/local/bin"}
     done = subprocess.run(command, env=environment, capture_output=True, input=text, text=True, timeout=60, check=True)
     return done.stdout
@@ -385,7 +393,15 @@ class EtcdFixture:
 
     def write_raw(self, key: str, value: bytes, scope: str = "batman") -> None:
         """Put bytes past the contract, as a careless person does with the DCS's own tool."""
-        command = ["etcdctl", "--endpoints", self.server.address, "--dial-timeout", "50s", "--command-timeout", "50s"]
+        command = [
+            needed("etcdctl"),
+            "--endpoints",
+            self.server.address,
+            "--dial-timeout",
+            "50s",
+            "--command-timeout",
+            "50s",
+        ]
         command += ["put", f"{self.namespace}/{scope}/{key}"]
         environment = {"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin:/usr/local/bin"}
         subprocess.run(command, input=value, env=environment, stdout=subprocess.DEVNULL, timeout=60, check=True)

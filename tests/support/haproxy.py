@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +13,7 @@ import psycopg2
 from tests.support.cluster import SUPERUSER, TestCluster
 from tests.support.poolers import haproxy_sample
 from tests.support.ports import free_ports
+from tests.support.programs import needed
 
 
 @dataclass(frozen=True)
@@ -36,7 +35,7 @@ def haproxy(cluster: TestCluster, edit: Callable[[str], str] = str) -> Iterator[
         assert count == 1
     file = cluster.where / "haproxy.cfg"
     file.write_text(edit(text))
-    program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin") or "haproxy"
+    program = needed("haproxy")
     with open(cluster.where / "haproxy.log", "wb") as log:
         process = subprocess.Popen([program, "-db", "-f", str(file)], stdout=log, stderr=log)
     try:

@@ -28,6 +28,7 @@ from .cluster import TestCluster
 from .etcd import etcdctl
 from .ports import free_ports
 from .postgres import SUPERUSER, bin_dir
+from .programs import needed
 from .setup_cluster import SetupCluster
 
 EXTRAS = Path(__file__).parents[2] / "extras"
@@ -79,10 +80,6 @@ def _process(log: Path, *argv: str) -> Iterator[subprocess.Popen[bytes]]:
         process.wait()
 
 
-def _program(name: str) -> str:
-    return shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") or name
-
-
 def haproxy_sample(cluster: TestCluster) -> str:
     """Return the shipped configuration for these members, with TLS if they have it. Only root could change the user."""
     text = re.sub(r"    (user|group) haproxy\n", "", (EXTRAS / "haproxy.cfg").read_text())
@@ -111,7 +108,7 @@ def haproxy(cluster: TestCluster) -> Iterator[int]:
             return not any(run_sql(ports[0], "SELECT pg_is_in_recovery()") for _ in range(4))
         return False
 
-    with _process(file.with_suffix(".log"), _program("haproxy"), "-db", "-f", str(file)):
+    with _process(file.with_suffix(".log"), needed("haproxy"), "-db", "-f", str(file)):
         cluster.wait(routes_to_primary, 60, "HAProxy")
         yield ports[0]
 
@@ -187,7 +184,7 @@ def pgbouncer(
     for key, value in {"listen_addr": "127.0.0.1", "listen_port": port, **settings}.items():
         text = re.sub(rf"(?m)^{key} = .*\n", "", text) + f"{key} = {value}\n"
     file.write_text(text)
-    with _process(directory / "output", _program(program), "--quiet", str(file)) as process:
+    with _process(directory / "output", needed(program), "--quiet", str(file)) as process:
         running = PgBouncer(name, port, directory, process, to is None)
         wait_until(running.responds, 30, f"PgBouncer; see {directory}")
         yield running

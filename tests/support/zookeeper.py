@@ -15,11 +15,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from patroni_clone.dcs import DcsSettings, OnChange
 from patroni_clone.dcs.zookeeper import ZooKeeper
 from patroni_clone.domain.timing import Timing
 from tests.support.etcd import LONG_TIMEOUTS, wait_stopped, wait_until
 from tests.support.ports import free_ports
+from tests.support.programs import needed
 
 _JAVA = ("java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto")
 _OTHER = os.environ.get("PATRONI_TEST_STORES", "")
@@ -80,6 +83,9 @@ class ZooKeeperServer:
 
     def start(self) -> None:
         """Begin to run; see `wait_ready`."""
+        needed("java")
+        if not Path(f"{_OTHER}/usr/share/java/zookeeper.jar").exists():
+            pytest.skip("ZooKeeper is not installed")
         command = [
             *self.launcher,
             *_JAVA,

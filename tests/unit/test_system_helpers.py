@@ -14,6 +14,7 @@ from patroni_clone.system.backoff import Backoff
 from patroni_clone.system.files import memory_file, replace_file, replacing
 from patroni_clone.system.log_once import LogOnce
 from patroni_clone.system.tls import client_context
+from tests.support.programs import needed
 
 logger = logging.getLogger("test.once")
 
@@ -105,6 +106,7 @@ def test_the_verification_of_a_client_context() -> None:
 
 
 def test_a_client_context_trusts_only_its_ca_and_never_prompts_for_a_password(tmp_path: Path) -> None:
+    needed("openssl")
     command = "openssl req -x509 -newkey ed25519 -subj /CN=test -passout pass:secret -keyout key -out cert"
     subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
     cert, key = str(tmp_path / "cert"), str(tmp_path / "key")

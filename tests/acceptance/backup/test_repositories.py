@@ -15,7 +15,7 @@ from tests.support.etcd import etcdctl
 from tests.support.postgres import SUPERUSER
 from tests.support.s3 import PASSPHRASE, SECRET_KEY, S3Server, s3_server
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.needs("s3"), pytest.mark.timeout(600)]
 
 
 def test_a_table_in_a_tablespace_is_restored() -> None:

@@ -12,7 +12,7 @@ from tests.support.backup import backed_up_cluster
 from tests.support.s3 import PASSPHRASE, SECRET_KEY, s3_server
 from tests.support.setup_directory import CREATE, USER, install_files, read, run
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.needs("s3"), pytest.mark.timeout(600)]
 
 
 def test_an_encrypted_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

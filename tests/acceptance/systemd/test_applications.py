@@ -11,7 +11,7 @@ from tests.support.book import shell_blocks
 from tests.support.drivers import ADDRESS, CLIENTS, DRIVERS, Applications, await_commits, recipe
 from tests.support.systemd import Machine, Machines, on_all
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = [pytest.mark.needs("drivers"), pytest.mark.timeout(1500)]
 needs_drivers = pytest.mark.skipif(not DRIVERS.exists(), reason="scripts/test has not fetched the drivers")
 
 OTHER, OPERATORS = "10.0.0.11", "10.0.0.9"

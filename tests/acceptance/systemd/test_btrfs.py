@@ -11,6 +11,8 @@ from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_director
 from patroni_clone.system.free_space import disk_space
 from tests.support.postgres import member_config, settings_of
 
+pytestmark = pytest.mark.needs("btrfs")
+
 
 @pytest.fixture
 def disk(tmp_path):

@@ -15,6 +15,7 @@ from tests.support.systemd import Machines, on_all
 from tests.support.systemd_site import PSQL
 
 pytestmark = [
+    pytest.mark.needs("default-clients"),
     pytest.mark.timeout(1500),
     pytest.mark.skipif(not (DRIVERS / "django").exists(), reason="scripts/test has not fetched the drivers"),
 ]

@@ -22,6 +22,8 @@ from tests.support.life.operations import OPERATIONS
 from tests.support.released import released_tree
 from tests.support.systemd import PACKAGE, Machine, Machines, on_all
 
+pytestmark = pytest.mark.needs("released-packages", "newer-servers")
+
 _KEPT = "find /var/lib/postgresql/batman -path '*.kept-*' -type f | sort | xargs -r cksum | cut -d/ -f1,7-"
 """A major upgrade moves the kept directories, so the paths omit the version's directory."""
 _LOGIN = "dbname=shop user=shop password=robin sslmode=verify-full sslrootcert=/share/ca.pem"

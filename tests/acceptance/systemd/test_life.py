@@ -18,6 +18,8 @@ from tests.support.life.move import HBA_FILE, LOCALE, MovedCluster
 from tests.support.life.plan import COMPLETE_LIVES, Plan
 from tests.support.systemd import Machine, Machines
 
+pytestmark = pytest.mark.needs("newer-servers")
+
 LONG_LIVES = os.environ.get("PATRONI_TEST_LIVES") or COMPLETE_LIVES
 ROUTINE = re.compile("no action|Lock owner|(postgres|patroni)@shop (LOG|DETAIL|STATEMENT|ANWEISUNG)")
 

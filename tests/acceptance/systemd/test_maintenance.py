@@ -15,7 +15,7 @@ from tests.support.systemd import Machine, Machines, on_all
 from tests.support.systemd_site import Site
 from tests.support.versions import BINARIES
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.needs("newer-servers"), pytest.mark.timeout(900)]
 
 HOSTS = "host=10.0.0.1,10.0.0.2,10.0.0.3 target_session_attrs=read-write"
 SHOP = "user=shop password=robin dbname=postgres sslmode=verify-full sslrootcert=/root/ca.pem connect_timeout=10"

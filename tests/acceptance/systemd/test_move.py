@@ -9,6 +9,8 @@ from tests.support.life.cluster import blocks, build_template
 from tests.support.life.move import PAGE, MovedCluster
 from tests.support.systemd import Machines
 
+pytestmark = pytest.mark.needs("newer-servers")
+
 WRITER = f"""
 while sleep 0.3; do
     /usr/lib/postgresql/*/bin/psql -XAtq "host=$1 dbname=shop user=shop password=robin {TIMEOUTS}" \\

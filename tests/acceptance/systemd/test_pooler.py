@@ -11,7 +11,7 @@ from tests.support.life.cluster import Cluster, blocks, build_template
 from tests.support.life.operations import OPERATIONS
 from tests.support.systemd import Machines
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.needs("newer-servers"), pytest.mark.timeout(1200)]
 
 _THINK_MS = 500
 _SCRIPT = f"\\sleep {_THINK_MS} ms\nBEGIN;\nINSERT INTO pooled VALUES (:client_id);\n\\sleep 10 ms\nCOMMIT;\n"

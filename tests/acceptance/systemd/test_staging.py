@@ -12,7 +12,7 @@ from tests.support.s3 import HOST, SECRET_KEY, S3Server, s3_server
 from tests.support.systemd import Machine, Machines, on_all
 from tests.support.systemd_site import PSQL, Site, primary
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.needs("s3"), pytest.mark.timeout(1800)]
 
 SWITCH = "10.0.0.254"
 ROWS = "SELECT string_agg(name, ',' ORDER BY name) FROM who"

@@ -20,6 +20,8 @@ from tests.support.life.cluster import build_template, in_parallel, missing_prog
 from tests.support.life.ledger import Ledger
 from tests.support.systemd import Machine, Machines
 
+pytestmark = pytest.mark.needs("newer-servers")
+
 EAST, WEST = "patroni-setup", "west"
 """The setup directories."""
 CREATE_EAST = (

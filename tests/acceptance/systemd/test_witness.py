@@ -11,7 +11,7 @@ from tests.support.life.cluster import blocks, in_parallel
 from tests.support.machine_writer import MachineWriter
 from tests.support.systemd import INSTALL_POSTGRESQL, INSTALL_SSH, PACKAGE, Machine, Machines
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = [pytest.mark.needs("newer-servers"), pytest.mark.timeout(1500)]
 
 _OWN_SERVER = """
 runuser -u postgres -- psql -XAtc 'SELECT pg_postmaster_start_time(), pg_conf_load_time()'

@@ -24,6 +24,7 @@ from patroni_clone.features.setup import bundle, certificates, configuration
 from patroni_clone.features.setup.installing import trust
 from patroni_clone.features.setup.plan import SetupError
 from tests.support.book import TOP
+from tests.support.programs import needed
 from tests.support.setup_directory import CREATE, DIRECTORY, MEMBERS, files, install_files, read, run, secrets
 
 
@@ -53,7 +54,7 @@ def test_a_bundle_has_only_its_own_key() -> None:
 
 def test_openssl_accepts_the_certificates_in_strict_mode() -> None:
     run(*CREATE, "--alt-name", "db.example.com")
-    verify = ["openssl", "verify", "-x509_strict", "-CAfile", DIRECTORY / "ca.pem"]
+    verify = [needed("openssl"), "verify", "-x509_strict", "-CAfile", DIRECTORY / "ca.pem"]
     for options, code in (
         (("-purpose", "sslserver", "-verify_ip", "192.0.2.11"), 0),
         (("-purpose", "sslclient", "-verify_hostname", "db.example.com"), 0),
