@@ -18,9 +18,10 @@ from tests.released.record import RAFT, VOTER
 from tests.support.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.ports import given_port
 from tests.support.raft import section
+from tests.support.released import releases_since
 
 
-@pytest.fixture(params=["pre-1.0", "1.0.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
+@pytest.fixture(params=["pre-1.0", "1.0.0", *releases_since("1.2.0")])
 def files(request: pytest.FixtureRequest) -> Path:
     return Path(__file__).parents[1] / "released" / str(request.param) / "raft"
 

@@ -25,9 +25,9 @@ from patroni_clone.replay import journals, replay
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.model import Memory
 from patroni_clone.rules.steps import Decision, Reason, Remember
+from tests.support.released import releases_since
 
 RELEASED = Path(__file__).parents[1] / "released"
-COMMITS = ("pre-1.0", "1.0.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0")
 RECORDINGS = [f"n{number}.{kind}" for number in (1, 2, 3) for kind in ("flight", "idle", "journal")]
 ADDRESSES = ("listen", "connect_address")
 DECIDES_OTHERWISE: dict[str, str] = {}
@@ -42,6 +42,7 @@ class Run(NamedTuple):
     optime: int
     slot_of_n3: int
     first_port: int
+    version: tuple[int, ...] = (4, 1, 5)
 
 
 RUNS = {
@@ -51,10 +52,11 @@ RUNS = {
     "1.3.0": Run("7724295260489578105", (100761952, 100762408), 100762864, 100762864, 23726),
     "1.4.0": Run("7724657067589376185", (100762008, 100762408), 100762864, 100762408, 30142),
     "1.5.0": Run("7725403452587575057", (100761952, 100762352), 100762808, 100762808, 29530),
+    "1.6.0": Run("7726008607727255841", (100761952, 100762352), 100762808, 100762808, 28411, (4, 1, 6)),
 }
 
 
-@pytest.fixture(params=COMMITS)
+@pytest.fixture(params=["pre-1.0", "1.0.0", *releases_since("1.2.0")])
 def files(request: pytest.FixtureRequest) -> Path:
     return RELEASED / str(request.param) / "etcd"
 
@@ -147,7 +149,7 @@ def test_the_keys_after_a_failover_are_read(files: Path) -> None:
     assert (view.failover, view.sync.voters) == (None, ("n1",))
     assert view.failsafe == {f"n{i}": f"http://127.0.0.1:{run.first_port - 1 + 2 * i}/patroni" for i in (1, 2, 3)}
     assert [(m.name, m.role, m.state, m.timeline, m.lsn, m.version) for m in view.members] == [
-        (f"n{i}", role, "running", 3, run.optime, (4, 1, 5))
+        (f"n{i}", role, "running", 3, run.optime, run.version)
         for i, role in enumerate(("replica", "primary", "replica"), 1)
     ]
     assert view.members[0].conn_kwargs == {"host": "127.0.0.1", "port": run.first_port, "dbname": "postgres"}
@@ -208,7 +210,7 @@ def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None
     assert journals(paths) == sorted(written, key=lambda entry: entry["time"])
 
 
-@pytest.mark.parametrize("release", ["1.0.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
+@pytest.mark.parametrize("release", ["1.0.0", *releases_since("1.2.0")])
 def test_status_and_upgrade_keys_are_written_back_whole(release: str) -> None:
     """`tests/released/record_simulated.py` collected these values, which cover upgrades and standby clusters."""
     lines = (RELEASED / release / "simulated.keys.jsonl").read_text().splitlines()
