@@ -12,6 +12,7 @@ import shlex
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import redirect_stdout
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -28,7 +29,8 @@ def subjects() -> set[str]:
     return {*BACK_ENDS, *(file.parent.name for file in Path(features.__file__).parent.glob("*/__init__.py"))}
 
 
-def collect(arguments: Sequence[str]) -> Tests:
+@cache  # Some runs differ only in their environment.
+def collect(*arguments: str) -> Tests:
     found: dict[str, Sequence[str] | None] = {}
 
     class Recorder:
@@ -63,9 +65,10 @@ def mistakes(tests: Tests, in_ci: set[str], in_complete: set[str], required: Ite
 
 def main(runs: str) -> int:
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    tests, in_ci, in_complete = collect(["tests"]), set[str](), set[str]()
+    tests, in_ci, in_complete = collect("tests"), set[str](), set[str]()
     for name, *arguments in map(shlex.split, runs.splitlines()):
-        (in_ci if name == "ci" else in_complete).update(collect(arguments))
+        (in_ci if name == "ci" else in_complete).update(collect(*arguments))
+    collect()  # This fails if tests/quick.py names a test that no longer exists.
     found = list(mistakes(tests, in_ci, in_complete, subjects()))
     print(*found, f"Of {len(tests)} tests, CI runs {len(in_ci)} and scripts/complete {len(in_complete)}.", sep="\n")
     return 1 if found else 0

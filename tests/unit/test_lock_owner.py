@@ -21,6 +21,7 @@ def test_only_the_leader_lock_module_uses_the_lock_operations_of_the_dcs() -> No
     uses = {
         (path.relative_to(PACKAGE).as_posix(), node.attr)
         for path in sources
+        if any(map(path.read_text().count, OPERATIONS | RELEASED_OPERATIONS))  # Parsing takes much longer.
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and node.attr in OPERATIONS | RELEASED_OPERATIONS
     }

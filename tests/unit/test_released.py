@@ -10,6 +10,7 @@ import os
 import shutil
 import signal
 import subprocess
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,8 @@ REORDERED = {
 TWO_FORMS = {"patroni_clone.postgresql.logical_slots": "LogicalSlots", "patroni_clone.watchdog.guardian": "report"}
 """Callables that accept the positional arguments of both releases. The tests below call each form."""
 
+offered_now = cache(offered)  # Each module is compared with several releases.
+
 
 def faults_of(before: list[str] | None, now: list[str] | None, *, check_order: bool = True) -> list[str]:
     """Return what breaks a call that was valid for the signature `before`."""
@@ -68,7 +71,7 @@ def faults_of(before: list[str] | None, now: list[str] | None, *, check_order: b
 def test_every_released_module_offers_what_it_did(release: str, path: str) -> None:
     module = importlib.import_module(path)
     assert module is importlib.import_module(MODULES.get(path, path))
-    now = offered(module, imported=True)  # what has moved may be imported at its former place
+    now = offered_now(module, imported=True)  # what has moved may be imported at its former place
     any_order = (REORDERED | TWO_FORMS).get(path) if release == "pre-1.0" else None
     faults = {
         name: faults_of(before, now[name], check_order=name != any_order) if name in now else ["it was removed"]

@@ -410,7 +410,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run(sys.executable, "-m", "venv", "--without-pip", where / "venv")
     put = run(
         *(sys.executable, "-m", "pip", "--python", where / "venv" / "bin" / "python", "install", "--quiet"),
-        *("--no-deps", "--no-index", wheel),
+        *("--no-deps", "--no-index", "--no-compile", wheel),
     )
     assert put.returncode == 0, put.stderr
     (packages,) = (where / "venv" / "lib").glob("python*/site-packages")
