@@ -88,8 +88,13 @@ def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
         members = [m for m in members if m.name == request.candidate]
     elif exclude:
         members = [m for m in members if m.name != exclude]
-    forced = request and request.candidate and not request.leader
-    return [m for m in members if forced or not _eligibility.is_outside_sync(obs, m.name)]
+    return [m for m in members if _forced_candidate(obs) or not _eligibility.is_outside_sync(obs, m.name)]
+
+
+def _forced_candidate(obs: Observation) -> str | None:
+    """Return the candidate of a manual failover, with which the operator accepts the loss of commits."""
+    request = requested(obs.cluster)
+    return request.candidate if request and not request.leader else None
 
 
 def check_candidates(
@@ -231,7 +236,7 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
         text = f"Member {member.name} is {problem}"
         return Reason(Code.MEMBER, text, member.name, warning=True), f"{member.name} is {problem}"
     answer = obs.answers.peers[member.name]
-    if left_behind(obs, answer):
+    if left_behind(obs, answer) and member.name != _forced_candidate(obs):
         text = f"{member.name} is on timeline {answer.timeline}, which has ended, so its position does not count"
         return _exclude(Code.TIMELINE, member, text, answer.timeline, obs.server.timeline)
     if at_least is not None:
