@@ -221,6 +221,9 @@ def _verify_found_lock(obs: Observation) -> Decision:
             return _postpone(obs, done(REPLAYING, reasons=(doubt,)))
         text = "released leader key voluntarily because another member may have commits that this one lacks"
         return done(text, *sync.restore_previous(obs), sync.release_step(obs), reasons=(doubt,))
+    if outdated_dcs.may_hide_last_leader(obs):  # The election waits for members that start later.
+        text = "released leader key voluntarily because the keys in the DCS are outdated"
+        return done(text, *sync.restore_previous(obs), sync.release_step(obs))
     ahead = positions.check_lock_holder(obs)
     since = obs.now if obs.memory.promotion.postponed_since is None else obs.memory.promotion.postponed_since
     replays = ahead is not None and ahead.test == Code.POSITION and obs.server.replaying

@@ -11,7 +11,7 @@ from ..model import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import Reason
-from . import clean_stop, history, wording
+from . import clean_stop, history, outdated_dcs, wording
 from .precedence import patience
 
 _LEASES_OF_A_RECOVERY = 3.0  # This is a multiple of ttl.
@@ -25,8 +25,6 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
     left, since = patience(obs), obs.memory.election.unlocked_since
     if obs.sync_active or remote.configured(obs) or since is None:
         return None
-    if not _followed_nobody(obs):
-        return _wait_for_known_wal(obs, polled, left) if left > 0 else None
     for member in polled:
         recovery = since + _recovery_seconds(obs, member) - obs.now
         if recovery > 0:
@@ -34,7 +32,7 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
             return Reason(Code.POSITION, text, member.name)
     if left <= 0:
         return None
-    late = _seconds_for_late_members(obs, since, left)
+    late = _seconds_for_late_members(obs, since, left) if _followed_nobody(obs) else 0.0
     if late <= 0:
         return _wait_for_known_wal(obs, polled, left)
     text = "This server was a standby, and has not followed a leader since its start. Waiting for up to"
@@ -86,7 +84,9 @@ def _followed_nobody(obs: Observation) -> bool:
     """Return True if this server started as a standby and has not followed a leader since.
 
     Return False if the DCS shows who has all WAL, because this member was the last leader or that leader stopped
-    cleanly."""
+    cleanly. Outdated keys show neither."""
+    if outdated_dcs.may_hide_last_leader(obs):
+        return not obs.memory.election.in_touch
     led = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
     if not obs.memory.recovery.was_standby or led or clean_stop.last(obs) is not None:
         return False
@@ -97,14 +97,22 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     """Return how long to wait for the member to recover and report its position.
 
     A standby that replays its own WAL gets as much time as a crashed primary that keeps the lock. The wait for a former
-    primary whose server is down is limited too, because it may never start."""
-    answer = obs.answers.peers.get(member.name)
+    primary whose server is down is limited too, because it may never start.
+
+    A standby that has followed the last primary waits only for that member, and only after a pause. Without the pause,
+    the primary would have kept the lock during its recovery."""
+    answer, memory = obs.answers.peers.get(member.name), obs.memory.election
     if answer is None or obs.cluster.member(member.name) is None:
         return 0.0
-    if answer.replaying:
-        return float(obs.dynamic.primary_start_timeout)
-    down = member.role == Role.DEMOTED and not member.trouble and comes_back(answer)
-    return _LEASES_OF_A_RECOVERY * obs.dynamic.timing.ttl if down else 0.0
+    was_primary = member.role == Role.DEMOTED or member.name == memory.note.leader
+    # If the member key still shows a running server, the whole machine has failed.
+    down = comes_back(answer) and (member.role == Role.DEMOTED or not member.running)
+    recovers = was_primary and not member.trouble and (down or answer.replaying)
+    seconds = _LEASES_OF_A_RECOVERY * obs.dynamic.timing.ttl if recovers else 0.0
+    if _followed_nobody(obs):
+        return obs.dynamic.primary_start_timeout if answer.replaying else seconds
+    resumed = memory.free_after_pause and clean_stop.last(obs) is None
+    return min(seconds, obs.dynamic.primary_start_timeout) if resumed else 0.0
 
 
 def _published_more(obs: Observation, member: Member) -> bool:

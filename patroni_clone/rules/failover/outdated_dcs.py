@@ -133,6 +133,12 @@ def wait_reason(obs: Observation) -> Reason | None:
     return Reason(Code.OUTDATED_DCS, text, holders[0], warning=True)
 
 
+def may_hide_last_leader(obs: Observation) -> bool:
+    """Return True if the keys are outdated, unless this member remembers that it was the primary after their time."""
+    memory = obs.memory.election
+    return obs.dcs_outdated and not (memory.dcs_behind and memory.note.leader == obs.name)
+
+
 def without_outdated_sync(obs: Observation) -> Observation | None:
     """Return the observation without `/sync` if the members' WAL decides the election instead, and otherwise None.
 
