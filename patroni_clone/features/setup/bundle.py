@@ -53,10 +53,12 @@ def repository_secrets(plan: Plan) -> tuple[SecretName, ...]:
     return tuple(name for name, is_needed in needed.items() if is_needed)
 
 
-def format_for(plan: Plan) -> Literal[1, 2]:
-    """Return the format of a plan's bundles. Releases before 1.4.0 refuse format 2.
+def format_for(plan: Plan) -> Literal[1, 2, 3]:
+    """Return the format of a plan's bundles. Releases before 1.4.0 refuse format 2, and those up to 1.6.0 format 3.
 
     They would otherwise ignore what they do not know, and for example run initdb instead of copying the source."""
+    if any(plan.etcd_peer_host(each) != each.host for each in (*plan.etcd_servers, *plan.former_members)):
+        return 3
     return 2 if plan.follow or plan.witness or plan.other_site or plan.pooler else 1
 
 
@@ -64,7 +66,7 @@ class Bundle(Struct, frozen=True, kw_only=True):
     """The content of a bundle. `warning` tells a reader that the file holds secrets."""
 
     warning: str = "This file contains the cluster's passwords and a private key. Delete it after installing it."
-    format: Literal[1, 2] = 1
+    format: Literal[1, 2, 3] = 1
     name: str
     plan: Plan
     ca: str

@@ -210,6 +210,8 @@ class Plan(Struct, frozen=True):
     pooler: Pooler | None = None
     locale: str = ""
     """The locale for initdb, or `auto`. It is empty after a move, in a copy, and in plans of earlier releases."""
+    etcd_peers_by_ip: bool = False
+    """The servers of the new etcd reach each other without DNS. One that an earlier release has created uses `host`."""
 
     @property
     def pending_follow(self) -> Follow | None:
@@ -240,8 +242,12 @@ class Plan(Struct, frozen=True):
     def api_url(self, member: Member) -> str:
         return f"https://{join_host_port(member.host, self.ports.rest)}"
 
+    def etcd_peer_host(self, member: Member) -> str:
+        """etcd looks a name up when it forwards a lease's renewal, so a DNS outage would demote the primary."""
+        return member.ip if self.etcd_peers_by_ip else member.host
+
     def etcd_peer_url(self, member: Member) -> str:
-        return f"https://{join_host_port(member.host, self.ports.etcd_peer)}"
+        return f"https://{join_host_port(self.etcd_peer_host(member), self.ports.etcd_peer)}"
 
     def with_members(self, members: Iterable[Member]) -> Plan:
         """Return the plan for other members. If the new etcd is left with too few servers, further members get one."""

@@ -195,6 +195,11 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
         )
     if new.recoveries == old.recoveries and not (force or revisions.includes(new, old)):
         raise SetupError(f"The bundle would undo a change that {before.name} has installed. {_OUTDATED}")
+    if old.dcs == new.dcs and any(old.etcd_peer_host(each) != new.etcd_peer_host(each) for each in old.etcd_servers):
+        raise SetupError(
+            "The bundle would change the peer URLs of etcd, because another release has written the setup directory. "
+            f"Set etcd_peers_by_ip to {str(old.etcd_peers_by_ip).lower()} in its plan, and run: patronictl setup renew"
+        )
     moves = (old.dcs, new.dcs) == ("raft", "new-etcd")
     etcd_ports = {"etcd": new.ports.etcd, "etcd_peer": new.ports.etcd_peer} if moves else {}
     fixed: dict[str, list[object]] = {

@@ -26,6 +26,7 @@ from msgspec import Struct, field
 
 from ....dcs.etcd3.wire import Message
 from ....domain.timing import Deadline
+from ....system.files import read_or_empty
 from ....system.tls import client_context
 from ....system.worker_pool import map_in_parallel
 from .. import configuration, probes
@@ -33,7 +34,7 @@ from ..bundle import Bundle
 from ..changes import Changes, entries, read_text
 from ..configuration import Layout
 from ..host import service
-from ..plan import RECOVER, Member, NeedsOtherMembers, SetupError
+from ..plan import RECOVER, Member, NeedsOtherMembers, Plan, SetupError
 from ..record import Record
 from . import trust
 
@@ -103,7 +104,7 @@ class EtcdServers:
         listed = self._read_list()
         for member in self._former():
             if self._find(listed, member):
-                click.echo(f"Would remove the etcd server at {member.host}.")
+                click.echo(f"Would remove the etcd server at {self._plan.etcd_peer_host(member)}.")
         if self._plan.runs_etcd(self._member) and not self._has_data():
             role = "a new server of the running etcd" if any(s.client_urls for s in listed) else "a new etcd"
             click.echo(f"Would write {self._layout.etcd_file}, for {role}.")
@@ -112,6 +113,9 @@ class EtcdServers:
         """Configure this machine's server, and with `start`, run it. With `alone`, it is the first of a new etcd."""
         if not self._plan.runs_etcd(self._member):
             return
+        if names := _names_from_dns(self._plan, read_or_empty("/etc/hosts")):
+            lines = "".join(f"\n  {server.ip} {server.host}" for server in names)
+            click.echo(f"Warning: etcd needs DNS, whose outage can demote the primary. Add to /etc/hosts:{lines}")
         if not self._is_running():
             self._configure(alone=alone)
             if not start:
@@ -216,18 +220,19 @@ class EtcdServers:
         for member in former:
             if self._find(listed, member) is None:
                 continue
+            host = self._plan.etcd_peer_host(member)
             if self._list_of(member) is not None:
                 raise SetupError(
-                    f"The etcd server of the former member {member.name} is still running at {member.host}. Run "
+                    f"The etcd server of the former member {member.name} is still running at {host}. Run "
                     f"systemctl disable --now {self._layout.etcd_unit} there, and repeat the command"
                 )
             self._require_majority(listed)
             listed = self._change("Remove", self._plan.etcd_peer_url(member))
-            click.echo(f"Removed the etcd server at {member.host}.")
+            click.echo(f"Removed the etcd server at {host}.")
 
     def _former(self) -> list[Member]:
-        hosts = {server.host for server in self._plan.etcd_servers}
-        return [member for member in self._plan.former_members if member.host not in hosts]
+        hosts = set(map(self._plan.etcd_peer_host, self._plan.etcd_servers))
+        return [member for member in self._plan.former_members if self._plan.etcd_peer_host(member) not in hosts]
 
     def _require_majority(self, listed: Sequence[_Listed]) -> None:
         voters = [server for server in listed if not server.learner]
@@ -243,7 +248,8 @@ class EtcdServers:
 
     def _list_of(self, server: Member) -> list[_Listed] | None:
         """Return a server's member list, or None. The peer port also answers while there is no majority."""
-        connection = HTTPSConnection(server.host, self._plan.ports.etcd_peer, timeout=_SECONDS, context=self._tls)
+        host = self._plan.etcd_peer_host(server)
+        connection = HTTPSConnection(host, self._plan.ports.etcd_peer, timeout=_SECONDS, context=self._tls)
         with closing(connection):
             try:
                 connection.request("GET", "/members")
@@ -291,6 +297,12 @@ class EtcdServers:
             except CallFailed as error:
                 return str(error)
         return ""
+
+
+def _names_from_dns(plan: Plan, hosts_file: str) -> list[Member]:
+    """Return the servers whose peer URL has a name that this content of /etc/hosts lacks."""
+    known = {name for line in hosts_file.lower().splitlines() for name in line.partition("#")[0].split()[1:]}
+    return [server for server in plan.etcd_servers if plan.etcd_peer_host(server) not in (server.ip, *known)]
 
 
 def _current_list(own: list[_Listed], others: Sequence[list[_Listed]]) -> list[_Listed]:

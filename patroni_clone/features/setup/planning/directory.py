@@ -434,8 +434,11 @@ def _as_successor(stored: Plan, plan: Plan) -> Plan:
     """Return the next revision, which also lists the machines that have left."""
     voters = {*stored.former_voters, *map(stored.voter, stored.machines)} - set(map(plan.voter, plan.machines))
     former = tuple(sorted(voters)) if plan.dcs == "raft" else ()
-    current = {(member.name, member.host) for member in plan.machines}
-    left = tuple(m for m in (*stored.former_members, *stored.machines) if (m.name, m.host) not in current)
+    if plan.dcs != stored.dcs:
+        plan = replace(plan, etcd_peers_by_ip=plan.dcs == "new-etcd")
+    current = {(m.name, m.host, plan.etcd_peer_host(m)) for m in plan.machines}
+    known = (*stored.former_members, *stored.machines)
+    left = tuple(m for m in known if (m.name, m.host, plan.etcd_peer_host(m)) not in current)
     return revisions.as_successor(stored, replace(plan, former_voters=former, former_members=left))
 
 

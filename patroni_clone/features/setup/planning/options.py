@@ -64,6 +64,7 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         etcd_urls=tuple(map(plans.parse_etcd_url, _words(options["etcd_url"]))),
         etcd_username=options["etcd_username"] or "",
         etcd_servers=(*members, *witnesses) if dcs == "new-etcd" else (),
+        etcd_peers_by_ip=dcs == "new-etcd",
         replication=options.get("replication") or "async",
         bin_dir=os.path.abspath(options["bin_dir"]) if options.get("bin_dir") else "",
         repository=repository.from_options(options),
