@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from urllib.parse import urlsplit
 
 from ..domain.cluster import Cluster
+from ..system._waits import waiting
 from ..system.addresses import MEMBER_NAMES, UnknownAddress, is_local, resolve
 from ..system.httpclient import CERTIFICATE_WANTED, WRONG_PASSWORD
 from ..system.threads import start_thread
@@ -45,7 +46,8 @@ class Access:
         self._settings = settings
         self._networks: tuple[Network, ...] = ()
         if settings.allowlist:
-            start_thread("allowlist", self._read_allowlist).join(RESOLVE_SECONDS)
+            with waiting():
+                start_thread("allowlist", self._read_allowlist).join(RESOLVE_SECONDS)
 
     def _read_allowlist(self) -> None:
         for entry in sorted(self._settings.allowlist, key=lambda e: _address(e.partition("/")[0]) is None):

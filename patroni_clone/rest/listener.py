@@ -29,7 +29,7 @@ _KEEPALIVE = (
 
 
 RETRY_SECONDS = 5.0
-_RELOAD_SECONDS = 2.0  # The DNS timeout during a reload. The HA loop waits for it, and must renew the leader lock.
+_RELOAD_SECONDS = 2.0  # The DNS timeout during a reload. The HA loop waits for it.
 _names = Names(5.0)
 
 

@@ -56,8 +56,6 @@ def test_a_new_wal_segment_on_a_slow_disk_causes_no_failover() -> None:
     """The commit waits for several fsyncs in a row, which together take longer than `unable_primary.after`."""
     with cluster_on_own_disks(450, dynamic=SETTINGS, count=2) as (cluster, disks):
         leader = cluster.bootstrap()
-        # The HA loop waits for the disk while it writes postgresql.conf (docs/limits.md).
-        cluster.until_value(leader, "SELECT sync_state FROM pg_stat_replication", "sync")
         cluster.sql(leader, "CREATE TABLE t (n int)")
         user, password = SUPERUSER
         login = {"host": "127.0.0.1", "port": leader.pg_port, "user": user, "password": password, "dbname": "postgres"}

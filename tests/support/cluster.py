@@ -82,7 +82,9 @@ class TestCluster:
             self._prepare(config, plain)
             if change:
                 change(config)
-            self.members.append(self._member(config))
+            self.members.append(member := self._member(config))
+            paths = member.environment.get("PYTHONPATH"), str(Path(__file__).with_name("loop_watch"))
+            member.environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
 
     def __getitem__(self, name: str) -> Member:
         return next(member for member in self.members if member.name == name)

@@ -24,7 +24,7 @@ from .managed import ManagedSlots
 logger = logging.getLogger(__name__)
 
 _WAITS_SECONDS = 1.0  # a creation that takes longer is waiting for a transaction
-_SECONDS = 5.0  # the leader lock is not renewed meanwhile
+_SECONDS = 5.0  # the loop decides nothing meanwhile
 
 Query = Callable[..., Sequence[tuple[Any, ...]]]
 """`query(sql, *parameters)` returns rows. It raises QueryError, or Unreachable if the server does not answer."""

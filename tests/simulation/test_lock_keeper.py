@@ -1,0 +1,57 @@
+"""The lock keeper extends the lease of a loop that waits for its disk, and no other."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.domain.cluster import LEADER, MEMBERS
+from patroni_clone.simulate import machine
+from patroni_clone.simulate.world import World
+from tests.support.simulation.cluster import led
+
+
+@pytest.mark.parametrize("case", ["slow disk", "hung loop", "ttl is changing", "lease dropped", "lease withheld"])
+def test_a_stalled_loop_keeps_the_lock_only_while_it_waits(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    stalled: list[bool] = []
+    parts = partial(machine.Parts, loop_waits=lambda: bool(stalled) and case != "hung loop")
+    monkeypatch.setattr(machine, "Parts", parts)
+    world = World(1)
+    node = led(world, watchdog=False)
+    assert node.loop is not None
+    lease = node.loop._state.lease
+
+    def stall(_: Any) -> None:
+        if case == "ttl is changing":
+            node.dcs.timing = replace(node.dcs.timing, ttl=world.ttl - 1)
+        elif case == "lease dropped":
+            lease.drop()
+        elif case == "lease withheld":
+            lease.withhold()
+        stalled.append(True)
+        node.host.sleep(10 * world.ttl)
+
+    monkeypatch.setattr(node.server, "apply_slots", stall)
+    world.run(2 * world.ttl)
+    assert stalled
+    assert (lease.left > 0) is node.server.writable is (case == "slow disk")
+    if case == "slow disk":
+        assert world.store.keys[LEADER].value == node.name
+        assert MEMBERS + node.name in world.store.keys
+        assert node.loop.status().next_run_at > node.runtime.monotonic() - world.ttl, "GET /liveness would fail"
+    world.end()
+
+
+def test_a_lease_that_has_ended_is_not_extended() -> None:
+    world = World(1)
+    node = led(world, watchdog=False)
+    assert node.loop is not None
+    state, results = node.loop._state, []
+    state.lease.drop()
+    node.runtime.spawn("test", lambda: results.append((state.lease.extend(state.view.leader), state.lease.until)))
+    world.run(1.0)
+    assert results == [(False, 0.0)]
+    world.end()
