@@ -116,11 +116,14 @@ class Auditor:
         return any(server.end - node.server.end > 3 * RECORD for server in primaries for node in server.standbys())
 
     def _is_flawless(self) -> bool:
-        """Return True if every member works, reaches all others and the DCS, and has no tag that restricts it."""
+        """Return True if every member works, keeps up, reaches all others and the DCS, and has no restricting tag."""
         world, nodes = self._world, self._world.nodes.values()
+        required_lsn = max(node.server.end for node in nodes) - excuses.settings(world).maximum_lag_on_failover
         for node in nodes:
             server = node.server
             if node.loop is None or node.host.frozen or node.host.wall_error or node.config.tags.raw:
+                return False
+            if node.loop.stopping or server.shutting_down or server.end < required_lsn:
                 return False
             if node.disk.kind != "able" or not server.accepting or server.replay_stuck or server.slow > 1:
                 return False

@@ -10,10 +10,9 @@ from patroni_clone.domain.inspection import Inspection
 from patroni_clone.domain.tags import Tags
 from patroni_clone.reports._events import outcome
 from patroni_clone.reports._forecast import replay_times, risks
-from patroni_clone.reports._state import prognosis, timers, verdict
+from patroni_clone.reports._state import overview, prognosis, timers, verdict
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.events import leader_of
-from patroni_clone.simulate.history import simulate
 from patroni_clone.simulate.invariants import Violation
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.reports import Auditor
@@ -113,9 +112,29 @@ def test_only_the_mutant_breaks_the_promise(violation: str, monkeypatch: pytest.
         play(mode, fault)
 
 
-@pytest.mark.parametrize(("mode", "seed"), [("unable", 124), ("strict", 282), ("quorum", 79)])
-def test_reports_are_true_in_rare_histories(mode: str, seed: int) -> None:
-    simulate(seed, dynamic=Plan(mode=mode).dynamic, audit=Auditor)
+@pytest.mark.parametrize("mode", ["standby", "setup"])
+def test_an_alarm_during_a_shutdown_is_not_false(mode: str) -> None:
+    def member_stops_slowly(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+        stopping = primary if mode == "standby" else standbys[0]
+        stopping.server.dirty = 15.0
+        stopping.loop.stop()
+        world.run(10)
+        assert stopping.server.shutting_down
+        assert overview.overview(auditor._evidence()).state != "healthy"
+
+    play(mode, member_stops_slowly)
+
+
+def test_an_alarm_about_a_small_lag_is_not_false_if_no_lag_is_allowed() -> None:
+    def standbys_lack_one_record(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+        world.configure(maximum_lag_on_failover=0)
+        for node in standbys:
+            node.server.stream()
+        world.commit(primary)
+        world.kernel.run_until(world.kernel.now + 40)  # Unlike `world.run`, this neither writes nor streams.
+        assert "maximum_lag_on_failover" in overview.overview(auditor._evidence()).reason
+
+    play("async", standbys_lack_one_record)
 
 
 def test_a_standby_that_receives_no_wal_is_reported_although_commits_return() -> None:
