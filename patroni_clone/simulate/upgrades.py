@@ -18,6 +18,9 @@ def converted(data: Data, identifier: str) -> Data:
     return replace(data.copy(), system_identifier=identifier, timeline=1, ended=[], standby=False, control="shut down")
 
 
+_FAILURE_SHARE = 0.1  # the share of the runs of pg_upgrade that fail
+
+
 class SimUpgrader(NoUpgrades, Upgrader):
     """Upgrades a simulated server. The converted data are kept next to the data directory and outlive the daemon.
 
@@ -54,7 +57,7 @@ class SimUpgrader(NoUpgrades, Upgrader):
     def convert(self, upgrade: Upgrade) -> str:
         data = self._node.server.data
         self._sleep(1.0, 20.0)
-        if data is None or self._node.server.alive or self._random.random() < 0.1:
+        if data is None or self._node.server.alive or self._random.random() < _FAILURE_SHARE:
             raise UpgradeError("pg_upgrade failed")
         before = replace(data.copy(), standby=False, control="shut down")
         identifier = self._node.world.system_identifier()

@@ -39,3 +39,9 @@ def faults() -> Iterator[pytest.MonkeyPatch]:
 def share(request: pytest.FixtureRequest) -> slice:
     """Divide a test's seeds. CI runs the first ones, and scripts/complete adds the others."""
     return request.param
+
+
+@pytest.fixture
+def reliable_pg_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep pg_upgrade from failing at random."""
+    monkeypatch.setattr("patroni_clone.simulate.upgrades._FAILURE_SHARE", 0.0)

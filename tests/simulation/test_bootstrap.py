@@ -119,42 +119,40 @@ def test_a_bootstrap_starts_over_if_the_response_to_initialize_is_lost(
     world.settle(300.0)
 
 
+@pytest.mark.seeds(40)
 @pytest.mark.parametrize("lost", ["before", "after", "late"])
 def test_one_cluster_is_created_although_responses_to_initialize_are_lost(
-    lost: str, monkeypatch: pytest.MonkeyPatch
+    seed: int, lost: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The creator cannot recognize its own empty key, so all members could wait forever. The marker file is written
     before the request, and the key is deleted when no member has been seen bootstrapping for `ttl` seconds."""
     create, bootstrap, created = SimBackend.create, SimServer.bootstrap, list[str]()
-    for seed in range(40):
-        world, chance = World(seed), random.Random(seed)
-        created.clear()
+    world, chance = World(seed), random.Random(seed)
 
-        def creating(
-            dcs: SimBackend, key: str, value: str, timeout: float, world: World = world, chance: random.Random = chance
-        ) -> int | None:
-            if key != INITIALIZE or world.kernel.now > 20.0 or chance.random() < 0.5:
-                return create(dcs, key, value, timeout)
-            if lost == "after":
-                create(dcs, key, value, timeout)
-            if lost == "late":
-                world.after(0.0, 15.0, lambda: key in world.store.keys or world.store.put(key, value))
-            dcs._host.sleep(3 * chance.random())
-            raise DcsError("no answer")
+    def creating(dcs: SimBackend, key: str, value: str, timeout: float) -> int | None:
+        if key != INITIALIZE or world.kernel.now > 20.0 or chance.random() < 0.5:
+            return create(dcs, key, value, timeout)
+        if lost == "after":
+            create(dcs, key, value, timeout)
+        if lost == "late":
+            world.after(0.0, 15.0, lambda: key in world.store.keys or world.store.put(key, value))
+        dcs._host.sleep(3 * chance.random())
+        raise DcsError("no answer")
 
-        def made(server: SimServer, task: CriticalTask) -> bool:
-            created.append(server._node.name)
-            return bootstrap(server, task)
+    def made(server: SimServer, task: CriticalTask) -> bool:
+        created.append(server._node.name)
+        return bootstrap(server, task)
 
-        monkeypatch.setattr(SimBackend, "create", creating)
-        monkeypatch.setattr(SimServer, "bootstrap", made)
-        world.start()
-        world.settle(300.0)
-        world.end()
-        assert len(created) == 1
+    monkeypatch.setattr(SimBackend, "create", creating)
+    monkeypatch.setattr(SimServer, "bootstrap", made)
+    world.start()
+    world.settle(300.0)
+    world.end()
+    assert len(created) == 1
 
 
-def test_a_member_that_starts_over_leaves_the_key_to_a_faster_one(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.seeds(20)
+def test_a_member_that_starts_over_leaves_the_key_to_a_faster_one(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Deleting its own key wakes all members. The next key belongs to another member, which has not published that
     yet."""
     bootstrap, created = SimServer.bootstrap, list[str]()
@@ -164,21 +162,19 @@ def test_a_member_that_starts_over_leaves_the_key_to_a_faster_one(monkeypatch: p
         return bootstrap(server, task)
 
     monkeypatch.setattr(SimServer, "bootstrap", made)
-    for seed in range(20):
-        world = World(seed)
-        world.store.latency = 0.004
-        created.clear()
-        world.start()
-        while not (begun := [n for n in world.nodes.values() if n.server.data is not None]):
-            world.run(0.05, 0.05)
-        begun[0].power_off()
-        world.run(5.0)
-        begun[0].power_on()
-        back = world.kernel.now
-        world.settle(300.0)
-        world.end()
-        assert len(created) == 2
-        assert world.kernel.now - back < world.ttl
+    world = World(seed)
+    world.store.latency = 0.004
+    world.start()
+    while not (begun := [n for n in world.nodes.values() if n.server.data is not None]):
+        world.run(0.05, 0.05)
+    begun[0].power_off()
+    world.run(5.0)
+    begun[0].power_on()
+    back = world.kernel.now
+    world.settle(300.0)
+    world.end()
+    assert len(created) == 2
+    assert world.kernel.now - back < world.ttl
 
 
 def test_a_creator_that_is_cut_off_takes_no_writes_beside_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:

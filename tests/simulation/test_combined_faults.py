@@ -20,7 +20,7 @@ def cut_off(world: World, standby: SimNode, source: SimNode) -> None:
     world.run(3.0)
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.seeds(2)
 def test_a_standby_that_has_crashed_keeps_its_commits(seed: int) -> None:
     """Four crashes within ten minutes make a leader step down. They must not exclude a standby with the last commits,
     which may have failed to start because of a setting that has since been fixed."""

@@ -31,7 +31,7 @@ def restart_only(world: World, standby: SimNode) -> None:
     standby.power_on()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_wait_for_late_members_runs_during_the_wait_for_an_earlier_consent(seed: int) -> None:
     world, _, (standby,) = cluster(seed)
     standby.server.stream()
@@ -40,7 +40,7 @@ def test_wait_for_late_members_runs_during_the_wait_for_an_earlier_consent(seed:
     assert until_led(world, MARGIN) is standby
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_primary_that_starts_within_ttl_keeps_its_last_commits(seed: int) -> None:
     world, primary, (standby,) = cluster(seed)
     world.commit(primary)
@@ -65,7 +65,7 @@ def test_standby_that_is_known_to_lack_wal_waits_for_ttl_after_the_lock_has_expi
     assert written <= set(new.server.data.wal)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_wait_for_the_checkpointer_runs_during_the_wait_for_an_earlier_consent(seed: int) -> None:
     world, primary, (standby,) = cluster(seed, synchronous_mode=True, synchronous_mode_strict=True)
     standby.server.checkpointer_stuck = True
@@ -88,7 +88,7 @@ def test_checkpointer_gets_half_of_ttl_after_the_lock_has_expired() -> None:
     assert until_led(world, MARGIN) is standby
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.seeds(2)
 def test_wal_of_a_standby_that_failsafe_does_not_list_is_fetched_at_once(seed: int) -> None:
     world, primary, (unlisted, listed) = cluster(seed, nodes=3)
     assert unlisted.dcs is not None

@@ -55,7 +55,7 @@ def test_a_member_that_has_every_commit_is_promoted(mode: bool | str, nodes: int
     assert written <= set(new.server.data.wal)
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.seeds(2)
 def test_a_member_outside_failsafe_does_not_block_the_election(seed: int) -> None:
     """The member was cut off from the DCS, so `/failsafe` omits it. It has one commit more than the eligible
     standby."""
@@ -176,7 +176,7 @@ def test_a_member_that_may_not_be_promoted_has_its_vote() -> None:
     assert until_led(world, 120) not in (None, first, voter)
 
 
-@pytest.mark.parametrize("seed", [0, 2])
+@pytest.mark.seeds(2)
 def test_a_daemon_that_was_killed_during_a_promotion_leaves_no_second_primary(seed: int) -> None:
     """The server replays for long. The former leader returns with more WAL, and the next daemon gives the lock up for
     it: the server is stopped before. The invariant: one takes writes."""

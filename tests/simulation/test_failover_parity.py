@@ -12,7 +12,7 @@ from tests.support.simulation.failover import cluster, commits, stop_daemon
 SYNC, STRICT = {"synchronous_mode": True}, {"synchronous_mode": True, "synchronous_mode_strict": True}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_voter_without_the_dcs_confirms_nothing_for_a_primary_that_wakes_up(seed: int, monkeypatch) -> None:
     """In quorum mode, such a standby could still stream from the suspended primary after the failover."""
     monkeypatch.setattr("patroni_clone.simulate.world._WATCHDOGS", ("none",))
@@ -21,7 +21,7 @@ def test_a_voter_without_the_dcs_confirms_nothing_for_a_primary_that_wakes_up(se
     winner.server.data.wal[:] = voter.server.data.wal[:] = first.server.data.wal
     world.cut_from_store.add(voter.name)
     voter.dcs.cut()
-    assert until_led(world, 60, but=first) is winner
+    assert until_led(world, 90, but=first) is winner  # A voter whose key expires first is asked one ttl later.
     assert voter.server.upstream is None
     first.thaw()
     world.heal()
@@ -29,7 +29,7 @@ def test_a_voter_without_the_dcs_confirms_nothing_for_a_primary_that_wakes_up(se
     assert world.commits.acknowledged <= commits(winner)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_missing_commits_are_fetched_from_a_member_that_may_not_be_promoted(seed: int) -> None:
     """The primary stops permanently. The standby lacks only WAL without commits, or only a `nofailover` member has the
     commits."""
@@ -76,7 +76,7 @@ def test_a_standby_that_has_closed_its_connection_is_dropped_within_seconds() ->
     assert not first.server.synchronous_standby_names
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_the_first_commits_after_a_promotion_wait_for_a_running_standby(seed: int) -> None:
     world, first, (successor, other) = cluster(seed, **SYNC)
     first.power_off()
@@ -92,7 +92,7 @@ def test_a_server_that_ignores_that_requirement_is_promoted_without_it() -> None
     assert until_led(world, 40) is successor
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_strict_mode_does_not_wait_for_a_busy_checkpointer(seed: int) -> None:
     """The wait would delay the promotion."""
     world, first, (successor, other) = cluster(seed, **STRICT)
@@ -123,7 +123,7 @@ def test_the_only_candidate_does_not_back_off_after_a_promotion_that_timed_out()
     assert until_led(world, 15) is standby
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_demotion_without_the_dcs_lets_the_shutdown_checkpoint_finish(seed: int) -> None:
     world, first, _ = cluster(seed, nodes=1)
     first.server.dirty, world.store.available = 12.0, False
@@ -132,7 +132,7 @@ def test_a_demotion_without_the_dcs_lets_the_shutdown_checkpoint_finish(seed: in
     assert first.server.data.control == "shut down"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_switchover_succeeds_if_the_candidate_catches_up_before_the_primary_has_exited(seed, faults) -> None:
     world, first, (candidate,) = cluster(seed, nodes=2)
     exited = first.server._exit
@@ -165,7 +165,7 @@ def test_while_paused_a_failover_asks_the_server_of_a_stopped_daemon(server_runs
     assert candidate.loop.view.failover is None
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_pause_after_a_cancelled_switchover_leaves_a_primary(seed: int) -> None:
     world, first, _ = cluster(seed)
     submit(first, WriteFailover(first.name, None))

@@ -12,12 +12,11 @@ from patroni_clone.loop import handover
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.reports._events import story
 from patroni_clone.simulate import history
-from patroni_clone.simulate.batch import Plan, run
+from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.data import FIRST, RECORD, Commit
 from patroni_clone.simulate.stories import told
 from patroni_clone.simulate.world import World
-
-SEEDS = 5
+from tests.support.simulation.histories import check_history
 
 
 class Witness(logging.Handler):
@@ -52,8 +51,9 @@ class Witness(logging.Handler):
             self.lies.append(f"seed {self.world.seed} at {self.world.kernel.now:.2f}: {text}")
 
 
+@pytest.mark.seeds(5)
 @pytest.mark.parametrize("mode", ["async", "sync", "quorum"])
-def test_no_loss_is_claimed_only_if_there_is_none(mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_loss_is_claimed_only_if_there_is_none(seeds: range, mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
     witnesses: list[Witness] = []
 
     def listen(world: World, trace: bool) -> object:
@@ -61,9 +61,9 @@ def test_no_loss_is_claimed_only_if_there_is_none(mode: str, monkeypatch: pytest
         return history.captured(witnesses[-1], logging.INFO)
 
     monkeypatch.setattr(history, "_log_to_timeline", listen)
-    while len(witnesses) < SEEDS or not any(witness.claims for witness in witnesses):
-        assert len(witnesses) < 20 * SEEDS, "no history has a failover without a loss"
-        run(Plan(mode=mode), len(witnesses))
+    while len(witnesses) < len(seeds) or not any(witness.claims for witness in witnesses):
+        assert len(witnesses) < len(seeds) + 100, "no history has a failover without a loss"
+        check_history(Plan(mode=mode), seeds.start + len(witnesses))
     assert [lie for witness in witnesses for lie in witness.lies] == []
 
 

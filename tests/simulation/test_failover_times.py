@@ -8,7 +8,8 @@ import pytest
 
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.failover_time import CHOICES, steps
-from patroni_clone.simulate.batch import TIMERS, Plan, run
+from patroni_clone.simulate.batch import TIMERS, Plan
+from tests.support.simulation.histories import check_history
 from tests.support.simulation.short_lease import SHORT, cluster, stays_primary
 
 
@@ -68,9 +69,10 @@ def test_a_change_of_the_failover_time_keeps_the_primary(old: int, new: int) -> 
         assert world.store.keys[LEADER].value == leader.name
 
 
+@pytest.mark.seeds(2)
 @pytest.mark.parametrize("mode", ["failsafe", "sync", "quorum"])
 @pytest.mark.parametrize("seconds", SHORT)
-def test_no_invariant_breaks(seconds: int, mode: str) -> None:
+def test_no_invariant_breaks(seed: int, seconds: int, mode: str) -> None:
     plan = Plan(mode=mode, minutes=1, timers={name: int(str(CHOICES[seconds][name])) for name in TIMERS})
     assert plan.dynamic.items() >= CHOICES[seconds].items()
-    assert [problem for seed in range(2) if (problem := run(plan, seed).problem)] == []
+    check_history(plan, seed)

@@ -275,8 +275,9 @@ def _longest_outage(seed: int) -> float:
     return longest
 
 
-def test_a_leader_survives_the_loss_of_a_quarter_of_its_packets() -> None:
-    assert max(map(_longest_outage, range(20))) <= 5.0
+@pytest.mark.seeds(20)
+def test_a_leader_survives_the_loss_of_a_quarter_of_its_packets(seed: int) -> None:
+    assert _longest_outage(seed) <= 5.0
 
 
 def test_a_leader_that_gives_up_at_the_first_late_answer_stops_writes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -345,13 +346,15 @@ def test_a_long_action_ends_although_one_cycle_follows_the_other() -> None:
     world.end()
 
 
-@pytest.mark.parametrize("seed", [1, 3])
-def test_a_lower_ttl_counts_for_the_watchdog_before_the_dcs_knows_of_it(seed: int) -> None:
+@pytest.mark.seeds(1)
+@pytest.mark.parametrize("kind", ["guardian", "device"])
+def test_a_lower_ttl_counts_for_the_watchdog_before_the_dcs_knows_of_it(seed: int, kind: str, monkeypatch) -> None:
     """The daemon is killed between the first renewal with the new ttl and its answer."""
+    monkeypatch.setattr("patroni_clone.simulate.world._WATCHDOGS", (kind,))
     world = World(seed, dynamic={"ttl": 60, "loop_wait": 10, "retry_timeout": 5})
     leader = led(world, watchdog=True)
     world.store.latency = 1.0
-    assert leader.watchdog.kind == ("guardian" if seed == 1 else "device")
+    assert leader.watchdog.kind == kind
     assert leader.loop is not None
     assert leader.dcs is not None
     leader.loop.submit(ChangeConfig({"ttl": 20}))

@@ -19,7 +19,7 @@ from patroni_clone.dcs.kubernetes.client import Request
 from patroni_clone.dcs.kubernetes.lock import LockObserver, Record
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.batch import Plan, run
+from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.events import leader_of
 from patroni_clone.simulate.invariants import Violation
 from patroni_clone.simulate.kubernetes import virtual
@@ -27,16 +27,17 @@ from patroni_clone.simulate.kubernetes.member import SimKubernetes
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from tests.support.book import TOP
+from tests.support.simulation.histories import check_history
 
 Patch = pytest.MonkeyPatch
 SEED = 1
 TWO_LEASES = "two members hold a valid lease|promotes without holding the lock"
 
 
+@pytest.mark.seeds(5)
 @pytest.mark.parametrize("mode", ["async", "sync", "quorum", "failsafe"])
-def test_no_invariant_breaks(mode: str) -> None:
-    plan = Plan(mode=mode, kubernetes=True)
-    assert [problem for seed in range(5) if (problem := run(plan, seed).problem)] == []
+def test_no_invariant_breaks(seed: int, mode: str) -> None:
+    check_history(Plan(mode=mode, kubernetes=True), seed)
     assert cache.time is time, "the back end must get its real clock back"
 
 

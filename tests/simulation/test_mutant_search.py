@@ -3,7 +3,7 @@
 import pytest
 
 from patroni_clone.rules import leading
-from patroni_clone.simulate.__main__ import Plan, run
+from patroni_clone.simulate.__main__ import Plan
 from patroni_clone.simulate.world import World
 
 from . import search
@@ -28,7 +28,3 @@ def test_a_history_that_fails_without_the_mutant_fails_the_test(monkeypatch):
     monkeypatch.setattr(World, "check", lambda world: world.fail(search.TWO_PRIMARIES))
     with pytest.MonkeyPatch.context() as patch, pytest.raises(AssertionError, match="also fails without"):
         search.assert_detected(PLAN, "mutant", search.TWO_PRIMARIES, patch)
-
-
-def test_a_hung_switchover_after_many_leader_changes_is_no_violation():
-    assert run(Plan(mode="sync", focus="failover", minutes=10), 2).problem is None

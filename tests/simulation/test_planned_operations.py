@@ -37,7 +37,7 @@ def one_lags(seed: int, **dynamic: int) -> tuple[World, SimNode, SimNode, SimNod
     return world, first, complete, lagging
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds(6)
 def test_a_switchover_loses_nothing_while_the_standbys_do_not_reach_each_other(seed: int) -> None:
     world, first, _, _ = one_lags(seed)
     written = set(first.server.data.wal)
@@ -49,7 +49,7 @@ def test_a_switchover_loses_nothing_while_the_standbys_do_not_reach_each_other(s
     world.end()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_nothing_is_lost_when_the_candidate_dies_after_the_leader_has_stopped(seed: int) -> None:
     """The one that lags waits, until a member that has everything is back."""
     world, first, complete, lagging = one_lags(seed)
@@ -69,7 +69,7 @@ def test_nothing_is_lost_when_the_candidate_dies_after_the_leader_has_stopped(se
     world.end()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds(6)
 def test_a_leader_that_is_stopped_right_after_its_promotion_hands_over(seed: int) -> None:
     """During a rolling update no standby may have connected yet. The daemon waits for one while clients still write."""
     world, first = settled(seed, untagged=True)
@@ -368,7 +368,7 @@ def test_a_scheduled_switchover_goes_to_its_candidate_also_if_the_cluster_is_pau
     world.end()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds(6)
 def test_a_standby_lets_one_go_first_that_has_published_more_wal_and_does_not_answer(seed: int) -> None:
     """The primary fails while no REST API is reachable, for example because all certificates have expired."""
     world, first, complete, lagging = one_lags(seed, maximum_lag_on_failover=10**9)
@@ -382,7 +382,7 @@ def test_a_standby_lets_one_go_first_that_has_published_more_wal_and_does_not_an
 
 
 @pytest.mark.parametrize("named", [True, False])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_switchover_whose_leader_dies_before_it_has_stopped_is_a_failover(seed: int, named: bool) -> None:
     """The candidate loses its connection during the checkpoint before the stop, and another standby has more
     commits."""
@@ -543,7 +543,7 @@ def test_a_leader_that_only_a_restored_dcs_names_is_not_promoted_while_others_ha
     world.end()
 
 
-@pytest.mark.parametrize("seed", [3, 7])
+@pytest.mark.seeds(2)
 def test_a_leader_that_a_restored_dcs_names_is_not_promoted_during_its_replay(seed: int) -> None:
     """All machines were off. The promotion waits for the replay of the member's own WAL, for at most `ttl` seconds."""
     world, then = settled(seed, untagged=True)
@@ -628,13 +628,12 @@ def test_a_standby_that_was_promoted_by_hand_does_not_block_the_election(event: 
     assert new is not aside
 
 
-@pytest.mark.parametrize("seed", [1, 3])
+@pytest.mark.seeds(2)
 def test_a_synchronous_standby_that_was_promoted_by_hand_is_not_elected_after_a_clean_stop(seed: int) -> None:
     """`/sync` lists no replacement yet, but the standby's newer timeline lacks an acknowledged commit."""
     world, first = settled(seed, dynamic={"synchronous_mode": True}, untagged=True)
     world.run(20.0)
-    aside = next(node for node in world.nodes.values() if node is not first)
-    assert aside.name in world.listed().voters
+    (aside,) = (world.nodes[name] for name in world.listed().voters)
     aside.server.rewinds = False
     aside.server.promote_by_hand()
     world.run(3.0, step=0.5)

@@ -38,7 +38,7 @@ def power_cut(world: World, *, seconds: float = 60.0, last: SimNode | None = Non
             node.power_on()
 
 
-@pytest.mark.parametrize("seed", [21, 27, 44, 50])
+@pytest.mark.seeds(4)
 def test_a_standby_that_starts_first_waits_for_the_former_leader(seed: int) -> None:
     """The former leader needs crash recovery, and is the only member with the last commits."""
     world, first = settled(seed, untagged=True)
@@ -50,7 +50,7 @@ def test_a_standby_that_starts_first_waits_for_the_former_leader(seed: int) -> N
     world.end()
 
 
-@pytest.mark.parametrize("seed", [21, 50, 4, 7])
+@pytest.mark.seeds(4)
 def test_standbys_keep_waiting_for_the_former_leader_after_their_daemons_are_killed(seed: int) -> None:
     """The new daemons find running standbys, and have not seen that those started after a power failure."""
     world, first = settled(seed, untagged=True)
@@ -72,11 +72,12 @@ def test_standbys_keep_waiting_for_the_former_leader_after_their_daemons_are_kil
 
 
 @pytest.mark.parametrize(("seconds", "later"), [(5.0, 25.0), (60.0, 25.0)])
-@pytest.mark.parametrize("seed", [4, 7, 28])
+@pytest.mark.seeds(3)
 def test_standbys_wait_for_a_former_leader_whose_machine_starts_later(seed: int, seconds: float, later: float) -> None:
     """After a short power cut the DCS still names it as the leader. Its recovery may take longer than ttl."""
     world, first = settled(seed, untagged=True)
     written = _commit_unreplicated(world, first)
+    first.server.redo_seconds = 10.0
     power_cut(world, seconds=seconds, last=first)
     world.kernel.after(later, first.power_on)
     new = until_led(world, 120)
@@ -85,7 +86,7 @@ def test_standbys_wait_for_a_former_leader_whose_machine_starts_later(seed: int,
     world.end()
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.seeds(2)
 def test_a_standby_is_promoted_if_the_former_leader_does_not_return(seed: int) -> None:
     world, first = settled(seed, untagged=True)
     power_cut(world, last=first)
@@ -94,7 +95,8 @@ def test_a_standby_is_promoted_if_the_former_leader_does_not_return(seed: int) -
     world.end()
 
 
-@pytest.mark.parametrize(("seed", "wiped"), [(4, False), (9, False), (15, False), (0, True), (3, True)])
+@pytest.mark.seeds(3)
+@pytest.mark.parametrize("wiped", [False, True])
 def test_the_wait_for_the_former_leader_starts_when_the_pause_ends(seed: int, wiped: bool) -> None:
     """No server starts after a paused cluster is rebooted, so an earlier wait would expire and let a lagging standby
     win. The cluster can be resumed even if the DCS has lost the configuration."""

@@ -8,7 +8,7 @@ from tests.support.simulation.cluster import leader
 from tests.support.simulation.failover import cluster
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 @pytest.mark.parametrize("diverged", [False, True])
 def test_crashed_primary_starts_as_a_standby_only_with_wal_that_the_leader_has(
     seed: int, diverged: bool, monkeypatch: pytest.MonkeyPatch

@@ -20,22 +20,24 @@ from patroni_clone.features.backup.restore.requests import CancelRestore, Commit
 from patroni_clone.loop.hooks import Hooks
 from patroni_clone.rules.health import leader_changes
 from patroni_clone.simulate import restores
-from patroni_clone.simulate.batch import MODES, TIMERS, Plan, run
+from patroni_clone.simulate.batch import MODES, TIMERS, Plan
 from patroni_clone.simulate.invariants import Violation
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.restorer import SimRestorer
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import others, settled, submit, until_led
 from tests.support.simulation.faults import raising, record_removals, returning
+from tests.support.simulation.histories import check_history
 from tests.support.simulation.hooks import Observed
 
 Patch = pytest.MonkeyPatch
 REPLICATION = ("async", "sync", "strict", "quorum")
 
 
+@pytest.mark.seeds(3)
 @pytest.mark.parametrize("mode", REPLICATION)
-def test_no_invariant_breaks(mode: str) -> None:
-    assert [run(Plan(mode=mode, focus="restore"), seed).problem for seed in range(3)] == [None] * 3
+def test_no_invariant_breaks(seed: int, mode: str) -> None:
+    check_history(Plan(mode=mode, focus="restore"), seed)
 
 
 def prepared(mode: str = "async", **options: Any) -> tuple[World, SimNode, SimNode, SimNode]:

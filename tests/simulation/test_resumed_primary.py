@@ -8,7 +8,7 @@ from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import settled
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.seeds(8)
 def test_commits_that_a_late_quorum_standby_confirms_to_a_resumed_primary_are_not_lost(seed: int) -> None:
     timers = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
     world, first = settled(seed, dynamic={**timers, "synchronous_mode": "quorum"}, untagged=True)

@@ -20,7 +20,7 @@ from tests.support.simulation.cluster import candidate, leader, others, paused, 
 
 
 @pytest.mark.parametrize("why", ["it is tagged nofailover", "a switchover is requested"])
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.seeds(3)
 def test_no_member_is_promoted_beside_a_primary_whose_lock_vanished_early(why: str, seed: int) -> None:
     """A restarted Consul agent ends the session early. The election must query the primary, even if it is tagged
     `nofailover` or a switchover is pending."""
@@ -123,7 +123,7 @@ def test_while_paused_another_member_becomes_the_primary_if_the_candidate_has_no
     assert until_led(world, 200, but=second) is not None
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.seeds(2)
 def test_a_successor_that_is_stopped_before_its_promotion_restores_the_sync_key(seed: int) -> None:
     """During a rolling restart, the successor is the only member in `/sync`, and it stays down."""
     world, first = settled(seed, untagged=True, dynamic={"synchronous_mode": True})
@@ -156,7 +156,7 @@ def test_while_paused_a_restart_makes_no_primary_beside_the_new_leader() -> None
     assert not first.server.writable
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.seeds(2)
 def test_a_leader_that_has_handed_over_is_replaced_although_the_cluster_is_paused(seed: int) -> None:
     """`systemctl restart patroni` takes long, and the operator pauses the cluster meanwhile."""
     world, first = settled(seed, untagged=True)

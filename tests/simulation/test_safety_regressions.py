@@ -10,7 +10,7 @@ import pytest
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
-from tests.support.simulation.cluster import leader, until_led
+from tests.support.simulation.cluster import leader, renewed, until_led
 from tests.support.simulation.failover import cluster, commits, stop_daemon
 
 
@@ -24,7 +24,7 @@ def cut_from_dcs(world: World, node: SimNode) -> None:
     node.dcs.cut()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 @pytest.mark.parametrize("voter_has_dcs", [False, True])
 def test_voter_that_the_winner_cannot_reach_confirms_nothing_that_is_lost(seed: int, voter_has_dcs: bool) -> None:
     """The primary is suspended. The voter answers during the election, and is cut off once the lock is taken."""
@@ -49,10 +49,11 @@ def test_voter_that_the_winner_cannot_reach_confirms_nothing_that_is_lost(seed: 
     assert world.commits.acknowledged <= commits(leader(world))
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_clean_stop_protects_commits_although_its_release_was_not_answered(seed: int) -> None:
     """The next daemon finds its lock, cannot start PostgreSQL, and releases the lock. The standby lacks commits."""
     world, first, (standby,) = cluster(seed, nodes=2, primary_return_timeout=-1, maximum_lag_on_failover="1GB")
+    renewed(world, first)  # The lock must outlast the shutdown.
     world.cut({first.name}, store=False)
     world.run(3.0)
     cut_from_dcs(world, first)
@@ -69,13 +70,13 @@ def test_clean_stop_protects_commits_although_its_release_was_not_answered(seed:
     assert written <= commits(leader(world))
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds(6)
 def test_one_of_two_primaries_remains_after_the_dcs_is_wiped_while_paused(seed: int) -> None:
     world, first, (standby, _) = cluster(seed)
     world.configure(pause=True)
     world.run(15.0)
     standby.server.promote_by_hand()
-    world.run(5.0 + seed)
+    world.run(5.0 + seed % 10)
     assert first.server.writable
     assert standby.server.writable
     for key in list(world.store.keys):
@@ -86,7 +87,7 @@ def test_one_of_two_primaries_remains_after_the_dcs_is_wiped_while_paused(seed: 
     assert [node for node in world.nodes.values() if node.server.writable] == [leader(world)]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_daemon_that_resumes_with_an_old_view_does_not_reuse_a_timeline(seed: int) -> None:
     """It freezes while the lock is free. Another standby is promoted and fails, and the lock is free again."""
     world, first, (frozen, other) = cluster(seed, maximum_lag_on_failover="1GB")

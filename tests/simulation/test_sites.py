@@ -5,9 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.failover import candidates, leader_race, precedence
 from patroni_clone.rules.replication import cross_site
-from patroni_clone.simulate.__main__ import Plan, run
+from patroni_clone.simulate.__main__ import Plan
+from patroni_clone.simulate.world import World
+from tests.support.simulation.cluster import until_led
+from tests.support.simulation.histories import check_history
 
 from .search import assert_detected
 
@@ -77,35 +81,26 @@ def test_mutant_is_found(mutant, monkeypatch: Patch) -> None:
     assert_detected(plan, mutant.__name__, expected, monkeypatch)
 
 
+@pytest.mark.seeds(3)
 @pytest.mark.parametrize("mode", ["async", "sync", "strict", "quorum", "failsafe", "standby"])
-def test_histories_with_sites(mode: str) -> None:
-    assert [run(replace(SITES, mode=mode), seed).problem for seed in range(3)] == [None] * 3
+def test_histories_with_sites(seed: int, mode: str) -> None:
+    check_history(replace(SITES, mode=mode), seed)
 
 
-def test_the_vote_of_a_diverged_former_primary_completes_the_quorum() -> None:
-    """The new primary is lost before it has rewound the former one, whose position is higher than all others."""
-    assert run(replace(SITES, mode="quorum"), 314).problem is None
-
-
-def test_a_delayed_partition_does_not_outlast_the_end_of_the_faults() -> None:
-    assert run(replace(SITES, mode="quorum"), 1026).problem is None
-
-
-def test_disk_space_comes_before_the_home_site() -> None:
-    """The only standby in the home site reports little free disk space."""
-    assert run(replace(SITES, mode="quorum"), 2015).problem is None
-
-
-def test_a_former_leader_with_nofailover_is_asked_for_its_vote() -> None:
-    """An operator has promoted it by hand, and `/sync` lists no other member."""
-    assert run(replace(SITES, mode="quorum"), 889).problem is None
-
-
-def test_a_former_leader_without_the_dcs_is_asked_for_its_vote() -> None:
-    """It has restarted as a standby, and its member key expires while the candidate still needs its vote."""
-    assert run(replace(SITES, mode="quorum"), 987).problem is None
-
-
-def test_a_cluster_whose_only_synchronous_member_has_nofailover_recovers_without_that_tag() -> None:
-    """An operator has promoted that member by hand, and `local_only` has found no standby in its site."""
-    assert run(replace(SITES, mode="strict"), 889).problem is None
+@pytest.mark.parametrize("disk", ["able", "low"])
+def test_disk_space_comes_before_the_home_site(disk: str) -> None:
+    world = World(0)
+    world.sites.update(n1="home", n2="home", n3="remote")
+    first, home, remote = world.nodes.values()
+    for node in world.nodes.values():
+        node.config.tags = Tags({})
+    first.start_daemon()
+    assert until_led(world, 60) is first
+    world.start()
+    home.disk.becomes(disk)
+    world.run(90.0)
+    home.server.stream()
+    remote.server.stream()
+    first.power_off()
+    assert home.server.end == remote.server.end
+    assert until_led(world, 60) is (remote if disk == "low" else home)

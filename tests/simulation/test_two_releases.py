@@ -5,19 +5,20 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.node import WriteFailover
-from patroni_clone.simulate.__main__ import Plan, run
+from patroni_clone.simulate.__main__ import Plan
 from tests.support import two_releases
 from tests.support.released import released_tree
 from tests.support.simulation.cluster import candidate, others, paused, settled, submit, until_led
+from tests.support.simulation.histories import check_history
 
 
+@pytest.mark.seeds(6, new=15)
 @pytest.mark.parametrize("mode", ["async", "quorum", "failsafe"])
 def test_no_invariant_breaks_while_daemons_are_upgraded_and_downgraded(
-    mode: str, share: slice, monkeypatch: pytest.MonkeyPatch
+    seed: int, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     two_releases.mix(monkeypatch, released_tree())
-    outcomes = [run(Plan(mode=mode), seed) for seed in range(15)[share]]
-    assert not [outcome.problem for outcome in outcomes if outcome.problem]
+    check_history(Plan(mode=mode), seed)
 
 
 @pytest.mark.parametrize("mode", [False, True, "quorum"])

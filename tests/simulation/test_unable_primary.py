@@ -190,7 +190,7 @@ def test_a_leader_that_stays_because_no_other_member_gets_the_lock_reports_no_st
     assert first.server.alive
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds(4)
 def test_a_switchover_loses_nothing_when_the_leader_has_crashed_on_a_full_disk(seed: int) -> None:
     """The operator requests a switchover while the server is starting."""
     world = World(seed)

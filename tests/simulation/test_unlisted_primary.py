@@ -8,7 +8,7 @@ from patroni_clone.simulate.invariants import Violation
 from tests.support.simulation.unlisted_primary import acquired_within, misconfigure_a_standby
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_the_lock_is_declined_while_the_unlisted_primary_runs_and_after_it_has_failed(seed: int) -> None:
     world, primary, wrong = misconfigure_a_standby(seed)
     assert not acquired_within(world, wrong, 200)

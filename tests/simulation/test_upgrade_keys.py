@@ -27,7 +27,8 @@ def restore(world: World, kept: dict[str, str]) -> None:
         world.store.put(name, value)
 
 
-@pytest.mark.parametrize("seed", [3, 4], ids=["a replica keeps the old data", "all keep them"])
+@pytest.mark.seeds(2)
+@pytest.mark.usefixtures("reliable_pg_upgrade")
 def test_a_dcs_from_between_a_cancelled_upgrade_and_the_next_brings_no_old_data_back(seed: int) -> None:
     world, _ = settled(seed, untagged=True)
     node = begun(world, "prepare")

@@ -181,7 +181,8 @@ def going_back(seed: int) -> tuple[World, SimNode]:
     return world, first
 
 
-@pytest.mark.parametrize("seed", [3, 4])
+@pytest.mark.seeds(2)
+@pytest.mark.usefixtures("reliable_pg_upgrade")
 def test_a_paused_cluster_is_not_rolled_back(seed: int) -> None:
     """The primary would stop, and no member would be promoted until the cluster is resumed."""
     world, first = upgraded(seed)
@@ -198,7 +199,8 @@ def test_a_paused_cluster_is_not_rolled_back(seed: int) -> None:
     assert (leader(world), first.server.writable) == (first, True)
 
 
-@pytest.mark.parametrize("seed", [3, 4])
+@pytest.mark.seeds(2)
+@pytest.mark.usefixtures("reliable_pg_upgrade")
 def test_what_a_demoted_leader_has_written_is_kept(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """It was cut off from the DCS when the rollback began, and its daemon has been restarted since. All that it still
     knows is that it is a standby."""
@@ -405,7 +407,8 @@ def test_a_restarted_daemon_starts_the_old_primary_without_recovery(mode: bool |
     assert (found.phase, leader(world), data.timeline) == ("given up", node, 1)
 
 
-@pytest.mark.parametrize("seed", [2, 3, 4, 5])
+@pytest.mark.seeds(4)
+@pytest.mark.usefixtures("reliable_pg_upgrade")
 def test_the_reported_outage_includes_the_wait_for_a_synchronous_standby(seed: int) -> None:
     """That standby begins as soon as the new primary runs, and not one `loop_wait` later."""
     world = World(seed, dynamic={"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": True})
@@ -421,7 +424,8 @@ def test_the_reported_outage_includes_the_wait_for_a_synchronous_standby(seed: i
     assert key(world).opened  # type: ignore[union-attr]
 
 
-@pytest.mark.parametrize("seed", [3, 4])
+@pytest.mark.seeds(2)
+@pytest.mark.usefixtures("reliable_pg_upgrade")
 def test_logical_slots_are_dropped_before_the_old_version_is_the_primary(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

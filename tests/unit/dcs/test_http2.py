@@ -60,7 +60,7 @@ def answered(events: list[Event], stream: int) -> tuple[list[dict[bytes, str]], 
     return headers, content, any(not isinstance(event, Reset) and event.last for event in mine)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.seeds(8)
 def test_each_stream_gets_its_own_answer(seed: int) -> None:
     """In whatever pieces it comes, with padding, and with headers that change the compression table."""
     pair, expected = Pair(seed, window=70_000), {}

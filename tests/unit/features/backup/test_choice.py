@@ -430,12 +430,10 @@ def wrong_or_refused(world: World, times: list[float]) -> tuple[list[float], lis
     return wrong, refused
 
 
-SEEDS = range(40)
-
-
-def test_with_the_dcs_every_time_is_restored_exactly_and_few_need_a_timeline() -> None:
+@pytest.mark.seeds(40, new=200)
+def test_with_the_dcs_every_time_is_restored_exactly_and_few_need_a_timeline(seeds: range) -> None:
     count = refusals = 0
-    for seed in SEEDS:
+    for seed in seeds:
         world, times = random_world(seed)
         wrong, refused = wrong_or_refused(world, times)
         assert not wrong, f"seed {seed}"
@@ -447,10 +445,11 @@ def test_with_the_dcs_every_time_is_restored_exactly_and_few_need_a_timeline() -
     assert refusals < count / 50
 
 
+@pytest.mark.seeds(40, new=200)
 @pytest.mark.parametrize("loss", ["dcs", "data", "both", "both and the file times"])
-def test_after_a_loss_a_time_is_restored_exactly_or_refused(loss: str) -> None:
+def test_after_a_loss_a_time_is_restored_exactly_or_refused(seeds: range, loss: str) -> None:
     count = refusals = 0
-    for seed in SEEDS:
+    for seed in seeds:
         world, times = random_world(seed)
         world.running = loss == "dcs"
         if loss != "data":

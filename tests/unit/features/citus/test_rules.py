@@ -108,7 +108,7 @@ def some_rows(dice: random.Random) -> list[Row]:
     return [Row(node, *location) for node, location in enumerate(locations, 1)]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds(4)
 def test_any_order_of_planned_changes_reaches_the_goal(seed: int) -> None:
     dice = random.Random(seed)
     for _ in range(250):
@@ -134,7 +134,7 @@ def test_any_order_of_planned_changes_reaches_the_goal(seed: int) -> None:
                 assert goal.primary in frozen
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.seeds(2)
 def test_only_moves_are_planned_while_a_worker_is_out_of_sync(seed: int) -> None:
     dice = random.Random(seed)
     for _ in range(250):
