@@ -170,6 +170,11 @@ class Member(Struct, frozen=True, dict=True):
         return "diverged" in self.data and is_true(self.data["diverged"])
 
     @property
+    def keeps_commits(self) -> bool:
+        """True if the member has diverged, and may have the only copy of acknowledged commits."""
+        return "keeps_commits" in self.data and is_true(self.data["keeps_commits"])
+
+    @property
     def lost_wal(self) -> bool:
         """The member has returned with less WAL than it had flushed, and has not caught up with a primary since."""
         return "lost_wal" in self.data and is_true(self.data["lost_wal"])

@@ -69,6 +69,8 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["leaving"] = True
     if divergence.has_left_history(obs):
         data["diverged"] = True
+    if divergence.keeps_commits(obs):
+        data["keeps_commits"] = True
     if obs.memory.election.note.lost_wal:
         data["lost_wal"] = True
     if obs.memory.election.dcs_behind:

@@ -30,6 +30,13 @@ _ATTEMPT_FAILED = _MEMBERS.error(
     "Remove that cause. The log of its daemon has the complete output",
 )
 _REINIT = "Save any rows that only it has, and run: patronictl reinit CLUSTER"
+_COMMITS_KEPT = _MEMBERS.error(
+    "commits_kept",
+    Effect.NONE,
+    "has WAL that the primary lacks, which may be the only copy of acknowledged commits",
+    "Copy its data directory, and recover the missing rows from that copy. Only then run: "
+    "patronictl reinit CLUSTER {member}",
+)
 _NO_DATA = Topic("cluster").error(
     "no_data",
     Effect.WRITES_STOP,
@@ -51,6 +58,8 @@ def lasting_cause(now: Situation, member: Member) -> CheckResult | None:
         final = member.diverged and now.leader_serves and member.state != "creating replica"
         remedy = f"{_REINIT} {member.name}" if final else ""
         return _ATTEMPT_FAILED(member.name, errors="; ".join(found.attempt_errors), remedy=remedy)
+    if member.keeps_commits and now.leader_serves and member.state != "creating replica":
+        return _COMMITS_KEPT(member.name)
     if found.wal_removed and now.leader_serves and not member.diverged:
         return _WAL_REMOVED(member.name, error=found.streaming_error, remedy=_about_rebuild(member, found))
     return None

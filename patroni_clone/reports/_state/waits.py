@@ -11,10 +11,11 @@ from datetime import datetime
 from msgspec import Struct
 
 from ...domain.cluster import Cluster, Member
+from ...domain.inspection import Need
 from ...domain.model import PgState, Role
 from ...rules import changes
 from ...rules.reason_codes import Code
-from .._findings import quotes
+from .._findings import probed, quotes
 from .._findings.checks import settings_of
 from .._findings.problems import RESTORE_SECONDS
 from .._findings.situation import MISSING, UNREACHABLE, Situation, listed
@@ -82,8 +83,11 @@ def with_primary(now: Situation, wall: datetime, cluster: str) -> Wait | None:
         return Wait("", f"{choice}.") if choice else None
     if now.cluster.unlocked and now.status(name).dcs_error and not now.status(name).failsafe_active:
         return Wait("", f"No standby is promoted while it runs. Let {name} reach the DCS, or stop its PostgreSQL.")
-    if wait := _unhealthy_leader(now, wall):
+    if wait := _unhealthy_leader(now, wall) or _blocked_port(now, name, cluster):
         return wait
+    if holders := [member.name for member in now.cluster.members if member.keeps_commits]:
+        loss = f"The primary lacks WAL of {listed(holders)}, so acknowledged commits may be missing."
+        return Wait("", f"{loss} Save those rows before you reinitialize a member.")
     commit = now.inspection(name).commit_wait
     if commit and commit.seconds < settings.timing.ttl / 2:
         return None  # After a promotion or the loss of a standby, the primary needs a moment to choose another one.
@@ -123,6 +127,16 @@ def _unhealthy_leader(now: Situation, wall: datetime) -> Wait | None:
     return Wait(
         f"it keeps the leader lock ({outlook})", f"Repair {leader.name}.{give_up * bool(successors(now, wall))}"
     )
+
+
+def _blocked_port(now: Situation, primary: str, cluster: str) -> Wait | None:
+    """Return the wait of a primary to which no member can connect. It keeps the leader lock."""
+    cut_off = [m for m in now.cluster.members if probed.failures(now, m.name, [Need.PRIMARY_ADDRESS])]
+    if not cut_off or any(probed.passed(now, name, Need.PRIMARY_ADDRESS, primary) for name in now.facts):
+        return None
+    standbys = [m for m in now.cluster.members if m.name != primary and m.running and not m.tags.nofailover]
+    force = _exit(_FORCE, max(standbys, key=lambda member: _rank(now, member)).name, cluster) if standbys else ""
+    return Wait("", f"Make the PostgreSQL port of {primary} reachable. {force}")
 
 
 def _election(now: Situation, cluster: str) -> Wait | None:

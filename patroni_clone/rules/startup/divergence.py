@@ -56,6 +56,12 @@ def has_left_history(obs: Observation) -> bool:
     return obs.memory.divergence.rewind is Rewind.NEED and unknown
 
 
+def keeps_commits(obs: Observation) -> bool:
+    """Return True if the diverged WAL of this member may contain commits that no failover should have lost."""
+    note, state = obs.memory.election.note, obs.memory.divergence.rewind
+    return (state is Rewind.FAILED and note.broken) or (state is Rewind.FOREIGN and note.protected is not None)
+
+
 def may_need_rewind(obs: Observation) -> bool:
     """Return True if a rewind is needed and possible, or may turn out to be after a check."""
     return obs.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and (

@@ -92,6 +92,26 @@ WRONG_PASSWORD = [failed(a, Need.REPLICATION, b, Cause.PASSWORD) for a in NAMES 
 NOSYNC = with_key(replace(strict(), sync=SyncState("db1", ("db2",))), "db3", tags={"nosync": True, "nofailover": True})
 
 
+@pytest.mark.parametrize(
+    ("cut_off", "command"),
+    [(NAMES[1:], "failover batman --candidate db3"), (NAMES[2:], "synchronous_mode_strict=false")],
+)
+def test_status_advises_a_failover_if_no_member_reaches_the_primary(cut_off: tuple[str, ...], command: str) -> None:
+    probes = [failed(name, Need.PRIMARY_ADDRESS, "db1") for name in cut_off]
+    found = report(strict(), *probes, measured={"commit_wait": CommitWait(60.0)}, db2=standby(8))
+    assert found.advice.endswith(command)
+
+
+def test_status_names_the_missing_commits_before_it_advises_reinit() -> None:
+    cluster = with_key(strict(), "db2", diverged=True, keeps_commits=True)
+    found = report(cluster, measured={"commit_wait": CommitWait(60.0)}, db2={"state": "stopped", "role": "replica"})
+    assert "The primary lacks WAL of db2" in found.advice
+    assert "strict=false" not in found.advice
+    [cause] = [cause for cause in found.causes if cause.member == "db2"]
+    assert "only copy of acknowledged commits" in cause.message
+    assert troubleshooting_section(cause.message)
+
+
 def test_a_cluster_that_passes_its_probes_is_healthy() -> None:
     found = report(strict())
     assert (found.state, found.writable, found.survives, found.unchecked) == ("healthy", True, True, ())

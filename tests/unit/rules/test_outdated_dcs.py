@@ -9,6 +9,7 @@ from patroni_clone.domain.model import PeerAnswer, ServerOptions
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.rules._member_key import Identity, record
 from patroni_clone.rules.failover import election, outdated_dcs
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication import sync
 from tests.support.rules import (
     EMPTY,
@@ -233,3 +234,18 @@ def test_a_member_that_prepares_a_restore_has_not_lost_its_disk(state, expected)
         STRICT, silent("n2"), emptied("n3"), view=replace(view, members=members), memory=memory, **ON_MEMBERS
     )
     assert awaited(obs) == expected
+
+
+@pytest.mark.parametrize(
+    ("rewind", "note", "expected"),
+    [
+        (Rewind.FAILED, {"protected": (1, POSITION), "broken": True}, True),
+        (Rewind.FAILED, {"protected": (1, POSITION)}, False),
+        (Rewind.FOREIGN, {"protected": (1, POSITION)}, True),
+        (Rewind.FOREIGN, {}, False),
+        (Rewind.NOT_NEED, {"protected": (1, POSITION), "broken": True}, False),
+    ],
+)
+def test_a_diverged_member_publishes_that_it_may_have_acknowledged_commits(rewind, note, expected):
+    obs = restarted(STRICT, memory={"rewind": rewind, "note": replace(NOTE, **note)})
+    assert ("keeps_commits" in record(obs, Identity("", ""))) is expected
