@@ -63,7 +63,6 @@ class Child:
         with suppress(OSError, psutil.Error):
             # In the idle class, a read could wait for seconds, and so would a backend that needs the same page.
             psutil.Process(process.pid).ionice(psutil.IOPRIO_CLASS_BE, 7)
-            Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
         return process
 
     def cancel(self) -> None:

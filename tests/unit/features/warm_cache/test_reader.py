@@ -85,6 +85,8 @@ def test_the_child_has_a_low_priority_and_reports_a_malformed_list(data):
     with closing(Child("_reader")) as child:
         assert "list was refused" in child.ask(ReadRequest(data, FAST, "[]"), Progress).problem
         assert psutil.Process(child._process.pid).nice() == 19
+        # The OOM killer would otherwise choose the child, and a pod or a unit would be stopped with it.
+        assert len({Path(f"/proc/{pid}/oom_score_adj").read_text() for pid in (child._process.pid, "self")}) == 1
         assert os.getsid(child._process.pid) != os.getsid(0)
         child.cancel()
         for _ in range(2):
