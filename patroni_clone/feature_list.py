@@ -102,5 +102,5 @@ def member_features(config: Config, server: Postgresql) -> list[MemberFeature]:
         Verifications(config, server.runtime, restores.report_damage),
         SourceWatch(server.runtime),
         WarmCache(config, server.runtime),
-        Rebuilds(server.runtime, backups.reason_to_expect),
+        Rebuilds(config, server.runtime, backups.reason_to_expect),
     ]

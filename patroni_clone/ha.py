@@ -41,7 +41,7 @@ from .rules import _status as status
 from .rules import cycle
 from .rules._member_key import record
 from .rules.failover import failsafe
-from .rules.memory import election_memory, observed_memory, recovery_memory, replication_memory
+from .rules.memory import bootstrap_memory, election_memory, observed_memory, recovery_memory, replication_memory
 from .rules.memory.election_memory import VoteRequest
 from .rules.memory.rewind_memory import Rewind
 from .rules.model import Observation
@@ -346,6 +346,7 @@ class HaLoop:
         if changed or local:
             self._state.lease.shorten()
             self._state.apply(recovery_memory.FAILURES_FORGOTTEN)  # the old configuration may have caused them
+            self._state.apply(bootstrap_memory.CLONE_PAUSE_ENDED)
             self._on_reload(local)
             self.wake()
 

@@ -14,6 +14,8 @@ from .python310 import StrEnum
 _REPEATED_PROBE = "member logins"
 UNFINISHED = "not finished in time"
 """The detail of a probe that is still running."""
+ONLY_REWIND = "only rewind"
+"""The cause of a failed probe of the files if only pg_rewind, and no base backup, would read the file."""
 
 
 class Need(StrEnum):

@@ -61,7 +61,7 @@ from ..rules.steps import (
     StartStandby,
     StepDown,
 )
-from . import replaced_data
+from . import _cloning, replaced_data
 from .demotion import demote_cluster, graceful_demote
 from .feature import Feature
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
@@ -180,7 +180,7 @@ def _fill_data_directory(
     if not creating:
         state.parts.server.initialize_key_settled()  # the cluster exists, so this member must not remove the key
     only = basebackup_only or _backups_are_unusable(state)
-    if state.parts.server.clone(source, creating=creating, basebackup_only=only):
+    if _cloning.clone(state, source, creating=creating, basebackup_only=only):
         logger.info("bootstrapped %s", label)
         return True
     logger.error("failed to bootstrap %s", label)
@@ -279,7 +279,7 @@ def _replace_data(
         logger.error("reinitialize: the data directory was not changed")
         return True
     state.apply(rewind_memory.RESET)
-    if not parts.server.clone(source, basebackup_only=basebackup_only):
+    if not _cloning.clone(state, source, basebackup_only=basebackup_only):
         logger.error("failed to reinitialize from %s", source.name)
         return False
     logger.info("reinitialized from %s", source.name)

@@ -98,6 +98,18 @@ def test_the_only_standby_protects_its_data_until_the_clone_streams() -> None:
         assert SETTING in cluster.ctl("events")
 
 
+def test_a_standby_keeps_its_data_while_a_file_of_the_primary_prevents_a_base_backup() -> None:
+    with members(2, plain=True) as (cluster, leader):
+        [standby] = cluster.replicas()
+        for name in ("pg_hba.conf.orig", "pg_wal/read only by pg_rewind"):
+            Path(leader.data_dir, name).touch(0)
+        stay_away(cluster, leader, standby)
+        cluster.wait(lambda: any(text in standby.log_text() for text in (BEGINS, "conf.orig")), 120, "the decision")
+        assert BEGINS not in standby.log_text()
+        Path(leader.data_dir, "pg_hba.conf.orig").unlink()
+        cluster.until_value(standby, ROWS, 2)
+
+
 def test_a_clone_that_has_been_promoted_releases_its_old_data() -> None:
     with members(2, plain=True) as (cluster, leader):
         [standby] = cluster.replicas()

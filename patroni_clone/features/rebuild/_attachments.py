@@ -9,6 +9,7 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
+from ...config import Config
 from ...domain.inspection import Inspection
 from ...domain.model import Upstream
 from ...domain.node import NodeStatus
@@ -22,11 +23,12 @@ from ...postgresql.directory.kept_copies import Keeper
 from ...postgresql.server.runtime import ServerRuntime
 from ...reports import Check, Intervals
 from ...rest.feature import RestFeature
+from ...rules.memory import bootstrap_memory
 from ...rules.model import Observation, upstream_of
 from ...rules.steps import Reclone
 from ...system.log_once import LogOnce
 from ...system.threads import try_start_thread
-from . import _rules
+from . import _daily_limit, _rules
 from ._examination import ArchiveDoubt, Examination
 from ._procedure import rebuild
 from ._rules import KEPT_REASON, Postponed, Step
@@ -48,19 +50,23 @@ class _Claim(NamedTuple):
 class Rebuilds:
     """The feature on one member."""
 
-    def __init__(self, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
-        self._runtime, self._examination = runtime, Examination(runtime, archive_doubt)
+    def __init__(self, config: Config, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
+        self._runtime, self._examination = runtime, Examination(config, runtime, archive_doubt)
         self._claim: _Claim | None = None
         self._rebuilding = False
         self._obstacle = ""
         self._due = 0.0
         self._log = LogOnce(logger, debug_repeats=False)
         self.hooks, self.rest = Hooks(prepare=lambda plan: False), RestFeature()
-        self.loop = Feature(after_cycle=self._after_cycle, member_fields=self._member_fields)
+        self.loop = Feature(start=self._start, after_cycle=self._after_cycle, member_fields=self._member_fields)
 
     def checks(self, status: NodeStatus) -> Iterator[Check]:
         if self._runtime.settings.remove_on_missing_wal and not (status.server.primary or status.server.receiving):
             yield Check("rebuild", lambda: Inspection(rebuild_obstacle=self._obstacle), Intervals(0.2, 0.2, inf))
+
+    def _start(self, state: LoopState) -> None:
+        if _daily_limit.was_interrupted(self._runtime.settings.data_dir):
+            state.apply(bootstrap_memory.REBUILD_BEGUN)
 
     def _member_fields(self, obs: Observation) -> dict[str, bool]:
         return {_rules.CLAIM: True} if self._claim or self._rebuilding else {}

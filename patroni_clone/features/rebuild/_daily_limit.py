@@ -6,6 +6,7 @@ import time
 
 from ...postgresql.directory import note_names
 from ...postgresql.directory.sidecar_notes import Note, parse_stamp, stamp
+from ...postgresql.server.controldata import read_head
 
 _DAY = 86400
 
@@ -20,6 +21,12 @@ def is_reached(data_dir: str) -> bool:
         began = time.time()
     note.write(stamp(began))
     return abs(time.time() - began) < _DAY  # The clock may have been wrong.
+
+
+def was_interrupted(data_dir: str) -> bool:
+    """Return True if a member that has been rebuilt before has no data, so that an earlier daemon may have failed."""
+    began = (Note(data_dir, note_names.REBUILD).read() or "").strip()
+    return began > stamp(0) and not read_head(data_dir).system_identifier
 
 
 def record_rebuild(data_dir: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from ...config import Config
 from ...domain.kept_data import Disposal
 from ...domain.model import Upstream
 from ...loop import replaced_data
@@ -14,8 +15,9 @@ from ...postgresql.configuration.recovery import in_files
 from ...postgresql.server._logins import Logins
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
-from ...rules.model import Observation
-from . import _daily_limit, _rules, _wal_reset
+from ...rules.model import Observation, upstream_of
+from ...rules.startup.bootstrap import clone_sources
+from . import _daily_limit, _rules, _source, _wal_reset
 from ._rules import Evidence, Postponed
 
 ArchiveDoubt = Callable[[str], str]
@@ -23,8 +25,8 @@ ArchiveDoubt = Callable[[str], str]
 
 
 class Examination:
-    def __init__(self, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
-        self._runtime, self._archive_doubt = runtime, archive_doubt
+    def __init__(self, config: Config, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
+        self._config, self._runtime, self._archive_doubt = config, runtime, archive_doubt
         self._logins = Logins(runtime, tuple)
         self._lost_in_reset: Segment | None = None
 
@@ -63,6 +65,10 @@ class Examination:
         except OSError as error:
             yield Evidence(note_error=str(error))
         yield reset
+        source = next(iter(clone_sources(obs)), obs.cluster.leader_member)
+        assert source
+        yield Evidence(source=source.name, source_damaged=_source.has_damaged_page(self._logins, upstream_of(source)))
+        yield Evidence(source=source.name, source_probes=_source.probes(self._config.effective, source))
         # The upstream may be another standby. Besides, the server may have got the segment meanwhile.
         if removed_segment(self._logins, obs.server.receive_lsn, primary) != segment:
             yield Evidence(unconfirmed_segment=segment.name)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from ...domain.model import StopMode, Upstream
 from ...domain.ports import CriticalTask
+from ...loop._cloning import clone
 from ...loop.following import follow_current_leader
 from ...loop.log import logger
 from ...loop.state import LoopState
 from ...postgresql._streaming import Segment
-from ...rules.memory import health_memory, rewind_memory
+from ...rules.memory import bootstrap_memory, health_memory, rewind_memory
 from ...rules.model import Observation, upstream_of
 from ...rules.startup.bootstrap import clone_sources
 from . import _daily_limit
@@ -19,7 +20,7 @@ from ._rules import Postponed
 def rebuild(
     state: LoopState, obs: Observation, primary: Upstream, segment: Segment, data_dir: str, task: CriticalTask
 ) -> bool:
-    """Return True if the loop should run a cycle at once. The ordinary rules repeat a clone that has failed."""
+    """Return True if the loop should run a cycle at once. The ordinary rules repeat a failed clone after a pause."""
     parts, server = state.parts, state.parts.server
     try:
         _daily_limit.record_rebuild(data_dir)
@@ -33,10 +34,10 @@ def rebuild(
     if task.cancelled or not server.clear_data_directory(keep, source=primary, disposal=disposal):
         return True
     state.touch()
-    state.apply(rewind_memory.RESET)
+    state.apply(rewind_memory.RESET | bootstrap_memory.REBUILD_BEGUN)
     source = next(map(upstream_of, clone_sources(obs)), primary)
     # Another method might restore a backup from before the gap in the archive.
-    if not server.clone(source, basebackup_only=True):
+    if not clone(state, source, basebackup_only=True):
         logger.error("failed to reinitialize from %s", source.name)
         return False
     logger.info("reinitialized from %s", source.name)

@@ -9,6 +9,7 @@ from enum import Enum, auto
 from msgspec import Struct
 
 from ...domain.cluster import Member
+from ...domain.inspection import ONLY_REWIND, Need, ProbeResult
 from ...domain.kept_data import UNCOMPARED, Disposal
 from ...domain.model import PeerAnswer, PgState, RemotePosition
 from ...domain.values import parse_int
@@ -53,6 +54,10 @@ class Evidence(Struct, frozen=True, kw_only=True):
     wal_was_reset: bool = False
     unconfirmed_segment: str = ""
     """The name of the segment, unless the primary has answered that it is gone."""
+    source: str = ""
+    """The member from which the base backup would be taken."""
+    source_damaged: bool = False
+    source_probes: tuple[ProbeResult, ...] = ()
 
 
 def next_step(obs: Observation, *, enabled: bool, claimed_from: str | None, expired: bool) -> Step:
@@ -114,6 +119,14 @@ def obstacle_in(evidence: Evidence) -> str:
         return "pg_resetwal was run on the primary, which may therefore lack commits that this standby has"
     if evidence.unconfirmed_segment:
         return f"the primary may still have the segment {evidence.unconfirmed_segment}"
+    if evidence.source_damaged:
+        return (
+            f"{evidence.source} has found a damaged page in the past week (see checksum_last_failure in "
+            "pg_stat_database), which would make a base backup fail"
+        )
+    for probe in evidence.source_probes:
+        if probe.need == Need.FILES and probe.failed and probe.cause != ONLY_REWIND:
+            return f"a base backup of {evidence.source} would fail: {probe.detail}"
     return ""
 
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 
-from ...domain.inspection import Need, ProbeResult
+from ...domain.inspection import ONLY_REWIND, Need, ProbeResult
 from ...postgresql.configuration import next_start
 from ...postgresql.configuration.manager import NO_RESPONSE, Configuration
 from ...postgresql.health import collations
@@ -46,19 +46,20 @@ def unusable_directory(data_dir: str) -> str:
 
 def files(data_dir: str, *, rewinds: bool) -> ProbeResult:
     """Look for a file that the server could not send. Only pg_rewind reads the WAL directory."""
-    skipped = _NOT_COPIED if rewinds else _NOT_COPIED.union(_WAL_DIRECTORIES)
-    path = next(_unreadable(data_dir, skipped), "")
-    shown = os.fsencode(path).decode(errors="replace")
-    return ProbeResult(Need.FILES).conclude(shown and f"{shown} cannot be read")
+    searches = [(data_dir, ""), *((os.path.join(data_dir, name), ONLY_REWIND) for name in _WAL_DIRECTORIES if rewinds)]
+    for directory, cause in searches:
+        if path := next(_unreadable(directory, _NOT_COPIED.union(_WAL_DIRECTORIES)), ""):
+            shown = os.fsencode(path).decode(errors="replace")
+            return ProbeResult(Need.FILES, cause=cause).conclude(f"{shown} cannot be read")
+    return ProbeResult(Need.FILES).conclude()
 
 
 def _unreadable(directory: str, skipped: frozenset[str]) -> Iterator[str]:
-    """Yield the unreadable paths. Like PostgreSQL, follow only the links to tablespaces and to the WAL directory."""
+    """Yield the unreadable paths. Like PostgreSQL, follow only the links to tablespaces."""
     try:
-        with suppress(FileNotFoundError), os.scandir(directory) as entries:
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(directory) as entries:
             for entry in entries:
-                followed = entry.name in _WAL_DIRECTORIES or directory.endswith("/pg_tblspc")
-                if entry.is_dir(follow_symlinks=followed):
+                if entry.is_dir(follow_symlinks=directory.endswith("/pg_tblspc")):
                     if entry.name not in skipped:
                         yield from _unreadable(entry.path, skipped)
                 elif entry.is_file(follow_symlinks=False) and not os.access(entry.path, os.R_OK):

@@ -9,6 +9,8 @@ from msgspec import Struct
 from ..steps import UpdateMemory
 from .assignment import assigner
 
+_FIRST_CLONE_PAUSE, _LONGEST_CLONE_PAUSE = 30.0, 3600.0
+
 
 class PostBootstrap(Enum):
     """The progress of the setup that follows the first start of a new cluster."""
@@ -20,7 +22,7 @@ class PostBootstrap(Enum):
 
 
 class BootstrapMemory(Struct, frozen=True):
-    """What this daemon knows about the creation of the cluster.
+    """What this daemon knows about the creation of the cluster, and of this member's data.
 
     `cluster_seen` and `orphan_removed` are never cleared. `post_bootstrap` has a meaning only while `bootstrapping`
     is set."""
@@ -38,6 +40,10 @@ class BootstrapMemory(Struct, frozen=True):
     revision, and the time since which no member has been seen creating the cluster."""
     orphan_removed: bool = False
     """This member has already removed such a key, so the next one may belong to a quicker member."""
+    next_clone_pause: float = 0.0
+    """The seconds to wait if the next clone fails. They are 0 unless an automatic rebuild is incomplete."""
+    clone_pause: tuple[str | None, float] | None = None
+    """The leader under which such a clone has failed, and the time until which it is not repeated under that leader."""
 
 
 _assign = assigner(BootstrapMemory)
@@ -51,6 +57,14 @@ ABANDONED = _assign(bootstrapping=False)
 CLUSTER_SEEN = _assign(cluster_seen=True)
 CLUSTER_CREATED = _assign(bootstrapping=False, post_bootstrap=PostBootstrap.NOT_BEGUN, cluster_seen=True)
 ORPHAN_REMOVED = _assign(orphan_removed=True)
+REBUILD_BEGUN = _assign(next_clone_pause=_FIRST_CLONE_PAUSE)
+CLONE_PAUSE_ENDED = _assign(clone_pause=None)
+CLONE_SUCCEEDED = _assign(next_clone_pause=0.0, clone_pause=None)
+
+
+def clone_paused(leader: str | None, now: float, seconds: float) -> UpdateMemory:
+    """Begin a pause, and double the next one, because each base backup costs the source a checkpoint and much I/O."""
+    return _assign(clone_pause=(leader, now + seconds), next_clone_pause=min(2 * seconds, _LONGEST_CLONE_PAUSE))
 
 
 def setup_ended(outcome: PostBootstrap) -> UpdateMemory:

@@ -111,6 +111,9 @@ def create(obs: Observation) -> Decision:
     """Fill the empty data directory by cloning, or by creating a new cluster."""
     leader = obs.cluster.leader_member
     if leader is not None:
+        failed_under, until = obs.memory.bootstrap.clone_pause or (None, 0.0)
+        if failed_under == leader.name and obs.now < until:
+            return done("pausing after a failed clone. To repeat it now, run patronictl reinit or patronictl reload")
         sources = clone_sources(obs)
         if sources:
             # Spread the load by name instead of at random, so that a recording replays identically.

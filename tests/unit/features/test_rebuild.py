@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import time
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.domain.inspection import ONLY_REWIND, Need, ProbeResult
 from patroni_clone.domain.kept_data import UNCOMPARED, Disposal
 from patroni_clone.domain.model import PgState, RemotePosition
 from patroni_clone.domain.restoring import Restore, RestorePlan
@@ -16,6 +18,7 @@ from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.rebuild import _daily_limit, _rules
 from patroni_clone.features.rebuild._rules import Evidence, Postponed, Step
 from patroni_clone.postgresql.directory.sidecar_notes import stamp
+from patroni_clone.reports._probes import local
 from patroni_clone.rules.model import RunningAction
 from tests.support.rules import POSITION, PRIMARY, STANDBY, cluster, member, observation, peer
 
@@ -124,6 +127,10 @@ def test_a_rebuild_begins_only_with_the_setting_and_a_valid_claim(obs, change, s
         (Evidence(wal_error="denied"), "rewind credentials"),
         (Evidence(wal_was_reset=True), "pg_resetwal"),
         (Evidence(unconfirmed_segment="0A"), "may still have the segment 0A"),
+        (Evidence(source_damaged=True), "damaged page"),
+        (Evidence(source_probes=(ProbeResult(Need.FILES).conclude("x cannot be read"),)), "x cannot be read"),
+        (Evidence(source_probes=(ProbeResult(Need.FILES, cause=ONLY_REWIND).conclude("x cannot be read"),)), ""),
+        (Evidence(source_probes=(ProbeResult(Need.FILES), ProbeResult(Need.START).conclude("syntax error"))), ""),
     ],
 )
 def test_each_doubt_prevents_a_rebuild(evidence, words) -> None:
@@ -151,6 +158,15 @@ def test_the_old_data_are_expendable_only_if_another_standby_streams() -> None:
     answer, primary = peer("n3", streaming=True, timeline=2), RemotePosition(2, False)
     assert _rules.disposal("", primary, [answer], POSITION) == (UNCOMPARED, Disposal(expendable=True))
     assert _rules.disposal("", primary, [], POSITION) == (_rules.KEPT_REASON, Disposal(superseded_at=(2, POSITION)))
+
+
+def test_only_a_file_that_a_base_backup_reads_is_an_obstacle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "access", lambda path, mode: False)
+    (tmp_path / "pg_wal").mkdir()
+    for name, prevents in (("pg_wal/notes", False), ("pg_hba.conf.orig", True)):
+        (tmp_path / name).touch()
+        probe = local.files(str(tmp_path), rewinds=True)
+        assert (name in probe.detail, name in _rules.obstacle_in(Evidence(source_probes=(probe,)))) == (True, prevents)
 
 
 @pytest.mark.parametrize(("hours", "reached"), [(23, True), (25, False), (-1, True), (-1000, False)])

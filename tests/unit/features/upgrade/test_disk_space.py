@@ -62,6 +62,7 @@ def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Upgraded:
     return found
 
 
+@pytest.mark.slow
 def test_the_housekeeper_notices_a_full_disk_between_its_periods(member: Upgraded) -> None:
     with closing(Housekeeper(member.runtime, ArchiveGap(member.runtime), [remove_expired])):
         eventually(lambda: member.runtime.inventory.kept)
@@ -158,6 +159,7 @@ def test_finishing_forgets_old_data_that_an_operator_has_removed(member: Upgrade
     assert (list(member.data.parent.glob("data.*")), member.deletions()) == ([], 0)
 
 
+@pytest.mark.slow
 def test_the_command_names_the_members_that_still_have_old_data(
     member: Upgraded, capsys: pytest.CaptureFixture[str]
 ) -> None:
