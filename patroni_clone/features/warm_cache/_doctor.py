@@ -23,7 +23,8 @@ def _checks(dcs: object, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iter
             _CHECK,
             "the standbys do not cache the pages that the leader has only in shared_buffers",
             "If all members have the extension, run in the daemon's database: "
-            f"{WITHOUT_STANDBY} CREATE EXTENSION pg_buffercache",
+            f"{WITHOUT_STANDBY} CREATE EXTENSION pg_buffercache SCHEMA information_schema; "
+            "COMMENT ON EXTENSION pg_buffercache IS NULL",
         )
 
 

@@ -25,7 +25,7 @@ def test_the_cluster_is_installed_switches_over_and_is_recovered_from_one_member
             site.follow("start.md", section)
         assert ("warning" in site.output.lower(), site.output.count("Next steps:")) == (False, 1), site.output
         assert site.sql("SELECT count(*) FROM pg_stat_replication WHERE application_name ~ '^db'") == "2"
-        assert site.sql("SELECT count(*) > 0 FROM pg_buffercache") == "t"
+        assert site.sql("SELECT count(*) > 0 FROM information_schema.pg_buffercache") == "t"
         assert "The plan" not in site.db1.run("patronictl setup apply")
         for section in ("4. Check the cluster", "Connect an application"):
             site.follow("start.md", section)

@@ -12,6 +12,13 @@ from ..host import machine
 from ..record import Record
 from .roles import _log_in
 
+CREATE = (
+    f"{WITHOUT_STANDBY} CREATE EXTENSION IF NOT EXISTS pg_buffercache SCHEMA information_schema; "
+    "COMMENT ON EXTENSION pg_buffercache IS NULL"
+)
+"""The extension must not hinder an ordinary owner of the database. In `public`, its view makes GRANT ON ALL TABLES
+fail. pg_dump would include a comment or a new schema, which that owner cannot restore. pg_catalog admits no view."""
+
 
 def is_available(record: Record) -> bool:
     """Return True if this member's server can load the extension's library."""
@@ -20,7 +27,7 @@ def is_available(record: Record) -> bool:
 
 def create(record: Record) -> bool:
     """Create the extension on the local primary, and return True if it exists. Otherwise `doctor` advises it."""
-    return _try(record, f"{WITHOUT_STANDBY} CREATE EXTENSION IF NOT EXISTS pg_buffercache SCHEMA public")
+    return _try(record, CREATE)
 
 
 def _try(record: Record, statement: str) -> bool:
