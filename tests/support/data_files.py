@@ -44,3 +44,15 @@ def rows_of(data_dir: Path | str) -> str:
     except FileNotFoundError:
         return ""
     return found.pop() if len(found) == 1 and any(top.glob("global/pg_control*")) else ""
+
+
+def write_program(path: Path, script: str) -> Path:
+    """Create a shell script that stands in for a program of PostgreSQL or of the operator."""
+    write(path, f"#!/bin/sh\n{script}\n").chmod(0o700)
+    return path
+
+
+def files_in(directory: Path) -> dict[str, str]:
+    """Return the content of each file below a directory, by its relative path."""
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_text(errors="replace") for path in files}

@@ -12,15 +12,19 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone import Config
+from patroni_clone.domain.model import PgState
 from patroni_clone.domain.restoring import RestoredData, RestorePlan, Stage
+from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore import restorer
+from patroni_clone.features.backup.restore.inspection import backup_warnings
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.backup.verify.scratch import Scratch
 from patroni_clone.postgresql import PgSettings, Postgresql
-from patroni_clone.postgresql.directory import directories, links
+from patroni_clone.postgresql.directory import directories, links, own_files
 from patroni_clone.postgresql.server.orphans import marker_environment
+from tests.support.data_files import SEGMENT, write, write_program
 
 PLAN = RestorePlan("latest", "20300101-000000F", 1, "current")
 BEGUN = Record(RestoredData("r1"))
@@ -199,3 +203,82 @@ def test_a_verification_kills_only_the_programs_in_its_own_directory(machine: Ma
         assert worker.communicate()[0] == (b"" if in_scratch else b"alive\n")
     scratch.runtime.close()
     assert not scratch.path.exists()
+
+
+def fail_restores(machine: Machine, code: int, message: str) -> None:
+    """Make the repository list the backup, and pgBackRest fail like this when it restores it."""
+    backup = {
+        "label": PLAN.backup,
+        "type": "full",
+        "error": True,
+        "database": {"id": 1, "repo-key": 1},
+        "timestamp": {"start": 1, "stop": 2},
+        "archive": {"start": SEGMENT, "stop": SEGMENT},
+        "info": {"size": 1, "repository": {"delta": 1}},
+        "link": [{"name": "pg_wal", "destination": "wal_disk"}],
+    }
+    stanza = {"name": "demo", "status": {"code": 0}, "archive": [], "db": [], "backup": [backup]}
+    info = write(machine.top / "info", json.dumps([stanza]))
+    script = f'case "$*" in *" info "*) cat {info};; *) echo {message} >&2; exit {code};; esac'
+    write_program(machine.top / "pgbackrest", script)
+
+
+@pytest.mark.parametrize(
+    ("code", "message", "ending", "damaged"),
+    [
+        (26, "wrong checksum", "with --backup", True),
+        (
+            26,
+            "invalid page checksum",
+            "configuration. Choose another one from patronictl backup list with --backup",
+            False,
+        ),
+        (41, "permission denied", "with --backup", False),
+        (49, "no connection", "no connection", False),
+    ],
+)
+def test_a_backup_counts_as_damaged_only_with_proof(
+    machine: Machine, code: int, message: str, ending: str, damaged: bool
+) -> None:
+    fail_restores(machine, code, message)
+    assert machine.prepare().endswith(ending)
+    assert machine.restorer.damaged_backups == (PLAN.backup,) * damaged
+
+
+def test_an_unreadable_manifest_is_not_taken_for_damage(machine: Machine) -> None:
+    write(machine.top / "info", "[FileOpenError]")
+    assert "Check its permissions" in machine.prepare()
+
+
+def test_the_operator_is_warned_of_corrupt_pages_and_moved_wal(machine: Machine) -> None:
+    fail_restores(machine, 0, "")
+    pages, wal = backup_warnings(PgBackRest(machine.restorer.settings()), machine.server.settings, PLAN.backup)
+    assert ("checksum errors" in pages, "link-map=pg_wal=wal_disk" in wal) == (True, True)
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_the_access_rules_of_the_member_outlive_its_restored_data(machine: Machine, cancelled: bool) -> None:
+    rules = write(machine.data / "pg_hba.conf", "own")
+    machine.record.write(replace(COPIED, own_files=True))
+    if cancelled:
+        machine.restorer.discard()
+        machine.create_data()
+    else:
+        machine.prepare()
+    rules.write_text("the backup's")
+    assert (own_files.put_back(str(machine.data)), rules.read_text()) == (True, "own")
+
+
+def test_a_new_daemon_hides_restored_data_from_the_loop(machine: Machine) -> None:
+    machine.record.write(COPIED)
+    assert machine.restorer.restored_data() == COPIED.data
+    assert machine.server.runtime.state is PgState.CREATING_REPLICA
+
+
+def test_a_copy_of_another_cluster_does_not_archive_into_its_stanza(machine: Machine) -> None:
+    fail_restores(machine, 0, "")
+    altered = write(machine.data / "postgresql.auto.conf", "archive_command = 'push'\n")
+    write(machine.data / "postgresql.conf", "")
+    write_program(machine.top / "bin/postgres", "exit 1")
+    machine.prepare(replace(PLAN, source="original"))
+    assert "push" not in altered.read_text()

@@ -1,0 +1,291 @@
+"""A clone replaces only what it may, and its remains never count as data. Scripts stand in for the programs."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.domain.model import Unfinished, Upstream
+from patroni_clone.postgresql.copies.missing_wal import MissingWal
+from patroni_clone.postgresql.directory import links, reuse, unfinished
+from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
+from patroni_clone.postgresql.server import orphans, processes
+from patroni_clone.postgresql.server.commands import Commands
+from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
+from tests.support.postgres import eventually
+from tests.support.scripted_member import ScriptedMember, member
+
+__all__ = ["member"]
+
+
+def source(member: ScriptedMember, **more: object) -> Upstream:
+    """Return a source that accepts no connections."""
+    return Upstream("n2", {"host": str(member.top), "port": 5432}, **more)
+
+
+def copying(member: ScriptedMember) -> str:
+    """Return a command that fills the data directory from a backup."""
+    if not (backup := member.top / "backup").exists():
+        write(create_cluster(backup, "cloned") / "pg_wal/summaries/summary")
+    return f"cp -rT {backup} {member.data}"
+
+
+def use_method(member: ScriptedMember, script: str, **options: object) -> None:
+    command = member.set_program("restore", script)
+    member.configure(create_replica_methods=["restore"], restore={"command": command, "no_leader": True, **options})
+
+
+@pytest.mark.parametrize("directory", ["", "moved"])
+@pytest.mark.parametrize("basebackup", [False, True])
+def test_no_method_runs_over_a_cluster_that_it_has_not_created(
+    member: ScriptedMember, directory: str, basebackup: bool
+) -> None:
+    data = create_cluster(member.data / directory, "rows")
+    use_method(member, copying(member))
+    member.set_program("pg_basebackup", copying(member))
+    assert not member.daemon().clone(source(member), basebackup_only=basebackup)
+    assert (rows_of(data), member.calls("restore"), member.calls("pg_basebackup")) == ("rows", [], [])
+
+
+def test_a_method_that_creates_no_cluster_has_failed(member: ScriptedMember, caplog: pytest.LogCaptureFixture) -> None:
+    use_method(member, "")
+    write(member.data / ".partial")
+    assert not member.daemon().clone(None)
+    assert "there is no database cluster" in caplog.text
+    assert (files_in(member.data), unfinished.noted(str(member.data))) == ({}, False)
+
+
+def test_the_files_of_a_failed_method_are_removed(member: ScriptedMember) -> None:
+    use_method(member, f"{copying(member)}; exit 1")
+    assert (member.daemon().clone(None), files_in(member.data)) == (False, {})
+
+
+def test_a_method_with_keep_data_continues_with_its_own_files(member: ScriptedMember) -> None:
+    use_method(member, f"{copying(member)}; exit 1", keep_data=True)
+    assert not member.daemon().clone(None)
+    use_method(member, "exit 1", keep_data=True)
+    assert not member.daemon().clone(None)
+    assert unfinished.find_leftover(str(member.data)) is Unfinished.COPY
+    use_method(member, "", keep_data=True)
+    assert (member.daemon().clone(None), rows_of(member.data)) == (True, "cloned")
+
+
+@pytest.mark.parametrize("keep", ["", "it has diverged"])
+def test_data_that_are_left_for_reuse_count_as_unfinished(member: ScriptedMember, keep: str) -> None:
+    member.create_data(space=member.top / "space")
+    write(member.data / "postmaster.pid", "")
+    (member.data / "server.key").symlink_to(write(member.top / "key"))
+    use_method(member, "", keep_data=True)
+    server = member.daemon()
+    assert server.clear_data_directory(keep, reusable=True)
+    assert (server.runtime.unfinished, reuse.is_marked(str(member.data))) == (Unfinished.COPY, True)
+    assert [(member.data / name).read_text() for name in ("base/table", "pg_tblspc/16400/PG_15_1/table")] == [
+        "rows"
+    ] * 2
+    assert (member.data / "server.key").is_symlink()
+    assert not (member.data / "postmaster.pid").exists()
+    assert server.clear_data_directory("these files must not displace the complete ones")
+    assert list(map(rows_of, member.data.parent.glob("data.kept-*"))) == ["rows"] * bool(keep)
+
+
+@pytest.mark.parametrize(
+    ("changes", "basebackup_only", "program"),
+    [
+        ({}, False, "restore"),
+        ({}, True, "pg_basebackup"),
+        ({"remote": True}, False, "pg_basebackup"),
+        ({"remote": True, "create_replica_methods": ("restore",)}, False, "restore"),
+        ({"remote": True, "conn_kwargs": {}}, False, "restore"),
+        ({"remote": True, "conn_kwargs": {}}, True, ""),
+    ],
+)
+def test_a_local_method_is_not_used_where_it_may_restore_another_cluster(
+    member: ScriptedMember, changes: dict[str, object], basebackup_only: bool, program: str
+) -> None:
+    use_method(member, copying(member))
+    member.set_program("pg_basebackup", copying(member))
+    assert member.daemon().clone(replace(source(member), **changes), basebackup_only=basebackup_only) == bool(program)
+    assert "".join(name for name in ("restore", "pg_basebackup") if member.calls(name)) == program
+
+
+@pytest.mark.parametrize("no_params", [False, True])
+def test_a_method_is_told_its_source_unless_it_has_no_params(member: ScriptedMember, no_params: bool) -> None:
+    use_method(member, copying(member), no_params=no_params)
+    assert member.daemon().clone(source(member))
+    assert ("replicator" in member.calls("restore")[0]) != no_params
+
+
+@pytest.mark.parametrize(
+    ("error", "remedy"),
+    [
+        ("no pg_hba.conf entry", "host replication replicator"),
+        ("password authentication failed", "postgresql.authentication.replication"),
+        ("No space left on device", "Free disk space"),
+        ('directory "space" exists but is not empty', "tablespace-mapping"),
+        ("all replication slots are in use", "max_replication_slots"),
+    ],
+)
+def test_a_failed_base_backup_leaves_no_files_and_names_the_remedy(
+    member: ScriptedMember, error: str, remedy: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    earlier_wal = write(member.top / "wal.failed" / SEGMENT)
+    member.configure(basebackup={"waldir": f"{member.top}/wal", "compress": "gzip"})
+    member.set_program("pg_basebackup", f"{copying(member)}; echo '{error}' >&2; exit 1")
+    assert (member.daemon().clone(source(member)), files_in(member.data)) == (False, {})
+    assert remedy in caplog.text
+    assert earlier_wal.exists() == ("No space" not in error)
+    call = member.calls("pg_basebackup")[0]
+    assert {"--no-clean", "--no-sync", "--compress=gzip"} & set(call.split()) == {"--no-clean", "--no-sync"}
+
+
+def test_wal_that_another_program_has_put_into_the_wal_directory_meanwhile_stays(member: ScriptedMember) -> None:
+    (wal := member.top / "wal").mkdir()
+    member.configure(basebackup={"waldir": str(wal)})
+    error = f'directory "{wal}" exists but is not empty'
+    member.set_program("pg_basebackup", f"touch {wal}/{SEGMENT}; echo '{error}' >&2; exit 1")
+    assert (member.daemon().clone(source(member)), os.listdir(wal)) == (False, [SEGMENT])
+
+
+def test_a_base_backup_uses_a_subdirectory_beside_the_files_of_the_operator(member: ScriptedMember) -> None:
+    member.create_data(wal=write(member.top / "wal/notes.txt").parent)
+    member.set_program("pg_basebackup", copying(member))
+    server = member.daemon()
+    assert server.clear_data_directory()
+    assert server.clone(source(member))
+    assert f"--waldir={member.top}/wal/patroni.clone" in member.calls("pg_basebackup")[0]
+    assert set(files_in(member.top / "wal")) >= {"notes.txt", SEGMENT, "summaries/summary"}
+
+
+def test_a_wal_directory_that_is_lost_with_the_old_data_is_reported(member: ScriptedMember) -> None:
+    member.create_data(wal=member.top / "wal")
+    use_method(member, f"rmdir {member.top}/wal; {copying(member)}")
+    server = member.daemon()
+    assert server.clear_data_directory()
+    assert (server.clone(None), rows_of(member.data)) == (True, "cloned")
+    assert "The WAL is now in" in server.runtime.remarks.get("layout")[0]
+
+
+# ------------------------------------------------------------------------------------------------- unfinished work
+
+
+@contextmanager
+def program_of(daemon: str, data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program that works on the directory for the daemon with this pid and start time."""
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={orphans.VARIABLE: f"{daemon} {data_dir}"}) as program:
+        eventually(lambda: orphans.workers(str(data_dir)))
+        yield program
+
+
+def test_a_directory_on_which_another_daemon_works_is_left_alone(
+    member: ScriptedMember, caplog: pytest.LogCaptureFixture
+) -> None:
+    use_method(member, "")
+    member.set_program("initdb", "")
+    server = member.daemon()
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as daemon,
+        program_of(f"{daemon.pid} {processes.read(daemon.pid).started}", member.data) as program,
+    ):
+        assert (server.clone(None), server.bootstrap()) == (False, False)
+        assert member.calls("restore") + member.calls("initdb") == []
+        member.create_data()
+        assert (server.clear_data_directory(), rows_of(member.data), program.poll()) == (False, "rows", None)
+    assert "Stop one of the two daemons" in caplog.text
+
+
+def test_the_program_of_a_killed_daemon_is_stopped_before_its_files_are_removed(member: ScriptedMember) -> None:
+    with program_of(f"{os.getpid()} 1", member.data) as program:
+        assert member.daemon().clear_data_directory()
+        assert program.poll() is not None
+
+
+def test_data_that_cannot_be_renamed_are_neither_overwritten_nor_given_up(
+    member: ScriptedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unfinished.begin(str(member.data), Unfinished.BOOTSTRAP)
+    member.create_data(wal=member.top / "wal")
+    use_method(member, "", keep_data=True)
+    member.set_program("initdb", "")
+    monkeypatch.setattr("patroni_clone.postgresql.directory.directories.rename_aside", lambda *_: "it is mounted")
+    server = member.daemon()
+    assert (server.clone(None), server.bootstrap(), server.clear_data_directory("it has diverged")) == (False,) * 3
+    assert (rows_of(member.data), server.runtime.unfinished) == ("rows", Unfinished.BOOTSTRAP)
+    assert links.remembered(str(member.data)) == {}
+
+
+def test_the_first_clone_of_a_standby_cluster_lacks_only_its_key(member: ScriptedMember) -> None:
+    use_method(member, copying(member))
+    assert member.daemon().clone(None, creating=True)
+    server = member.daemon()
+    assert server.runtime.unfinished is Unfinished.KEY
+    server.initialize_key_settled()
+    assert (server.runtime.unfinished, unfinished.noted(str(member.data))) == (None, False)
+
+
+def test_a_failed_bootstrap_stays_unfinished_until_its_files_are_moved(member: ScriptedMember) -> None:
+    data, server = str(member.data), member.daemon()
+    server.initialize_key_wanted()
+    assert unfinished.find_leftover(data) is Unfinished.KEY
+    unfinished.begin(data, Unfinished.BOOTSTRAP)
+    member.create_data()
+    assert not server.post_bootstrap()
+    assert unfinished.find_leftover(data) is Unfinished.BOOTSTRAP
+    server.initialize_key_settled()
+    assert unfinished.find_leftover(data) is Unfinished.COPY
+    server.move_data_directory_aside()
+    assert (unfinished.find_leftover(data), rows_of(f"{data}.failed")) == (Unfinished.KEY, "rows")
+
+
+def test_a_note_does_not_make_older_data_unfinished(member: ScriptedMember) -> None:
+    data = str(member.data)
+    unfinished.begin(data, Unfinished.COPY)
+    assert unfinished.find_leftover(data) is None
+    member.create_data()
+    assert not unfinished.begin(data, Unfinished.COPY)
+    later = member.data.stat().st_mtime + 60
+    os.utime(f"{data}.unfinished", (later, later))
+    assert unfinished.find_leftover(data) is None
+
+
+# ------------------------------------------------------------------------------------------------- before a rewind
+
+
+def test_crash_recovery_does_not_end_the_wal_of_a_backup_or_of_unknown_data(member: ScriptedMember) -> None:
+    member.create_data()
+    label = write(member.data / "backup_label")
+    assert not crash_recovery(member.settings, Commands())
+    label.unlink()
+    (member.data / "PG_VERSION").unlink()
+    assert (crash_recovery(member.settings, Commands()), member.calls("postgres")) == (False, [])
+
+
+def test_crash_recovery_cannot_remove_archived_wal_and_reports_its_failure(
+    member: ScriptedMember, caplog: pytest.LogCaptureFixture
+) -> None:
+    member.create_data()
+    done = write(member.data / f"pg_wal/archive_status/{SEGMENT}.done")
+    write(done.with_name("00000002.history.ready"))
+    member.set_program("postgres", f'[ "$1" != --single ] || {{ rm -f {done}; echo no checkpoint >&2; exit 1; }}')
+    assert (crash_recovery(member.settings, Commands()), done.exists()) == (False, True)
+    assert sum("--single" in call for call in member.calls("postgres")) == 1
+    assert "stderr: no checkpoint" in caplog.text
+    assert "still wait for archive_command: 00000002.history" in caplog.text
+
+
+def test_segments_from_the_archive_do_not_overwrite_local_ones(member: ScriptedMember) -> None:
+    member.create_data()
+    names = [f"{SEGMENT[:-1]}{number}" for number in range(10)]
+    for number in (2, 3, 4, 5, 7):
+        write(member.top / "archive" / names[number], "archived")
+    for number in (4, 9):
+        write(member.data / "pg_wal" / names[number], "local")
+    wal, commands = MissingWal(member.settings, Commands()), [f"cp {member.top}/archive/%f %p"]
+    assert [wal.fetch(names[number], commands) for number in (2, 5, 8)] == [True, True, False]
+    found = files_in(member.data / "pg_wal")
+    assert [found.get(name) for name in names[2:8]] == ["archived", "archived", "local", "archived", None, None]

@@ -1,0 +1,77 @@
+"""A rename or removal spares the files that belong to other data."""
+
+from __future__ import annotations
+
+import os
+import struct
+from pathlib import Path
+
+import pytest
+
+from patroni_clone.postgresql.directory import directories, links, saved_wal
+from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs
+from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
+
+SUFFIX = ".kept-20300101T000000Z"
+
+
+def test_a_rename_replaces_only_an_empty_directory(tmp_path: Path) -> None:
+    new, old = write(tmp_path / "a/new", "new"), write(tmp_path / "a/old", "old")
+    with pytest.raises(FileExistsError):
+        directories.rename(str(new), str(old))
+    (tmp_path / "b").mkdir()
+    directories.rename(str(tmp_path / "a"), str(tmp_path / "b"))
+    assert files_in(tmp_path) == {"b/new": "new", "b/old": "old"}
+
+
+def test_data_are_not_renamed_over_other_wal(tmp_path: Path) -> None:
+    data = create_cluster(tmp_path / "data", "rows", wal=tmp_path / "wal")
+    other = write(tmp_path / f"wal{SUFFIX}" / SEGMENT, "other")
+    assert "not empty" in directories.rename_aside(str(data), SUFFIX)
+    assert (rows_of(data), other.read_text()) == ("rows", "other")
+
+
+def test_data_are_not_renamed_without_their_tablespace(tmp_path: Path) -> None:
+    data = create_cluster(tmp_path / "data", "rows", space=tmp_path / "space")
+    assert (directories.rename_without_wal(str(data), SUFFIX), rows_of(data)) == (False, "rows")
+
+
+def test_the_link_to_a_kept_directory_on_an_unmounted_disk_stays(tmp_path: Path) -> None:
+    (tmp_path / "data").symlink_to(create_cluster(tmp_path / "disk", "rows"))
+    (kept := tmp_path / f"data{SUFFIX}").symlink_to(tmp_path / "unmounted")
+    directories.undo_interrupted(str(tmp_path / "data"))
+    assert kept.is_symlink()
+
+
+def test_a_failed_base_backup_is_removed_without_a_tablespace_that_it_has_not_filled(tmp_path: Path) -> None:
+    data = str(create_cluster(tmp_path / "data", "rows of the source", space=tmp_path / "space"))
+    external = ExternalDirs(data)
+    external.begin([str(tmp_path / "space")])
+    external.spare(complete=True)
+    assert directories.remove_data_directory(data)
+    assert files_in(tmp_path) == {"space/PG_15_1/table": "rows of the source"}
+
+
+def test_the_next_clone_learns_of_a_location_in_which_other_files_remain(tmp_path: Path) -> None:
+    data = str(create_cluster(tmp_path / "data", "rows", wal=write(tmp_path / "wal/notes.txt").parent))
+    with links.remembering_occupied(data):
+        directories.remove_data_directory(data)
+    assert links.remembered(data) == {"pg_wal": str(tmp_path / "wal")}
+
+
+def test_a_restored_backup_does_not_wait_for_the_links_that_its_server_replaces(tmp_path: Path) -> None:
+    data = create_cluster(tmp_path / "data", "rows")
+    (data / "pg_tblspc/16400").symlink_to(tmp_path / "unmounted")
+    write(data / "patroni.tablespaces", "16400\n")
+    assert "mounted" in missing_external_dirs(str(data))
+    write(data / "tablespace_map")
+    assert missing_external_dirs(str(data)) == ""
+
+
+@pytest.mark.parametrize("link", [False, True])
+def test_saved_wal_shares_its_files_only_if_they_cannot_be_overwritten(tmp_path: Path, link: bool) -> None:
+    segment = write(tmp_path / "pg_wal/00000002.history").with_name(SEGMENT)
+    segment.write_bytes(struct.pack("=8xQ", 16))
+    (saved := tmp_path / "saved").mkdir()
+    saved_wal.save(saved_wal.unshared_segments(str(tmp_path), {}), str(saved), link=link)
+    assert (os.listdir(saved), segment.samefile(saved / SEGMENT)) == ([SEGMENT], link)
