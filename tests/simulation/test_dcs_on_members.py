@@ -2,12 +2,47 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.simulate.__main__ import Plan, main, runs
+from patroni_clone.rules.model import Observation
+from patroni_clone.rules.steps import AnnouncePromotion, Decision
+from patroni_clone.simulate.__main__ import Plan, main
 from patroni_clone.simulate.dcs_servers import StoreOnMembers
+from patroni_clone.simulate.history import simulate
+from patroni_clone.simulate.invariants import Violation
+from patroni_clone.simulate.ports import Node
+from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import settled, until_led
+
+
+class UnawareLeader:
+    """Recognizes the limit "The DCS is restored from a backup" of docs/reference/limits.md, which Patroni shares.
+
+    The leader in the old keys is promoted again. It cannot see that another disk has a later timeline."""
+
+    def __init__(self) -> None:
+        self._consequences: tuple[str, ...] = ()
+
+    def watch(self, world: World) -> None:
+        world.on_decided = partial(self._decided, world)
+
+    def explains(self, problem: str) -> bool:
+        return any(text in problem for text in self._consequences)
+
+    def _decided(self, world: World, node: Node, obs: Observation, decision: Decision) -> None:
+        if not any(isinstance(step, AnnouncePromotion) for step in decision.steps):
+            return
+        note, mine = obs.memory.election.note, obs.server.timeline
+        shown = [note.timeline, obs.cluster.timeline, obs.cluster.status.announced or 0]
+        shown += [answer.timeline for answer in obs.answers.peers.values()]
+        unaware = note.leader == node.name and max(shown) <= mine and not obs.dcs_outdated
+        replaced = any(n.server.data and n.server.data.timeline > mine for n in world.nodes.values())
+        restored = any("the DCS returns with old keys" in line for line in world.timeline)
+        consequences = (f"timeline {mine + 1} exists twice", f"{node.name} is the primary without")
+        self._consequences = consequences if restored and replaced and unaware else ()
 
 
 @pytest.mark.parametrize(
@@ -21,10 +56,46 @@ from tests.support.simulation.cluster import settled, until_led
         ("failsafe", "dcs_disk_lost", "fault: dcs_disk_lost"),
     ],
 )
-def test_no_invariant_breaks(mode: str, focus: str, event: str, share: slice) -> None:
-    outcomes = list(runs(Plan(mode=mode, focus=focus, trace=True, dcs_on_members=True), range(20)[share], 1))
-    assert not [outcome.problem for outcome in outcomes if outcome.problem]
-    assert any(event in line for outcome in outcomes for line in outcome.timeline)
+@pytest.mark.seeds(20)
+def test_no_invariant_breaks(mode: str, focus: str, event: str, seeds: range) -> None:
+    problems, occurred = [], False
+    for seed in seeds:
+        limit, dynamic = UnawareLeader(), Plan(mode=mode).dynamic
+        try:
+            world = simulate(seed, dynamic=dynamic, focus=focus, dcs_on_members=True, on_created=limit.watch)
+        except Violation as violation:
+            problem, world = violation.args
+            problems += [] if limit.explains(problem) else [problem]
+        occurred = occurred or any(event in line for line in world.timeline)
+    assert not problems
+    assert occurred
+
+
+@pytest.mark.parametrize("saw_successor", [False, True])
+def test_the_leader_in_a_restored_dcs_waits_only_if_it_saw_its_successor(saw_successor: bool) -> None:
+    world, stale = settled(0, untagged=True, dcs_on_members=True, dynamic=Plan(mode="strict").dynamic)
+    assert isinstance(world.store, StoreOnMembers)
+    world.store.embedded, limit = False, UnawareLeader()
+    limit.watch(world)
+    world.run(30.0)
+    backup = dict(world.store.keys)
+    stale.power_off()
+    assert until_led(world, 90, but=stale)
+    if saw_successor:
+        stale.power_on()
+    world.run(60.0)
+    for node in world.nodes.values():
+        node.power_off()
+    world.store.restore_backup(backup)
+    for node in world.nodes.values():
+        node.powered = True  # The DCS servers start, but no daemon does.
+    stale.power_on()
+    if saw_successor:
+        assert until_led(world, 120) is None
+    else:
+        with pytest.raises(Violation) as violation:
+            world.run(120.0)
+        assert limit.explains(str(violation.value))
 
 
 @pytest.mark.parametrize("embedded", [False, True])
