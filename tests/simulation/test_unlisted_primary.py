@@ -17,8 +17,9 @@ def test_the_lock_is_declined_while_the_unlisted_primary_runs_and_after_it_has_f
 
 
 def test_without_the_saved_addresses_the_cluster_gets_two_leaders() -> None:
+    world, _, wrong = misconfigure_a_standby(0, knows_peers=False)
     with pytest.raises(Violation, match="two members hold a valid lease"):
-        misconfigure_a_standby(0, knows_peers=False)
+        acquired_within(world, wrong, 200)
 
 
 def test_a_known_member_that_never_answers_does_not_prevent_the_election() -> None:

@@ -131,13 +131,14 @@ def test_a_standby_without_space_for_a_copy_links_at_the_next_attempt(
     assert standby.join(replace(KEY, holders=("n1",))) == ""
 
 
-@pytest.mark.parametrize("holders", [("n1",), ()])
-def test_kept_data_are_removed_only_after_the_key_has_released_them(standby: Standby, holders: tuple[str, ...]) -> None:
+def test_the_removal_of_released_data_spares_those_for_a_rollback(standby: Standby) -> None:
     standby.join(replace(KEY, holders=("n1",)))
     standby.configure(**standby.sections["18"])
-    standby.upgrader.apply_upgrade_key(replace(KEY, holders=holders), "18")
     standby.upgrader.remove_old_data()
-    assert standby.old.exists() == bool(holders)
+    assert rows_of(standby.old) == "rows"
+    kept.forget(str(standby.new))
+    standby.upgrader.remove_old_data()
+    assert not standby.old.exists()
 
 
 def test_a_rollback_drops_only_the_logical_slots(standby: Standby) -> None:
