@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,6 +20,8 @@ _NOT_COPIED = frozenset(
     ("pg_dynshmem", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat_tmp", "pg_subtrans", "pgsql_tmp")
 )
 _WAL_DIRECTORIES = ("pg_wal", "pg_xlog")
+_NOT_IN_BACKUP = re.compile(r"pg_(wal|xlog)(/|$)|pg_tblspc/[^/]+/(?!PG_)")
+"""Only pg_rewind reads the WAL directory, and the other files in a tablespace's location, such as lost+found."""
 _INVALID_VALUE = "22023"
 _PASS_SECONDS = 3600.0
 
@@ -45,13 +48,14 @@ def unusable_directory(data_dir: str) -> str:
 
 
 def files(data_dir: str, *, rewinds: bool) -> ProbeResult:
-    """Look for a file that the server could not send. Only pg_rewind reads the WAL directory."""
-    searches = [(data_dir, ""), *((os.path.join(data_dir, name), ONLY_REWIND) for name in _WAL_DIRECTORIES if rewinds)]
-    for directory, cause in searches:
-        if path := next(_unreadable(directory, _NOT_COPIED.union(_WAL_DIRECTORIES)), ""):
-            shown = os.fsencode(path).decode(errors="replace")
-            return ProbeResult(Need.FILES, cause=cause).conclude(f"{shown} cannot be read")
-    return ProbeResult(Need.FILES).conclude()
+    """Look for a file that the server could not send. One that a base backup would read takes precedence."""
+    directories = (data_dir, *(os.path.join(data_dir, name) for name in _WAL_DIRECTORIES if rewinds))
+    found = [path for top in directories for path in _unreadable(top, _NOT_COPIED.union(_WAL_DIRECTORIES))]
+    in_backup = [path for path in found if not _NOT_IN_BACKUP.match(os.path.relpath(path, data_dir))]
+    if not (in_backup or (found and rewinds)):
+        return ProbeResult(Need.FILES).conclude()
+    shown = os.fsencode((in_backup or found)[0]).decode(errors="replace")
+    return ProbeResult(Need.FILES, cause="" if in_backup else ONLY_REWIND).conclude(f"{shown} cannot be read")
 
 
 def _unreadable(directory: str, skipped: frozenset[str]) -> Iterator[str]:

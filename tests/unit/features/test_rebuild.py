@@ -169,6 +169,20 @@ def test_only_a_file_that_a_base_backup_reads_is_an_obstacle(tmp_path: Path, mon
         assert (name in probe.detail, name in _rules.obstacle_in(Evidence(source_probes=(probe,)))) == (True, prevents)
 
 
+@pytest.mark.parametrize("rewinds", [False, True])
+def test_a_base_backup_reads_only_the_servers_part_of_a_tablespace(tmp_path: Path, monkeypatch, rewinds) -> None:
+    """A tablespace at the top of a file system also contains lost+found, which belongs to root."""
+    monkeypatch.setattr(os, "access", lambda path, mode: False)
+    (links := tmp_path / "data/pg_tblspc").mkdir(parents=True)
+    (links / "16384").symlink_to(tmp_path / "volume")
+    for name, prevents in (("lost+found", False), ("PG_15_202209061", True)):
+        (tmp_path / "volume" / name).mkdir(parents=True)
+        (tmp_path / "volume" / name / "notes").touch()
+        probe = local.files(f"{tmp_path}/data", rewinds=rewinds)
+        assert (name in probe.detail) == (prevents or rewinds)
+        assert bool(_rules.obstacle_in(Evidence(source_probes=(probe,)))) == prevents
+
+
 @pytest.mark.parametrize(("hours", "reached"), [(23, True), (25, False), (-1, True), (-1000, False)])
 def test_the_daily_limit_ends(tmp_path: Path, hours, reached) -> None:
     (tmp_path / "data.rebuild").write_text(stamp(time.time() - hours * 3600))
