@@ -236,7 +236,8 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
         text = f"Member {member.name} is {problem}"
         return Reason(Code.MEMBER, text, member.name, warning=True), f"{member.name} is {problem}"
     answer = obs.answers.peers[member.name]
-    if left_behind(obs, answer) and member.name != _forced_candidate(obs):
+    # The WAL of a diverged member hides its lag, so nothing else would limit the loss.
+    if left_behind(obs, answer) and (member.diverged or member.name != _forced_candidate(obs)):
         text = f"{member.name} is on timeline {answer.timeline}, which has ended, so its position does not count"
         return _exclude(Code.TIMELINE, member, text, answer.timeline, obs.server.timeline)
     if at_least is not None:
