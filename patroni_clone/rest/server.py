@@ -229,7 +229,7 @@ class HttpServer:
         self._swept_at = now
         for connection in [c for c in self._connections.values() if now >= c.deadline]:
             self._drop(connection)
-        if not self._accepting and self._closing_at is None:
+        if not self._accepting and self._listener.fileno() >= 0:  # A reload or the shutdown may have closed it.
             self._accepting = True
             self._poll.register(self._listener.fileno(), _IN)
 

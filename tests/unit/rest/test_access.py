@@ -362,6 +362,13 @@ def test_reload(node: GivenNode, ca: CertificateAuthority, tmp_path: Path, caplo
         api.close()
 
 
+def test_an_idle_server_moves_to_another_host_on_the_same_port(node: GivenNode) -> None:
+    """The server has no listener for a moment, in which its periodic work is due."""
+    with running(node) as (api, port):
+        api.reload({"restapi": {"listen": f"localhost:{port}"}})
+        assert exchange(port, b"HEAD / HTTP/1.0\r\n\r\n", timeout=10) == b"HTTP/1.0 200 OK\r\n\r\n"
+
+
 def test_reload_to_a_taken_address_stays(node: GivenNode) -> None:
     with running(node) as (_other, taken), running(node) as (api, port):
         api.reload({"restapi": {"listen": f"127.0.0.1:{taken}"}})
