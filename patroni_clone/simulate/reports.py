@@ -218,7 +218,9 @@ class Auditor:
             text = f"false alarm: nothing is wrong, but the state is {report.state}: {report.reason}"
             self._count("no alarm", "" if report.state is overview.State.HEALTHY else text)
         if report.writable is False:
-            true = not works or self._confirmation_lags() or excuses.state_lags(world, now - self._last_failed_commit)
+            # When strict mode begins, the DCS shows the first synchronous standby later than commits return.
+            changed = max(self._last_failed_commit, world.strict_since if world.strict_since < inf else 0.0)
+            true = not works or self._confirmation_lags() or excuses.state_lags(world, now - changed)
             self._count("cannot write", "" if true else f"false alarm: commits return, but: {report.reason}")
 
     def _check_incidents(self, node: Node, obs: Observation, decision: Decision) -> None:
