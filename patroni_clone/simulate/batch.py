@@ -8,10 +8,10 @@ from __future__ import annotations
 import gc
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -19,6 +19,9 @@ from msgspec.structs import replace
 from ..domain.failover_time import CHOICES
 from ..domain.timing import Timing
 from . import settings
+
+if TYPE_CHECKING:
+    from .world import World
 
 MODES: Mapping[str, Mapping[str, Any]] = {
     "async": {},
@@ -112,23 +115,28 @@ class Plan(Struct, frozen=True):
         return {**drawn, **self._timer_settings, **own}
 
 
-def run(plan: Plan, seed: int) -> Run:
-    """Run one history."""
+def run(plan: Plan, seed: int, on_created: Callable[[World], object] | None = None) -> Run:
+    """Run one history. `on_created` gets the world before its members start."""
     begun = time.process_time()
-    outcome = _history(plan, seed)
+    outcome = _history(plan, seed, on_created)
     gc.collect(0)  # a world has many reference cycles, and automatic collection is rare
     return replace(outcome, cpu=time.process_time() - begun)
 
 
-def _history(plan: Plan, seed: int) -> Run:
+def _history(plan: Plan, seed: int, on_created: Callable[[World], object] | None) -> Run:
     from .digest import Digest
     from .history import simulate
     from .invariants import Violation
     from .reports import Auditor
-    from .world import World
 
     digests: list[Digest] = []
     auditors: list[Auditor] = []
+
+    def prepare(world: World) -> None:
+        if on_created is not None:
+            on_created(world)
+        if plan.digests:
+            digests.append(Digest(world))
 
     def audit(world: World) -> Auditor:
         auditors.append(Auditor(world))
@@ -147,7 +155,7 @@ def _history(plan: Plan, seed: int) -> Run:
             focus=plan.focus or ("crash_busy_primary" if plan.mode == "crash" else None),
             sites=plan.sites,
             audit=audit if plan.reports else None,
-            on_created=lambda world: digests.append(Digest(world)) if plan.digests else None,
+            on_created=prepare,
         )
     except Violation as violation:
         world = violation.args[1]
@@ -167,9 +175,11 @@ def _prepare_process() -> None:
     gc.set_threshold(1_000_000)
 
 
-def runs(plan: Plan, seeds: Sequence[int], jobs: int) -> Iterator[Run]:
+def runs(
+    plan: Plan, seeds: Sequence[int], jobs: int, on_created: Callable[[World], object] | None = None
+) -> Iterator[Run]:
     """Yield the outcomes in the order of the seeds, using `jobs` processes."""
-    work = partial(run, plan)
+    work = partial(run, plan, on_created=on_created)
     if jobs <= 1:
         _prepare_process()
         yield from map(work, seeds)

@@ -33,14 +33,6 @@ def faults() -> Iterator[pytest.MonkeyPatch]:
         yield patch
 
 
-@pytest.fixture(
-    params=[pytest.param(slice(6), id="first"), pytest.param(slice(6, None), id="further", marks=pytest.mark.repeat)]
-)
-def share(request: pytest.FixtureRequest) -> slice:
-    """Divide a test's seeds. CI runs the first ones, and scripts/complete adds the others."""
-    return request.param
-
-
 @pytest.fixture
 def reliable_pg_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep pg_upgrade from failing at random."""

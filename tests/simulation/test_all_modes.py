@@ -6,8 +6,9 @@ from collections import Counter
 
 import pytest
 
-from patroni_clone.simulate.batch import MODES, Plan, Run, runs
+from patroni_clone.simulate.batch import MODES, Plan
 from patroni_clone.simulate.reports import STATEMENTS
+from tests.support.simulation.histories import check_histories, check_history
 
 FIXED_MODES = [mode for mode in MODES if mode != "any"]
 MINIMA = {
@@ -21,32 +22,21 @@ MINIMA = {
     "outage": 4,
 }
 """A report that stops making a statement, or always qualifies it, must not pass for that reason."""
+_OFFSET = 1000  # Without it, these would be the histories of test_histories.py.
 
 
-def assert_true_reports(mode: str, outcomes: list[Run]) -> None:
-    assert [outcome.problem for outcome in outcomes if outcome.problem] == []
-    compared = sum((Counter(outcome.compared) for outcome in outcomes), Counter())
+@pytest.mark.seeds(11, new=20)
+@pytest.mark.parametrize("mode", FIXED_MODES)
+def test_no_invariant_breaks(seeds: range, mode: str) -> None:
+    """Short histories vary more than a long one. The long one has a time without faults, in which no alarm is due."""
     absent = set() if MODES[mode].get("synchronous_mode_strict") else {"writes stop"}
     if mode == "standby":
         absent |= {"cannot write", "no loss", "outage"}
-    rare = [name for name in STATEMENTS if name not in absent and compared[name] < MINIMA[name]]
-    assert not rare, compared
+    seeds = range(seeds.start + _OFFSET, seeds.stop + _OFFSET)
+    compared = Counter(check_history(Plan(mode=mode, minutes=10, reports=True), seeds.start + _OFFSET).compared)
 
+    def compared_enough() -> bool:
+        return all(compared[name] >= MINIMA[name] for name in STATEMENTS if name not in absent)
 
-@pytest.mark.parametrize("mode", FIXED_MODES)
-def test_no_invariant_breaks(mode: str) -> None:
-    """Short histories vary more than a long one. The last has a long time without faults, in which no alarm is due."""
-    short, long = Plan(mode=mode, reports=True), Plan(mode=mode, minutes=10, reports=True)
-    assert_true_reports(mode, [*runs(short, [*range(1015, 1025), 1030], 2), *runs(long, [1000], 2)])
-
-
-@pytest.mark.repeat
-@pytest.mark.parametrize("mode", FIXED_MODES)
-def test_no_invariant_breaks_with_further_seeds(mode: str) -> None:
-    """Most of these omit the reports, whose check almost doubles the time."""
-    outcomes = [
-        *runs(Plan(mode=mode, reports=True), range(1025, 1035), 2),
-        *runs(Plan(mode=mode), [*range(1010, 1015), *range(1035, 1200)], 2),
-        *runs(Plan(mode=mode, minutes=20), range(1000, 1002), 2),
-    ]
-    assert [outcome.problem for outcome in outcomes if outcome.problem] == []
+    for outcome in check_histories(Plan(mode=mode, reports=True), seeds, until=compared_enough):
+        compared.update(outcome.compared)

@@ -2,47 +2,15 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.rules.model import Observation
-from patroni_clone.rules.steps import AnnouncePromotion, Decision
 from patroni_clone.simulate.__main__ import Plan, main
 from patroni_clone.simulate.dcs_servers import StoreOnMembers
-from patroni_clone.simulate.history import simulate
 from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.ports import Node
-from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import settled, until_led
-
-
-class UnawareLeader:
-    """Recognizes the limit "The DCS is restored from a backup" of docs/reference/limits.md, which Patroni shares.
-
-    The leader in the old keys is promoted again. It cannot see that another disk has a later timeline."""
-
-    def __init__(self) -> None:
-        self._consequences: tuple[str, ...] = ()
-
-    def watch(self, world: World) -> None:
-        world.on_decided = partial(self._decided, world)
-
-    def explains(self, problem: str) -> bool:
-        return any(text in problem for text in self._consequences)
-
-    def _decided(self, world: World, node: Node, obs: Observation, decision: Decision) -> None:
-        if not any(isinstance(step, AnnouncePromotion) for step in decision.steps):
-            return
-        note, mine = obs.memory.election.note, obs.server.timeline
-        shown = [note.timeline, obs.cluster.timeline, obs.cluster.status.announced or 0]
-        shown += [answer.timeline for answer in obs.answers.peers.values()]
-        unaware = note.leader == node.name and max(shown) <= mine and not obs.dcs_outdated
-        replaced = any(n.server.data and n.server.data.timeline > mine for n in world.nodes.values())
-        restored = any("the DCS returns with old keys" in line for line in world.timeline)
-        consequences = (f"timeline {mine + 1} exists twice", f"{node.name} is the primary without")
-        self._consequences = consequences if restored and replaced and unaware else ()
+from tests.support.simulation.histories import check_histories
+from tests.support.simulation.restored_dcs import UnawareLeader
 
 
 @pytest.mark.parametrize(
@@ -58,17 +26,9 @@ class UnawareLeader:
 )
 @pytest.mark.seeds(20)
 def test_no_invariant_breaks(mode: str, focus: str, event: str, seeds: range) -> None:
-    problems, occurred = [], False
-    for seed in seeds:
-        limit, dynamic = UnawareLeader(), Plan(mode=mode).dynamic
-        try:
-            world = simulate(seed, dynamic=dynamic, focus=focus, dcs_on_members=True, on_created=limit.watch)
-        except Violation as violation:
-            problem, world = violation.args
-            problems += [] if limit.explains(problem) else [problem]
-        occurred = occurred or any(event in line for line in world.timeline)
-    assert not problems
-    assert occurred
+    plan, occurrences = Plan(mode=mode, focus=focus, dcs_on_members=True), list[bool]()
+    for outcome in check_histories(plan, seeds, until=lambda: any(occurrences)):
+        occurrences.append(any(event in line for line in outcome.timeline))
 
 
 @pytest.mark.parametrize("saw_successor", [False, True])

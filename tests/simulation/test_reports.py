@@ -18,6 +18,7 @@ from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.reports import Auditor
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import others, settled
+from tests.support.simulation.histories import blames_earlier_crashes
 
 Fault = Callable[[World, Auditor, SimNode, list[SimNode]], None]
 
@@ -135,6 +136,28 @@ def test_an_alarm_about_a_small_lag_is_not_false_if_no_lag_is_allowed() -> None:
         assert "maximum_lag_on_failover" in overview.overview(auditor._evidence()).reason
 
     play("async", standbys_lack_one_record)
+
+
+def test_an_alarm_may_lag_while_strict_mode_gets_its_first_synchronous_standby() -> None:
+    def strict_mode_begins(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+        world.configure(synchronous_mode=True, synchronous_mode_strict=True)
+        world.run(0.1)
+        assert auditor._commits_return()
+        assert overview.overview(auditor._evidence()).writable is False
+        auditor._check_state()
+
+    play("async", strict_mode_begins)
+
+
+def test_a_standby_that_has_crashed_often_is_reported_as_unable_but_is_promoted() -> None:
+    world, primary = settled(1, nodes=2, untagged=True)
+    auditor, (standby,) = Auditor(world), others(world, primary)
+    for _ in range(4):
+        standby.server.crash()
+        world.run(20.0)
+    with pytest.raises(Violation) as violation:
+        auditor.check_forecast(share=0.0)
+    assert blames_earlier_crashes(str(violation.value), world.timeline)
 
 
 def test_a_standby_that_receives_no_wal_is_reported_although_commits_return() -> None:

@@ -1,12 +1,66 @@
-"""Run a history with random faults."""
+"""Run histories with random faults."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+
+from msgspec.structs import replace
+
+from patroni_clone.domain.health import CRASH_LOOP
 from patroni_clone.simulate.batch import Plan, Run, runs
+from patroni_clone.simulate.world import World
+from tests.support.simulation.restored_dcs import UnawareLeader
+
+_MOST_FURTHER_SEEDS = 100
 
 
 def check_history(plan: Plan, seed: int) -> Run:
     """Run one history, and fail with its last events if it violates an invariant."""
-    (outcome,) = runs(plan, [seed], 1)
-    assert outcome.problem is None, "\n".join([outcome.problem, *outcome.timeline[-40:]])
+    outcome, problem = _run(plan, seed)
+    assert problem is None, "\n".join([problem, *outcome.timeline[-40:]])
     return outcome
+
+
+def check_histories(plan: Plan, seeds: range, until: Callable[[], bool]) -> Iterator[Run]:
+    """Yield a history for each seed, and then fail with all violated invariants.
+
+    Further seeds follow until `until` returns True, because the given ones may miss what the test looks for."""
+    problems = list[str]()
+    for seed in count(seeds.start):
+        if seed not in seeds and (problems or until()):
+            break
+        assert seed < seeds.stop + _MOST_FURTHER_SEEDS, "the histories do not reach the situation of the test"
+        outcome, problem = _run(plan, seed)
+        problems += [problem] if problem else []
+        yield outcome
+    assert not problems, "\n".join(problems)
+
+
+def blames_earlier_crashes(problem: str, timeline: Sequence[str]) -> bool:
+    """Recognize the limit "A crash or failed start of PostgreSQL stays in the reports" of docs/reference/limits.md.
+
+    The forecast calls a standby unable to write because of its recent crashes, and that standby is then promoted."""
+    blamed = re.search(rf"writes have resumed, but: .* because (\w+) cannot write: {CRASH_LOOP}$", problem)
+    promotions = [line for line in timeline if ": promoted to timeline" in line]
+    return bool(blamed and promotions and f" {blamed[1]}: " in promotions[-1])
+
+
+def _run(plan: Plan, seed: int) -> tuple[Run, str | None]:
+    """Return the outcome with its timeline, and the violation unless a documented limit explains it."""
+    limit, timelines = UnawareLeader(), list[list[str]]()
+
+    def watch(world: World) -> None:
+        timelines.append(world.timeline)
+        if plan.has_dcs_on_members:
+            limit.watch(world)
+
+    (outcome,) = runs(plan, [seed], 1, watch)
+    outcome = replace(outcome, timeline=tuple(timelines[0]))
+    if outcome.problem and (
+        limit.explains(outcome.problem) or blames_earlier_crashes(outcome.problem, outcome.timeline)
+    ):
+        print(f"A documented limit explains {outcome.problem}")
+        return outcome, None
+    return outcome, outcome.problem

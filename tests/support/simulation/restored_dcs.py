@@ -1,0 +1,37 @@
+"""Recognize the documented limit of a DCS that is restored from a backup."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from patroni_clone.rules.model import Observation
+from patroni_clone.rules.steps import AnnouncePromotion, Decision
+from patroni_clone.simulate.ports import Node
+from patroni_clone.simulate.world import World
+
+
+class UnawareLeader:
+    """Recognizes the limit "The DCS is restored from a backup" of docs/reference/limits.md, which Patroni shares.
+
+    The leader in the old keys is promoted again. It cannot see that another disk has a later timeline."""
+
+    def __init__(self) -> None:
+        self._consequences: tuple[str, ...] = ()
+
+    def watch(self, world: World) -> None:
+        world.on_decided = partial(self._decided, world)
+
+    def explains(self, problem: str) -> bool:
+        return any(text in problem for text in self._consequences)
+
+    def _decided(self, world: World, node: Node, obs: Observation, decision: Decision) -> None:
+        if not any(isinstance(step, AnnouncePromotion) for step in decision.steps):
+            return
+        note, mine = obs.memory.election.note, obs.server.timeline
+        shown = [note.timeline, obs.cluster.timeline, obs.cluster.status.announced or 0]
+        shown += [answer.timeline for answer in obs.answers.peers.values()]
+        unaware = note.leader == node.name and max(shown) <= mine and not obs.dcs_outdated
+        replaced = any(n.server.data and n.server.data.timeline > mine for n in world.nodes.values())
+        restored = any("the DCS returns with old keys" in line for line in world.timeline)
+        consequences = (f"timeline {mine + 1} exists twice", f"{node.name} is the primary without")
+        self._consequences = consequences if restored and replaced and unaware else ()
