@@ -18,13 +18,14 @@ from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.domain.restoring import RestorePlan, Stage
 from patroni_clone.features.backup.restore import private_server
 from patroni_clone.features.backup.restore.port import RestoreError
-from patroni_clone.features.backup.restore.primary import archive_current_wal
+from patroni_clone.features.backup.restore.primary import archive_current_wal, impact
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.postgresql.server.connection import run_once
 from patroni_clone.postgresql.server.controldata import read_head
 from tests.support.data_files import write
 from tests.support.postgres import Member, member_config, primary, short_directory
 from tests.support.programs import needed
+from tests.support.rules import cluster
 
 pytestmark = pytest.mark.ci
 FUTURE = "2099-01-01 00:00:00+00"
@@ -148,3 +149,12 @@ def test_recovery_that_lacks_wal_fails(restoring: Restoring, monkeypatch: pytest
     with pytest.raises(RestoreError, match=r"is damaged in the archive.*makes the backup consistent"):
         restoring.prepare("latest")
     assert len(restoring.restorer.damaged_backups) == 1
+
+
+def test_the_slots_that_a_restore_would_break_are_listed(tmp_path: Path) -> None:
+    logical = {"postgresql": {"parameters": {"wal_level": "logical"}}}
+    with primary(member_config(tmp_path, plain=True), logical) as source:
+        source.query("SELECT pg_create_logical_replication_slot('changes', 'pgoutput')")
+        source.query("SELECT pg_create_physical_replication_slot(name) FROM unnest('{n2,outside}'::text[]) AS name")
+        found = impact(source.server.runtime, cluster())
+    assert (found["logical_slots"], found["consumers"]) == (["changes"], ["outside"])

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.model import HistoryLine, LocalPosition, RemotePosition, RewindResult, Role, Upstream
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.postgresql.copies import lineage
+from patroni_clone.postgresql.copies.backup_history import why_unusable
 from patroni_clone.postgresql.copies.replica import ReplicaBuilder
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.tablespaces import previous_locations
@@ -274,3 +275,12 @@ def test_a_clone_puts_a_tablespace_where_the_replaced_data_had_it(member: Script
         f"--tablespace-mapping={theirs}={member.top}/mine"
     ]
     source.query("DROP TABLESPACE space")
+
+
+def test_a_backup_that_is_ahead_of_a_standby_source_is_usable(member: ScriptedMember, source: Member) -> None:
+    """A standby leader may be delayed. A read-only session is how the daemon recognizes it."""
+    member.create_data()
+    member.set_control({TIMELINE: 2, "Latest checkpoint location": "F/0"})
+    conn = {**source.upstream.conn_kwargs, "user": REPLICATION[0], "password": REPLICATION[1], "replication": "1"}
+    assert "it reaches F/0" in why_unusable(member.settings, conn)
+    assert why_unusable(member.settings, conn | {"options": "-c default_transaction_read_only=on"}) == ""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timezone
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,12 +11,22 @@ import pytest
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.model import StopMode
-from patroni_clone.domain.node import CancelRestart, CancelSwitchover, ChangeConfig, Reinitialize, Restart
+from patroni_clone.domain.node import (
+    CancelRestart,
+    CancelSwitchover,
+    ChangeConfig,
+    Reinitialize,
+    Restart,
+    ScheduleRestart,
+    WriteFailover,
+)
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.restoring import Restore, RestorePhase, RestorePlan, Stage
 from patroni_clone.features.backup.restore.requests import CancelRestore, CommitRestore, PrepareRestore
 from patroni_clone.features.backup.restore.steps import CommitData, PrepareData, RejoinAfterRestore
-from patroni_clone.rules.steps import Clone, Reclone, ReinitializeFromRemote, RewindFrom
+from patroni_clone.features.rebuild._procedure import rebuild
+from patroni_clone.postgresql._streaming import Segment
+from patroni_clone.rules.steps import Clone, Reclone, ReinitializeFromMember, ReinitializeFromRemote, RewindFrom
 from patroni_clone.simulate import restores
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
@@ -33,6 +45,7 @@ from tests.support.simulation.standby_cluster import site
 from tests.support.simulation.upgrades import answer
 
 Patch = pytest.MonkeyPatch
+FUTURE = datetime(2099, 1, 1, tzinfo=timezone.utc)
 
 
 def pair() -> tuple[World, SimNode, SimNode]:
@@ -177,3 +190,87 @@ def test_requests_that_cannot_be_carried_out_are_refused(faults: Patch) -> None:
     assert [answer(world, standby, each).status for each in (Reinitialize(), Restart())] == [503, 503]
     faults.setattr(standby.dcs, "set_config_value", raising(DcsError("timeout")))
     assert [answer(world, standby, ChangeConfig({"ttl": ttl})).status for ttl in (30, 40)] == [200, 503]
+
+
+def test_a_reinitialization_removes_nothing_while_the_leader_is_silent() -> None:
+    _, leader, standby = pair()
+    occupy(standby)
+    procedure, removals = ReinitializeFromMember(state_of(standby).view.leader_member, False), record_removals(standby)
+    leader.power_off()
+    carry_out(standby, procedure)
+    assert (removals, standby.server.alive) == ([], True)
+
+
+def test_a_busy_member_is_neither_restarted_nor_reinitialized() -> None:
+    world, _, standby = pair()
+    occupy(standby)
+    assert {answer(world, standby, each).body for each in (Restart(), Reinitialize())} == {
+        "waiting already in progress"
+    }
+
+
+def test_a_restart_respects_its_conditions_and_is_scheduled_only_once() -> None:
+    world, _, standby = pair()
+    assert "conditions are not satisfied" in answer(world, standby, Restart({"role": "primary"})).body
+    assert [answer(world, standby, ScheduleRestart(FUTURE)).status for _ in range(2)] == [202, 409]
+
+
+def test_a_scheduled_switchover_can_be_cancelled_once() -> None:
+    world, leader, standby = pair()
+    assert answer(world, standby, WriteFailover(leader.name, standby.name, FUTURE)).status == 200
+    assert [answer(world, standby, CancelSwitchover()).status for _ in range(2)] == [200, 404]
+
+
+def test_a_configuration_without_the_section_does_not_promote_a_standby_cluster(faults: Patch) -> None:
+    world, leader = site(2, 1)
+    assert answer(world, leader, ChangeConfig({"ttl": 40}, patch=False)).status == 412
+    faults.setattr(leader.dcs, "set_config_value", returning(False))
+    assert answer(world, leader, ChangeConfig({"ttl": 40})).status == 409
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_discarded_data_are_not_rewound_under_their_server_or_after_a_cancellation(
+    cancelled: bool, faults: Patch
+) -> None:
+    _, leader, former = pair()
+    occupy(former)
+    if not cancelled:
+        faults.setattr(former.server, "stop", returning(False))
+    calls = record_calls(former.server, "rewind", "clear_data_directory", "follow")
+    done = carry_out(former, RejoinAfterRestore(upstream(leader), 1), cancelled_task() if cancelled else None)
+    assert (done, calls) == (False, [])
+
+
+def test_the_primary_stays_down_if_its_commit_is_refused_while_the_restore_is_ready(faults: Patch) -> None:
+    world, leader, _ = ready()
+    faults.setattr(leader.dcs, "write_restore", returning(None))
+    assert (carry_out(leader, CommitData(world.store.restore_key)), leader.server.writable) == (False, False)
+
+
+# ------------------------------------------------------------------------------------------------- rebuilds
+
+
+@pytest.mark.parametrize(
+    ("fault", "cancelled", "calls"),
+    [
+        ("", False, ["clear_data_directory", "clone", "follow"]),
+        ("", True, []),
+        ("stop", False, []),
+        ("remote_position", False, []),
+        ("local_position", False, []),
+        ("clear_data_directory", False, ["clear_data_directory"]),
+        ("clone", False, ["clear_data_directory", "clone"]),
+    ],
+)
+def test_a_rebuild_ends_at_the_first_step_that_fails(
+    fault: str, cancelled: bool, calls: list[str], tmp_path: Path, faults: Patch
+) -> None:
+    """Without its local position, the standby may have WAL that the primary lacks."""
+    _, leader, standby = pair()
+    occupy(standby)
+    if fault:
+        faults.setattr(standby.server, fault, returning(None))
+    state, task = state_of(standby), cancelled_task() if cancelled else CriticalTask()
+    made = record_calls(standby.server, "clear_data_directory", "clone", "follow")
+    call_on(standby, lambda: rebuild(state, state.last, upstream(leader), Segment("", 1), f"{tmp_path}/data", task))
+    assert made == calls

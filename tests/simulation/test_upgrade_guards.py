@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import datetime, timezone
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import UPGRADE, encode_upgrade
 from patroni_clone.domain.model import PgState, RemotePosition, Role
+from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.upgrading import Examination, Finding, Phase, Upgrade
 from patroni_clone.features.upgrade import primary, standby_cluster
 from patroni_clone.features.upgrade.finalizing import finalize
@@ -181,6 +183,57 @@ def test_an_upgrade_remembers_the_identifiers_from_before_earlier_ones() -> None
     assert call_on(leader, lambda: primary.begin(UpgradeServer(170000), state_of(leader))).earlier == (first.old,)
 
 
+def test_the_wal_of_a_second_upgrade_waits_like_that_of_the_first() -> None:
+    world, leader = settled(WITH_SPACE, nodes=1)
+    occupy(leader)
+    new = leader.server.data.system_identifier
+    publish(world, Upgrade("a", "14", "15", leader.name, Phase.DONE, old="6" * 19, new=new, archive="14"))
+    assert call_on(leader, lambda: primary.begin(UpgradeServer(160000), state_of(leader))).archive == "14"
+
+
+@pytest.mark.parametrize("obstacle", ["a switchover", "no standby", "another member"])
+def test_the_outage_does_not_begin_if_the_cluster_is_not_ready(
+    obstacle: str, faults: Patch, caplog: pytest.LogCaptureFixture
+) -> None:
+    world, leader = settled(WITH_SPACE, nodes=2, untagged=True)
+    occupy(leader)
+    if obstacle == "a switchover":
+        request = WriteFailover(leader.name, None, datetime(2099, 1, 1, tzinfo=timezone.utc))
+        assert answer(world, leader, request).status == 200
+    elif obstacle == "no standby":
+        faults.setattr(primary.catchup, "wait_for_catchup", returning(()))
+    else:
+        faults.setattr(leader.dcs, "write_upgrade", returning(None))
+    stops = record_calls(leader.server, "stop")
+    carry_out(leader, UpgradeServer(160000))
+    assert stops == []
+    assert obstacle in caplog.text
+
+
+def test_the_last_standby_copies_the_old_data_if_it_has_the_space() -> None:
+    world, leader = settled(WITH_SPACE, nodes=2, untagged=True)
+    assert upgrade_all(world).holders == (others(world, leader)[0].name,)
+
+
+def test_a_new_server_that_does_not_start_is_not_taken_for_the_primary(faults: Patch) -> None:
+    _, leader = settled(WITH_SPACE, nodes=1)
+    occupy(leader)
+    faults.setattr(primary.handover, "start_as_primary", returning(False))
+    carry_out(leader, UpgradeServer(160000))
+    assert leader.server.current()[1] is Role.DEMOTED
+
+
+def test_a_standby_does_not_start_after_its_rollback_has_failed(faults: Patch) -> None:
+    world, leader = settled(WITH_CLONES, nodes=2, untagged=True)
+    (standby,) = others(world, leader)
+    upgrade_all(world)
+    occupy(standby)
+    assert reply(leader, RevertUpgrade()).startswith("202")
+    world.run(100.0)
+    faults.setattr(standby.upgrader, "restore_old_data", raising(UpgradeError("the disk is read-only")))
+    assert (carry_out(standby, UpgradeReplica(upstream(leader))), standby.server.alive) == (False, False)
+
+
 # ------------------------------------------------------------------------------------------------- the final tasks
 
 
@@ -239,6 +292,21 @@ def test_the_script_that_resumes_the_poolers_is_repeated_until_the_next_upgrade(
     change_key(leader.world, id="next")
     leader.world.run(60.0)
     assert calls.count("after") == 2
+
+
+def test_the_end_of_the_outage_is_not_written_into_the_key_of_a_rollback(
+    finishing: tuple[SimNode, list[str]], faults: Patch
+) -> None:
+    leader, _ = finishing
+
+    def roll_back_meanwhile() -> bool:
+        leader.world.store.put(UPGRADE, encode_upgrade(replace(key(leader.world), phase=Phase.ROLLBACK)))
+        leader.host.sleep(1.0)
+        return True
+
+    faults.setattr(leader.upgrader, "await_commit", roll_back_meanwhile)
+    call_on(leader, lambda: finalize(state_of(leader)))
+    assert (key(leader.world).phase, key(leader.world).opened) == (Phase.ROLLBACK, 0)
 
 
 # ------------------------------------------------------------------------------------------------- requests

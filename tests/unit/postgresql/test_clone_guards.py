@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Unfinished, Upstream
+from patroni_clone.domain.model import RewindResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.missing_wal import MissingWal
+from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.directory import links, reuse, unfinished
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server import orphans, processes
 from patroni_clone.postgresql.server.commands import Commands
-from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
+from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
 from tests.support.postgres import eventually
 from tests.support.scripted_member import ScriptedMember, member
 
@@ -289,3 +290,97 @@ def test_segments_from_the_archive_do_not_overwrite_local_ones(member: ScriptedM
     assert [wal.fetch(names[number], commands) for number in (2, 5, 8)] == [True, True, False]
     found = files_in(member.data / "pg_wal")
     assert [found.get(name) for name in names[2:8]] == ["archived", "archived", "local", "archived", None, None]
+
+
+def test_no_recovery_or_rewind_runs_while_a_tablespace_is_not_mounted(
+    member: ScriptedMember, caplog: pytest.LogCaptureFixture
+) -> None:
+    member.create_data()
+    (member.data / "pg_tblspc/16400").symlink_to(member.top / "unmounted")
+    write(member.data / "patroni.tablespaces", "16400\n")
+    assert (crash_recovery(member.settings, Commands()), member.calls("postgres")) == (False, [])
+    assert Rewinder(member.settings, Commands()).rewind(source(member)) is RewindResult.RETRY
+    assert caplog.text.count("file system mounted?") == 2
+
+
+def test_crash_recovery_ignores_another_process_with_the_pid_of_the_crashed_server(member: ScriptedMember) -> None:
+    member.create_data()
+    write(member.data / "postmaster.pid", f"{os.getpid()}\n{member.data}\n1\n5432\n")
+    member.set_program("postgres", f'[ "$1" != --single ] || [ "$PG_GRANDPARENT_PID" = {os.getpid()} ]')
+    assert crash_recovery(member.settings, Commands())
+
+
+@pytest.mark.parametrize("apart", [False, True])
+@pytest.mark.parametrize("version", [12, 14, 15])
+def test_pg_rewind_reads_the_archive_only_if_its_version_can(member: ScriptedMember, version: int, apart: bool) -> None:
+    write_program(member.top / "bin/pg_rewind", f"echo 'pg_rewind (PostgreSQL) {version}.1'")
+    settings = member.configure(**{"config_dir": f"{member.top}/etc"} if apart else {})
+    options = [option.partition("=")[0] for option in MissingWal(settings, Commands()).options()]
+    able = version >= (15 if apart else 13)
+    assert options == ["--restore-target-wal", *["--config-file"] * apart] * able
+
+
+def test_the_own_archive_is_used_although_the_configuration_cannot_be_read(member: ScriptedMember) -> None:
+    member.set_program("postgres", "exit 1")
+    settings = member.configure(recovery_conf={"restore_command": "fetch"})
+    assert MissingWal(settings, Commands()).restore_commands() == ["fetch"]
+
+
+# ------------------------------------------------------------------------------------------------- after a clone
+
+
+def test_a_clone_has_no_trigger_file_and_its_method_gets_its_options(member: ScriptedMember) -> None:
+    script = f'{copying(member)}; touch {member.data}/trigger; [ "$PGKRBSRVNAME" = own ]'
+    use_method(member, script, no_params=True, stanza="demo")
+    member.configure(krbsrvname="own", recovery_conf={"promote_trigger_file": "trigger"})
+    assert member.daemon().clone(None)
+    assert (member.calls("restore"), (member.data / "trigger").exists()) == (["--stanza=demo"], False)
+
+
+def test_a_standby_cluster_falls_back_on_its_method_and_discards_the_copied_settings(member: ScriptedMember) -> None:
+    use_method(member, f"{copying(member)}; echo fsync = off > {member.data}/postgresql.auto.conf")
+    member.set_program("pg_basebackup", "exit 1")
+    member.configure({"standby_cluster": {"host": str(member.top), "discard_configuration": True}})
+    assert member.daemon().clone(source(member, remote=True, restore_command="fetch"))
+    assert files_in(member.data)["postgresql.auto.conf"] == ""
+
+
+def test_a_base_backup_replaces_the_method_of_an_uninstalled_package(
+    member: ScriptedMember, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    use_method(member, "")
+    (program := member.top / "bin/restore").unlink()
+    monkeypatch.setattr("patroni_clone.postgresql.copies.replica.DEBIANS_COPY", str(program))
+    member.set_program("pg_basebackup", copying(member))
+    assert member.daemon().clone(source(member))
+    assert "is not installed" in caplog.text
+
+
+def test_a_base_backup_is_not_repeated_from_a_source_that_is_down(member: ScriptedMember) -> None:
+    member.set_program("pg_basebackup", "exit 1")
+    member.set_program("pg_isready", "exit 2")
+    assert (member.daemon().clone(source(member)), len(member.calls("pg_basebackup"))) == (False, 1)
+
+
+def test_a_tablespace_that_a_method_has_put_elsewhere_is_reported(member: ScriptedMember) -> None:
+    member.create_data(space=member.top / "space")
+    use_method(member, f"{copying(member)}; ln -s {member.top}/elsewhere {member.data}/pg_tblspc/16400")
+    server = member.daemon()
+    assert (server.clear_data_directory(), server.clone(None)) == (True, True)
+    assert f"is now in {member.top}/elsewhere" in server.runtime.remarks.get("layout")[0]
+
+
+def test_a_cluster_that_was_moved_into_an_unfinished_clone_is_kept(member: ScriptedMember) -> None:
+    unfinished.begin(str(member.data), Unfinished.COPY)
+    create_cluster(member.data / "moved", "rows")
+    assert member.daemon().clear_data_directory()
+    assert list(map(rows_of, member.data.parent.glob("data.kept-*/moved"))) == ["rows"]
+
+
+def test_a_bootstrap_whose_key_is_settled_counts_as_an_unfinished_clone(member: ScriptedMember) -> None:
+    unfinished.begin(str(member.data), Unfinished.BOOTSTRAP)
+    member.create_data()
+    server = member.daemon()
+    server.initialize_key_settled()
+    assert server.runtime.unfinished is Unfinished.COPY

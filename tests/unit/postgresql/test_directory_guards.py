@@ -8,9 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from patroni_clone.domain.kept_data import PROTECTED
 from patroni_clone.postgresql.directory import directories, links, saved_wal
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs
+from patroni_clone.postgresql.directory.kept_copies import Keeper
+from patroni_clone.postgresql.server import cut_off
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
+from tests.support.postgres import member_config, settings_of
 
 SUFFIX = ".kept-20300101T000000Z"
 
@@ -75,3 +79,40 @@ def test_saved_wal_shares_its_files_only_if_they_cannot_be_overwritten(tmp_path:
     (saved := tmp_path / "saved").mkdir()
     saved_wal.save(saved_wal.unshared_segments(str(tmp_path), {}), str(saved), link=link)
     assert (os.listdir(saved), segment.samefile(saved / SEGMENT)) == ([SEGMENT], link)
+
+
+def keeper(top: Path, **section: object) -> Keeper:
+    return Keeper(settings_of(member_config(top, plain=True, data_dir=f"{top}/data", keep_data_directories=section)))
+
+
+def test_expired_data_are_deleted_only_while_the_member_has_other_data(tmp_path: Path) -> None:
+    kept = create_cluster(tmp_path / "data.kept-20200101T000000Z", "the only rows")
+    keeper(tmp_path, days=30).prune()
+    assert rows_of(kept) == "the only rows"
+    create_cluster(tmp_path / "data", "rows")
+    keeper(tmp_path, days=30).prune()
+    assert not kept.exists()
+
+
+def test_with_a_count_of_zero_the_old_data_are_deleted_at_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    create_cluster(tmp_path / "data", "rows")
+    assert keeper(tmp_path, count=0).clear("it has diverged", 1)
+    assert (list(tmp_path.glob("data.kept-*")), "is kept because" in caplog.text) == ([], False)
+
+
+def test_a_clone_is_refused_if_protected_data_cannot_be_renamed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_cluster(tmp_path / "data", "rows")
+    found = keeper(tmp_path)
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    assert "is not writable" in found.refusal("it has diverged", 1, PROTECTED)
+
+
+def test_no_segment_is_made_from_one_that_ends_before_the_cut_off_record(tmp_path: Path) -> None:
+    write(tmp_path / SEGMENT, "short")
+    with pytest.raises(OSError, match="too short"):
+        cut_off.repair(cut_off.CutOff(str(tmp_path), 100, 1, SEGMENT, "copy", 1024))
+    assert os.listdir(tmp_path) == [SEGMENT]

@@ -18,6 +18,7 @@ from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore import restorer
 from patroni_clone.features.backup.restore.inspection import backup_warnings
 from patroni_clone.features.backup.restore.port import RestoreError
+from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.backup.verify.scratch import Scratch
@@ -282,3 +283,51 @@ def test_a_copy_of_another_cluster_does_not_archive_into_its_stanza(machine: Mac
     write_program(machine.top / "bin/postgres", "exit 1")
     machine.prepare(replace(PLAN, source="original"))
     assert "push" not in altered.read_text()
+
+
+def restarted(machine: Machine, **changes: object) -> PgBackRestRestorer:
+    """Return the restorer of a new daemon, whose configuration has these sections."""
+    local = json.loads((machine.top / "n1.yml").read_text()) | changes
+    config = Config.load(str(write(machine.top / "changed.yml", json.dumps(local))), {})
+    machine.server.runtime.settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+    return PgBackRestRestorer(config, machine.server)
+
+
+def test_a_member_remembers_its_backups_until_they_are_turned_off(machine: Machine) -> None:
+    fail_restores(machine, 0, "")
+    for section in ({"every": "1d"}, {}):
+        machine.restorer.remember_section(section)
+        assert restarted(machine).stanza_has_backups() == restarted(machine).had_backups() == bool(section)
+
+
+def test_only_a_bootstrap_method_may_create_a_cluster_that_is_to_be_copied(machine: Machine) -> None:
+    backup = {"source_stanza": "original"}
+    assert restarted(machine, backup=backup).stanza_has_backups()
+    assert not restarted(
+        machine, backup=backup, bootstrap={"method": "own", "own": {"command": "x"}}
+    ).stanza_has_backups()
+
+
+def test_a_tablespace_is_restored_where_the_member_has_it(machine: Machine) -> None:
+    machine.describe_backup({"oid": 16400, "destination": f"{machine.top}/elsewhere"})
+    script = f'case "$*" in *" info "*) cat {machine.top}/info;; *) echo "$*" > {machine.top}/call; exit 1;; esac'
+    write_program(machine.top / "pgbackrest", script)
+    machine.prepare()
+    assert f"--tablespace-map=16400={machine.space}" in (machine.top / "call").read_text()
+
+
+def test_the_error_names_the_fallbacks_that_have_failed_too(machine: Machine) -> None:
+    fail_restores(machine, 26, "wrong checksum")
+    assert "has also failed with" in machine.prepare(replace(PLAN, fallbacks=((PLAN.backup, "2"),)))
+
+
+def test_a_cancellation_ends_the_wait_for_the_restored_server(machine: Machine) -> None:
+    write(machine.data / "postgresql.conf", "")
+    write_program(machine.top / "bin/postgres", 'case "$*" in *unix_socket_permissions*) exec sleep 5;; esac')
+    private = PrivateServer(machine.server)
+    machine.server.cancel()
+    try:
+        with pytest.raises(RestoreError, match="was cancelled"):
+            private.recover(PLAN, "false", again=False)
+    finally:
+        private.stop()

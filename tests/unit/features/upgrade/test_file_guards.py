@@ -17,7 +17,14 @@ from patroni_clone.domain.model import PgState, Upstream
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, cleanup, kept, layout, seed
-from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_over
+from patroni_clone.features.upgrade.postgresql.carry_over import (
+    Places,
+    base_settings,
+    carry_over,
+    parameters,
+    plugins,
+    slots,
+)
 from patroni_clone.features.upgrade.postgresql.conversion import (
     FORMER,
     Conversion,
@@ -280,3 +287,73 @@ def test_settings_that_the_new_version_refuses_are_dropped_and_logged(
     assert files_in(standby.primary)["postgresql.auto.conf"] == "work_mem = 5MB\n"
     assert "settings of the old one: configured_and_removed" in caplog.text
     assert "ALTER SYSTEM settings: altered_and_removed" in caplog.text
+
+
+def test_pg_upgrade_gets_the_libraries_and_slots_that_the_new_server_will_have(standby: Standby) -> None:
+    write(standby.old / "postgresql.auto.conf", "shared_preload_libraries = 'altered'\n")
+    settings, target = standby.member.settings, standby.target()
+    assert parameters(settings, target, 0, {})["shared_preload_libraries"] == "altered"
+    assert plugins(settings, target, {"output_plugin_libraries": "own"}) == {"output_plugin_libraries": "own"}
+    assert ["max_active_replication_origins" in slots(170000, to) for to in (170000, 180000)] == [False, True]
+    standby.configure(custom_conf="own.conf")
+    assert base_settings(lambda _: [("work_mem", "5MB", "own.conf")], standby.member.settings) == {}
+
+
+def test_a_large_file_that_cannot_be_linked_is_not_copied_during_the_outage(
+    standby: Standby, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    os.truncate(write(standby.old / "core"), 17 << 20)
+    write(standby.old / "certificates/small")
+    monkeypatch.setattr(os, "link", raising(OSError(errno.EXDEV, "another file system")))
+    carry_over(Places(str(standby.old)), Places(str(standby.primary)), "true", {})
+    assert [(standby.primary / name).exists() for name in ("core", "certificates/small")] == [False, True]
+
+
+def test_the_seed_lists_the_saved_wal_and_the_tables_in_tablespaces(tmp_path: Path) -> None:
+    old = create_cluster(tmp_path / "15", "rows", space=tmp_path / "space")
+    new = create_cluster(tmp_path / "18", "rows", 18, space=tmp_path / "space")
+    names = tuple(f"pg_tblspc/16400/PG_{version}_1/table" for version in (18, 15))
+    (new / names[0]).unlink()
+    (new / names[0]).hardlink_to(old / names[1])
+    seed.keep_wal(str(old), str(new), SEGMENT)
+    seed.make(str(old), str(new), 150000, 180000)
+    assert seed.links(str(new / seed.PLACE)) == [names]
+    assert SEGMENT in (new / seed.PLACE / "wal").read_text()
+
+
+def test_files_are_not_cloned_on_a_disk_without_space_for_their_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("fcntl.ioctl", lambda *_: 0)
+    for free, possible in ((1 << 39, True), (0, False)):
+        monkeypatch.setattr(shutil, "disk_usage", lambda _, free=free: SimpleNamespace(total=1 << 40, free=free))
+        assert kept.can_clone([str(tmp_path)]) is possible
+
+
+def test_a_member_knows_what_its_rollback_needs_and_drops(standby: Standby) -> None:
+    standby.join(replace(KEY, holders=("n1",)))
+    write(standby.old / "pg_replslot/changes/state").write_bytes(struct.pack("=80xI", 5))
+    standby.configure(**standby.sections["18"])
+    assert [standby.upgrader.logical_slots(each) for each in ("15", "18")] == [["changes"], []]
+    (program := standby.top / "15/bin/pg_ctl").unlink()
+    assert standby.upgrader.missing_binaries("15") == str(program)
+
+
+def test_the_script_after_a_cancelled_upgrade_is_told_the_old_version(standby: Standby) -> None:
+    standby.configure(upgrade={"after": str(write_program(standby.top / "after", 'test "$3" = 15'))})
+    cancelled = replace(KEY, phase="given up", stopped=1.0)
+    assert [standby.upgrader.announce(key, "after") for key in (cancelled, KEY)] == [True, False]
+
+
+def test_the_statistics_that_version_18_has_carried_over_are_not_replaced_by_coarse_ones(standby: Standby) -> None:
+    standby.join()
+    standby.configure(**standby.sections["18"])
+    write_program(standby.top / "18/bin/vacuumdb", f'echo "$*" >> {standby.top}/calls; test "$3" != --analyze-only')
+    assert "the statistics are not complete" in standby.upgrader.analyze()
+    assert "--missing-stats-only" in (standby.top / "calls").read_text()
+
+
+def test_no_clone_goes_into_the_remains_of_an_earlier_upgrade(standby: Standby) -> None:
+    directories.disable(str(standby.old))
+    standby.upgrader.switch_binaries(KEY)
+    assert not standby.old.exists()

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import logging
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,11 +13,13 @@ from msgspec.structs import replace
 
 from patroni_clone import Config
 from patroni_clone.domain.cluster import Cluster
-from patroni_clone.domain.upgrading import Upgrade
+from patroni_clone.domain.upgrading import Examination, Upgrade
+from patroni_clone.features.upgrade.comparison import CHECKSUMS, differences
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
 from patroni_clone.features.upgrade.versions import VersionSwitch
 from tests.support.data_files import create_cluster, rows_of, write, write_program
 from tests.support.postgres import member_config
+from tests.support.scripted_member import ScriptedMember
 
 UPGRADED = Cluster(initialize="16", upgrade=Upgrade("a", "15", "16", "n1", "follow", old="15", new="16", archive="15"))
 
@@ -58,3 +62,25 @@ def test_a_new_daemon_completes_a_committed_upgrade_and_stays_out_of_the_old_arc
     settings = daemon(tmp_path)[1].first_settings(SimpleNamespace(get_cluster=lambda: UPGRADED), Cluster())
     assert rows_of(settings.data_dir) == "new"
     assert settings.raw["parameters"].get("archive_command") != "push"
+
+
+def test_a_running_daemon_suspends_and_resumes_archiving_with_the_key(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO)
+    config, _ = daemon(tmp_path)
+    reloads = list[bool]()
+    with closing(ScriptedMember(tmp_path)) as member:
+        server = member.daemon()
+        upgrader = VersionSwitch(config, lambda: None, reloads.append).upgrader(server)
+        for archive in ("15", "15", "16"):
+            upgrader.apply_upgrade_key(replace(UPGRADED.upgrade, archive=archive), "16")
+    assert len(reloads) == 2
+    assert ["no longer" in text for text in caplog.messages if "WAL archiving" in text] == [False, True]
+
+
+def test_members_that_differ_in_their_checksums_are_named() -> None:
+    members = [Examination(member=name, layout={CHECKSUMS: value}) for name, value in (("n1", "1"), ("n2", "0"))]
+    assert [finding.text for finding in differences(members)] == [
+        "data checksums are enabled on some members, but not on n2"
+    ]

@@ -1,0 +1,50 @@
+"""The examination of a real standby heeds each obstacle before it looks at the data."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from patroni_clone import Config
+from patroni_clone.domain.model import Role, StopMode
+from patroni_clone.features.rebuild._examination import Examination
+from patroni_clone.features.rebuild._rules import Postponed
+from tests.support.data_files import write
+from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from tests.support.rules import cluster, observation
+
+
+@pytest.mark.ci
+def test_a_standby_is_not_rebuilt_from_a_primary_whose_wal_was_reset(tmp_path: Path) -> None:
+    local = member_config(tmp_path, plain=True, basebackup={"checkpoint": "fast"})
+    local["postgresql"]["recovery_conf"] = {"restore_command": "false"}
+    config = Config.load(
+        str(write(tmp_path / "n1.yml", json.dumps(local | {"restapi": {"listen": "127.0.0.1:2"}}))), {}
+    )
+    with (
+        primary(member_config(tmp_path, "n2", plain=True), NO_SLOTS) as leader,
+        standby(local, leader, NO_SLOTS) as member,
+    ):
+
+        def obstacle(doubt: str = "", *, pause: bool = False) -> str:
+            obs = observation(member.server.observe(), cluster("n2"), {"pause": pause})
+            try:
+                assert (
+                    Examination(config, member.server.runtime, lambda _: doubt).run(None, obs, leader.upstream) is None
+                )
+            except Postponed as reason:
+                return str(reason)
+            return ""
+
+        eventually(lambda: member.server.observe().receiving)
+        assert obstacle() == ""
+        assert leader.server.stop(StopMode.FAST)
+        reset = [leader.settings.program("pg_resetwal"), "-l", f"{1:08X}{9:016X}", leader.settings.data_dir]
+        subprocess.run(reset, check=True, timeout=120)
+        assert leader.server.start(Role.PRIMARY)
+        assert "pg_resetwal was run" in eventually(obstacle)
+        assert eventually(lambda: obstacle("the archive is down")) == "the archive is down"
+        assert eventually(lambda: obstacle(pause=True)) == "the cluster is paused"
