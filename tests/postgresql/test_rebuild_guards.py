@@ -5,13 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from patroni_clone import Config
 from patroni_clone.domain.model import Role, StopMode
+from patroni_clone.domain.node import NodeStatus
+from patroni_clone.features.rebuild._attachments import Rebuilds
 from patroni_clone.features.rebuild._examination import Examination
 from patroni_clone.features.rebuild._rules import Postponed
+from tests.support import rules
 from tests.support.data_files import write
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 from tests.support.rules import cluster, observation
@@ -19,7 +23,9 @@ from tests.support.rules import cluster, observation
 
 @pytest.mark.ci
 def test_a_standby_is_not_rebuilt_from_a_primary_whose_wal_was_reset(tmp_path: Path) -> None:
-    local = member_config(tmp_path, plain=True, basebackup={"checkpoint": "fast"})
+    local = member_config(
+        tmp_path, plain=True, basebackup={"checkpoint": "fast"}, remove_data_directory_on_missing_wal=True
+    )
     local["postgresql"]["recovery_conf"] = {"restore_command": "false"}
     config = Config.load(
         str(write(tmp_path / "n1.yml", json.dumps(local | {"restapi": {"listen": "127.0.0.1:2"}}))), {}
@@ -48,3 +54,16 @@ def test_a_standby_is_not_rebuilt_from_a_primary_whose_wal_was_reset(tmp_path: P
         assert "pg_resetwal was run" in eventually(obstacle)
         assert eventually(lambda: obstacle("the archive is down")) == "the archive is down"
         assert eventually(lambda: obstacle(pause=True)) == "the cluster is paused"
+
+        feature = Rebuilds(config, member.server.runtime, lambda _: "")
+        url = f"postgres://127.0.0.1:{leader.settings.port}/postgres"
+        view = cluster("n2", rules.member("n2", role="primary", conn_url=url))
+        state = SimpleNamespace(last=observation(member.server.observe(), view), ending=False)
+        (check,) = feature.checks(NodeStatus("n1", "demo", server=state.last.server))
+
+        def reported() -> str:
+            feature.loop.after_cycle(state, SimpleNamespace(current=None))
+            return check.run().rebuild_obstacle
+
+        assert "pg_resetwal was run" in eventually(reported)
+        assert feature.loop.member_fields(state.last) == {}

@@ -18,6 +18,7 @@ from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.tablespaces import previous_locations
 from patroni_clone.postgresql.directory import directories, links
 from patroni_clone.postgresql.directory.rewind_marker import mark, marked
+from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server.commands import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data
 from patroni_clone.postgresql.server.cut_off import segment_name
@@ -284,3 +285,38 @@ def test_a_backup_that_is_ahead_of_a_standby_source_is_usable(member: ScriptedMe
     conn = {**source.upstream.conn_kwargs, "user": REPLICATION[0], "password": REPLICATION[1], "replication": "1"}
     assert "it reaches F/0" in why_unusable(member.settings, conn)
     assert why_unusable(member.settings, conn | {"options": "-c default_transaction_read_only=on"}) == ""
+
+
+def test_no_crash_recovery_runs_under_a_server(source: Member, caplog: pytest.LogCaptureFixture) -> None:
+    assert not crash_recovery(source.settings, Commands())
+    assert "its server is running" in caplog.text
+
+
+def test_a_rewind_that_is_killed_twice_is_postponed(member: ScriptedMember, source: Member) -> None:
+    assert rewind(member, source, "kill -9 $$") == (RETRY, 2, False)
+
+
+def test_a_rewind_connects_only_to_the_primary_among_several_hosts(member: ScriptedMember, source: Member) -> None:
+    member.create_data()
+    member.set_program("pg_rewind", "")
+    hosts = {"host": "127.0.0.1,127.0.0.1", "port": f"{source.settings.port},{source.settings.port}"}
+    assert rewinder(member).rewind(Upstream("n2", hosts)) is OK
+    assert "target_session_attrs=read-write" in member.calls("pg_rewind")[0]
+
+
+def test_pg_rewind_may_read_the_archive_of_the_server(member: ScriptedMember, source: Member) -> None:
+    member.set_program("postgres", 'case "$*" in *restore_command*) echo fetch;; esac')
+    assert rewind(member, source)[0] is OK
+    assert "--restore-target-wal" in member.calls("pg_rewind")[0]
+
+
+def test_the_first_clone_of_a_standby_cluster_goes_on_without_a_slot_that_fails(
+    member: ScriptedMember, source: Member
+) -> None:
+    copy = f"cp -rT {create_cluster(member.top / 'backup', 'rows')} {member.data}"
+    member.set_program("pg_basebackup", f'case "$*" in *slot*) echo outside is active >&2; exit 1;; esac; {copy}')
+    source.query("SELECT pg_create_physical_replication_slot('outside')")
+    remote = replace(source.upstream, remote=True, slot_name="outside")
+    created = ReplicaBuilder(member.settings, Commands()).create(remote, creating=True)
+    source.query("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+    assert (created, ["slot" in call for call in member.calls("pg_basebackup")]) == (True, [True, False])

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.dcs import DcsError
-from patroni_clone.domain.cluster import LEADER
+from patroni_clone.domain.cluster import CONFIG, LEADER
 from patroni_clone.domain.model import StopMode
 from patroni_clone.domain.node import (
     CancelRestart,
@@ -22,6 +22,7 @@ from patroni_clone.domain.node import (
 )
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.restoring import Restore, RestorePhase, RestorePlan, Stage
+from patroni_clone.domain.tags import Tags
 from patroni_clone.features.backup.restore.requests import CancelRestore, CommitRestore, PrepareRestore
 from patroni_clone.features.backup.restore.steps import CommitData, PrepareData, RejoinAfterRestore
 from patroni_clone.features.rebuild._procedure import rebuild
@@ -245,6 +246,30 @@ def test_the_primary_stays_down_if_its_commit_is_refused_while_the_restore_is_re
     world, leader, _ = ready()
     faults.setattr(leader.dcs, "write_restore", returning(None))
     assert (carry_out(leader, CommitData(world.store.restore_key)), leader.server.writable) == (False, False)
+
+
+def test_a_reinitialization_clones_the_member_that_is_tagged_for_it(faults: Patch) -> None:
+    world, leader = settled(1, untagged=True)
+    standby, tagged = others(world, leader)
+    tagged.config.tags = Tags({"clonefrom": True})
+    world.run(22.0)
+    occupy(standby)
+    sources = list[str]()
+    faults.setattr(standby.server, "clone", lambda source, **_: sources.append(source.name))
+    carry_out(standby, ReinitializeFromMember(state_of(standby).view.leader_member, False))
+    assert sources == [tagged.name]
+
+
+def test_a_missing_configuration_is_patched_only_if_no_leader_will_write_it_again() -> None:
+    world, leader, standby = pair()
+    world.configure(pause=True)
+    world.run(11.0)
+    leader.power_off()
+    world.store.delete(CONFIG)
+    world.run(11.0)
+    assert answer(world, standby, ChangeConfig({"ttl": 40})).status == 503
+    world.run(world.ttl + 11.0)
+    assert answer(world, standby, ChangeConfig({"ttl": 40})).body["pause"] is True
 
 
 # ------------------------------------------------------------------------------------------------- rebuilds

@@ -7,10 +7,12 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.domain.kept_data import PROTECTED
 from patroni_clone.domain.model import RewindResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.missing_wal import MissingWal
 from patroni_clone.postgresql.copies.rewind import Rewinder
@@ -19,7 +21,7 @@ from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server import orphans, processes
 from patroni_clone.postgresql.server.commands import Commands
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
-from tests.support.postgres import eventually
+from tests.support.postgres import eventually, with_limits
 from tests.support.scripted_member import ScriptedMember, member
 
 __all__ = ["member"]
@@ -384,3 +386,29 @@ def test_a_bootstrap_whose_key_is_settled_counts_as_an_unfinished_clone(member: 
     server = member.daemon()
     server.initialize_key_settled()
     assert server.runtime.unfinished is Unfinished.COPY
+
+
+def test_an_unfinished_clone_needs_no_space_for_being_kept(
+    member: ScriptedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unfinished.begin(str(member.data), Unfinished.COPY)
+    write(member.data / "base/table")
+    server = member.daemon()
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=1 << 30, free=0))
+    assert server.refusal_to_clear("its pg_control cannot be read", source(member), PROTECTED) == ""
+
+
+def test_a_program_of_a_killed_daemon_that_ignores_sigterm_is_killed(member: ScriptedMember) -> None:
+    marker = {orphans.VARIABLE: f"{os.getpid()} 1 {member.data}"}
+    argv = ["/bin/sh", "-c", "trap '' TERM; echo; read _"]
+    with subprocess.Popen(argv, env=marker, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        program.stdout.readline()
+        assert orphans.stop_orphans(str(member.data), with_limits(member.settings, orphan_exit=0.05).limits) == ""
+        assert program.poll() == -9
+
+
+def test_the_programs_of_a_daemon_that_has_exited_are_stopped(member: ScriptedMember) -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as daemon:
+        identity = f"{daemon.pid} {processes.read(daemon.pid).started}"
+    with program_of(identity, member.data) as program:
+        assert (orphans.stop_orphans(str(member.data)), program.poll() is None) == ("", False)

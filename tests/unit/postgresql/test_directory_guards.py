@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.kept_data import PROTECTED
+from patroni_clone.domain.kept_data import PROTECTED, Disposal
 from patroni_clone.postgresql.directory import directories, links, saved_wal
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs
 from patroni_clone.postgresql.directory.kept_copies import Keeper
@@ -116,3 +116,9 @@ def test_no_segment_is_made_from_one_that_ends_before_the_cut_off_record(tmp_pat
     with pytest.raises(OSError, match="too short"):
         cut_off.repair(cut_off.CutOff(str(tmp_path), 100, 1, SEGMENT, "copy", 1024))
     assert os.listdir(tmp_path) == [SEGMENT]
+
+
+def test_data_without_own_wal_leave_no_saved_wal_behind(tmp_path: Path) -> None:
+    create_cluster(tmp_path / "data", "rows")
+    assert keeper(tmp_path).clear("it has diverged", 1, Disposal(discard=True))
+    assert list(tmp_path.glob("data.saved-wal-*")) == []

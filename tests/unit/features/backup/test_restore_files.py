@@ -7,16 +7,19 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from patroni_clone import Config
+from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.model import PgState
 from patroni_clone.domain.restoring import RestoredData, RestorePlan, Stage
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore import restorer
 from patroni_clone.features.backup.restore.inspection import backup_warnings
+from patroni_clone.features.backup.restore.member import Restores
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.backup.restore.record import Record, RecordFile
@@ -26,6 +29,7 @@ from patroni_clone.postgresql import PgSettings, Postgresql
 from patroni_clone.postgresql.directory import directories, links, own_files
 from patroni_clone.postgresql.server.orphans import marker_environment
 from tests.support.data_files import SEGMENT, write, write_program
+from tests.support.rules import cluster, memory_with, observation
 
 PLAN = RestorePlan("latest", "20300101-000000F", 1, "current")
 BEGUN = Record(RestoredData("r1"))
@@ -331,3 +335,12 @@ def test_a_cancellation_ends_the_wait_for_the_restored_server(machine: Machine) 
             private.recover(PLAN, "false", again=False)
     finally:
         private.stop()
+
+
+def test_a_member_publishes_damaged_backups_and_remembers_the_section_of_the_cluster(machine: Machine) -> None:
+    feature = Restores(Config.load(f"{machine.top}/n1.yml", {}), machine.server)
+    feature.report_damage(PLAN.backup)
+    assert feature.loop.member_fields(observation())["damaged_backups"] == [PLAN.backup]
+    view = cluster(config=ClusterConfig({"backup": {"every": "1d"}}, 1))
+    feature.loop.after_cycle(SimpleNamespace(last=None, memory=memory_with(), view=view), None)
+    assert restarted(machine).section() == {"every": "1d"}
