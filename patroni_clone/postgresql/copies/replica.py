@@ -99,6 +99,7 @@ class ReplicaBuilder:
             if self._commands.cancelled or self._refused:
                 return False
             if method == BASEBACKUP:
+                assert source  # `_methods` omits pg_basebackup without one.
                 # Once a standby cluster exists, its leader needs the slot on the remote server.
                 done = self._basebackup(source, with_slot=creating and self._releases_wal)
             else:
@@ -179,9 +180,7 @@ class ReplicaBuilder:
 
     # -- pg_basebackup
 
-    def _basebackup(self, source: Upstream | None, *, with_slot: bool = False) -> bool:
-        if source is None:
-            return False
+    def _basebackup(self, source: Upstream, *, with_slot: bool = False) -> bool:
         if source.remote and not source.conn_kwargs.get("host"):
             logger.error(
                 "pg_basebackup needs an address. Set standby_cluster.host, or name another method in "
