@@ -240,7 +240,7 @@ def test_a_failed_bootstrap_stays_unfinished_until_its_files_are_moved(member: S
     assert not server.post_bootstrap()
     assert unfinished.find_leftover(data) is Unfinished.BOOTSTRAP
     server.initialize_key_settled()
-    assert unfinished.find_leftover(data) is Unfinished.COPY
+    assert Path(f"{data}.unfinished").read_text() == Unfinished.COPY
     server.move_data_directory_aside()
     assert (unfinished.find_leftover(data), rows_of(f"{data}.failed")) == (Unfinished.KEY, "rows")
 

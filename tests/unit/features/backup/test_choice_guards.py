@@ -41,6 +41,15 @@ def test_a_backup_without_its_own_wal_is_refused(world: World) -> None:
         world.choose(at(world.now + 100))
 
 
+def test_a_gap_is_named_only_if_the_target_may_follow_it(world: World) -> None:
+    early = world.write()
+    for _ in range(3):
+        world.flush()
+    world.lose_segment(1, world.primary.lsn // world.size - 2)
+    assert world.choose(at(early)).notes == ()
+    assert "has a gap" in world.choose(at(world.now - 10)).notes[0]
+
+
 def test_a_pending_restore_that_the_dcs_has_lost_is_not_resumed() -> None:
     remembered = Restore("r2", "n2", RestorePhase.READY, RestorePlan("latest"), commits=COMMITS)
     found = facts.known_key(observation(memory=memory_with(restore_key=remembered)))
