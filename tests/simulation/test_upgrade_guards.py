@@ -19,6 +19,7 @@ from patroni_clone.features.upgrade.finalizing import finalize
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade, reverse
 from patroni_clone.features.upgrade.steps import FollowUpgrade, Rollback, UpgradeReplica, UpgradeServer
+from patroni_clone.simulate.data import Commit
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.upgrades import SimUpgrader
 from patroni_clone.simulate.world import World
@@ -126,6 +127,17 @@ def test_data_from_before_an_earlier_upgrade_are_not_linked() -> None:
     change_key(standby.world, old="6" * 19, earlier=(standby.server.data.system_identifier,))
     calls = record_calls(standby.upgrader, "join", "switch_binaries")
     assert (carry_out(standby, procedure), calls) == (True, ["switch_binaries"])
+
+
+def test_a_clone_keeps_the_unreplicated_commits_of_a_member_that_has_missed_two_upgrades() -> None:
+    """Each upgrade starts again on timeline 1, so the equal numbers belong to different histories."""
+    standby, procedure = outdated_standby()
+    world, data = standby.world, standby.server.data
+    data.wal.append(Commit(world.record()))
+    change_key(world, old="6" * 19, earlier=(data.system_identifier,))
+    assert (data.timeline, data.standby) == (key(world).timeline, True)
+    removals = record_removals(standby)
+    assert (carry_out(standby, procedure), removals) == (True, ["moved"])
 
 
 @pytest.mark.parametrize("upgraded", [False, True])

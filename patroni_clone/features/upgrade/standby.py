@@ -209,6 +209,8 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
     timeline = server.control_data().labels.get("Latest checkpoint's TimeLineID")
     if key.phase != Phase.ROLLBACK and timeline != str(key.timeline):
         keep = keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
+    if server.control_data().system_identifier != key.old:  # Each upgrade starts again on timeline 1.
+        keep = keep or "it is from before an earlier upgrade, so its WAL may have diverged"
     if state.parts.name in key.holders:
         keep = f"it is needed for a rollback to PostgreSQL {key.from_version}"
     upgrader_of(state.parts).remove_old_data()  # Replaced data may still occupy the directories that the clone needs.
