@@ -43,9 +43,14 @@ def address(number: int, prefix: str = PREFIX) -> str:
 
 
 class Network:
-    """`ports`: what each node listens on and is wanted outside; `prefix`: of addresses. Use as a context manager."""
+    """`ports`: what each node listens on and is wanted outside; `prefix`: of addresses. Use as a context manager.
 
-    def __init__(self, ports: Mapping[str, Sequence[int]], prefix: str = PREFIX) -> None:
+    If several nodes listen on one port, `ports` has other numbers for it, which `forward` maps to the nodes' port."""
+
+    def __init__(
+        self, ports: Mapping[str, Sequence[int]], prefix: str = PREFIX, forward: Mapping[int, int] | None = None
+    ) -> None:
+        self._forward = forward or {}
         self._prefix = prefix
         self.nodes = {name: number for number, name in enumerate(ports, 1)}
         self._ports = ports
@@ -86,7 +91,7 @@ class Network:
 
     def __enter__(self) -> Self:
         doors = [[(port, socket.create_server((LOCALHOST, port))) for port in ports] for ports in self._ports.values()]
-        told = [[(port, door.fileno()) for port, door in row] for row in doors]
+        told = [[(self._forward.get(port, port), door.fileno()) for port, door in row] for row in doors]
         self._switch = subprocess.Popen(
             [*_UNSHARE, sys.executable, "-m", "tests.support.network", self._prefix, json.dumps(told)],
             stdin=subprocess.PIPE,
