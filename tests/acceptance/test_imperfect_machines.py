@@ -88,8 +88,12 @@ def reload(run: Run) -> Iterator[None]:
 
 
 def restart(run: Run) -> Iterator[None]:
+    """The standby stays down until the primary has rewritten its configuration."""
     yield
     run.cluster.stop_daemon(run.standby)
+    run.cluster.until_value(
+        run.primary, f"SELECT current_setting('synchronous_standby_names') ~ '{run.standby.name}'", False
+    )
     run.standby.start()
     run.until_streaming(run.standby)
 
