@@ -105,8 +105,11 @@ def _run_phases(world: World, minutes: float, focus: str | None) -> None:
 
 
 def _remove_nofailover_if_needed(world: World) -> None:
-    """Remove the tag `nofailover`, as an operator must if there is no leader and `/sync` lists only tagged members."""
+    """Remove the tag `nofailover`, as an operator must if there is no leader and only tagged members are listed in
+    `/sync` or have the cluster's version."""
     listed = [node for node in world.nodes.values() if not excuses.not_synchronous(world, node)]
+    if (key := world.store.upgrade) is not None:
+        listed = [n for n in listed if n.server.data is None or not key.outdated(n.server.data.system_identifier)]
     if LEADER not in world.store.keys and all(excuses.nofailover(node) for node in listed):
         for node in listed:
             world.note(f"the tag nofailover of {node.name} is removed")

@@ -8,9 +8,11 @@ import pytest
 
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.node import ChangeConfig
+from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade import primary as loop_upgrade
 from patroni_clone.features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
+from patroni_clone.simulate.history import _remove_nofailover_if_needed
 from patroni_clone.simulate.invariants import Violation
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.server import SimServer
@@ -272,6 +274,38 @@ def test_another_member_performs_the_rollback_if_the_first_one_is_lost(monkeypat
     first.power_on()
     world.settle(300.0)
     assert identifiers(world) == {key(world).new}  # type: ignore[union-attr]
+
+
+def test_the_first_leader_of_a_rollback_keeps_the_lock_although_it_has_just_restarted_its_server() -> None:
+    """The rollback stops that server, which must not count as a failed start. With the tag `nofailover`, the member
+    would not get the lock again."""
+    world, first = upgraded(4)
+    first.config.tags = Tags({"nofailover": True})
+    assert first.loop is not None
+    assert first.server.data is not None
+    loop, old = first.loop, first.server.data.kept
+    first.server.crash()
+    assert world.run_until(lambda: loop.last is not None and loop.last.memory.recovery.recovering, 30.0, step=0.01)
+    assert answer(world, first, RevertUpgrade()).status == 202
+    assert world.run_until(lambda: first.server.data is old, 30.0, step=0.1)
+    assert loop.last is not None
+    assert loop.last.memory.recovery.recovering, "no cycle has evaluated the start"
+    assert until_led(world, 60) is not None
+    world.settle(300.0)
+    assert leader(world) is first
+
+
+def test_a_rollback_waits_for_the_removal_of_the_tag_if_its_first_leader_has_lost_the_lock() -> None:
+    """No other member has the cluster's data yet."""
+    world, first = upgraded(4)
+    first.config.tags = Tags({"nofailover": True})
+    first.server.broken_starts = 1
+    assert answer(world, first, RevertUpgrade()).status == 202
+    world.run(120.0)
+    assert (first.server.broken_starts, first.server.alive, LEADER in world.store.keys) == (0, True, False)
+    _remove_nofailover_if_needed(world)
+    world.settle(300.0)
+    assert leader(world) is first
 
 
 def test_the_new_version_continues_if_the_only_old_data_are_lost() -> None:

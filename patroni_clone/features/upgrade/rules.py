@@ -356,6 +356,9 @@ def _first_leader_after_rollback(obs: Observation, upgrade: Upgrade) -> Decision
         return _without_leader(obs, f"PostgreSQL {upgrade.to_version}")
     if not obs.cluster.unlocked:
         return done(f"waiting for {upgrade.leader} to become the primary with PostgreSQL {upgrade.to_version}")
+    if obs.memory.recovery.recovering:
+        # The upgrade or the rollback has stopped that server. As a failed start, it would cost this member the lock.
+        return ask(recovery_memory.START_WITHDRAWN)
     if obs.answers.acquired is None:
         return ask(Acquire(), ReloadView())
     return done("the leader lock could not be acquired; retrying")
