@@ -10,8 +10,9 @@ import pytest
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
-from tests.support.simulation.cluster import leader, renewed, until_led
-from tests.support.simulation.failover import cluster, commits, stop_daemon
+from tests.support.simulation.actions import state_of
+from tests.support.simulation.cluster import leader, until_led
+from tests.support.simulation.failover import cluster, commits
 
 
 @pytest.fixture(autouse=True)
@@ -52,12 +53,14 @@ def test_voter_that_the_winner_cannot_reach_confirms_nothing_that_is_lost(seed: 
 @pytest.mark.seeds(3)
 def test_clean_stop_protects_commits_although_its_release_was_not_answered(seed: int) -> None:
     """The next daemon finds its lock, cannot start PostgreSQL, and releases the lock. The standby lacks commits."""
-    world, first, (standby,) = cluster(seed, nodes=2, primary_return_timeout=-1, maximum_lag_on_failover="1GB")
-    renewed(world, first)  # The lock must outlast the shutdown.
+    world, first, (standby,) = cluster(seed, nodes=2, ttl=120, primary_return_timeout=-1, maximum_lag_on_failover="1GB")
     world.cut({first.name}, store=False)
     world.run(3.0)
     cut_from_dcs(world, first)
-    stop_daemon(world, first)
+    lease = state_of(first).lease
+    first.loop.stop()
+    assert world.run_until(lambda: lease.unreleased, 90.0, step=1.0)
+    first.kill_daemon()  # It would repeat the release until the lock has expired.
     written = commits(first)
     assert written - commits(standby)
     assert leader(world) is first
