@@ -33,6 +33,7 @@ nav:
       - A warm cache: warm-cache.md
       - Connecting applications: applications.md
       - Security: security.md
+      - Your company's rules: company.md
       - Several data centers: sites.md
       - Kubernetes: kubernetes.md
       - Citus: citus.md

@@ -18,7 +18,7 @@ from .. import _locale_names, _output, bundle, certificates, clients
 from ..bundle import Bundle
 from ..configuration import step_label
 from ..plan import Member, Plan, SetupError
-from ..planning import follow, rollout
+from ..planning import _gitignore, follow, rollout
 from ..planning.directory import DEFAULT_DAYS, publish, require_plan
 from ..settings import validation
 from ..sites import link
@@ -67,6 +67,7 @@ def apply(directory: Path, login: Login, options: Options) -> None:
             _output.say("\nThis was a dry run. Nothing was changed.")
             return
         login.remember(directory)
+        _gitignore.write(directory)
         current.carry_out()
         source = current.plan.pending_follow
         while step_label(current.plan):

@@ -21,7 +21,7 @@ from ..host import _locales, machine
 from ..plan import DCS_SERVERS, Member, Plan, SetupError, check
 from ..settings import validation
 from ..sites import link
-from . import _former_rules, _steps, two_members
+from . import _former_rules, _gitignore, _steps, two_members
 
 _PLAN, _CA, _CA_KEY = "plan.json", "ca.pem", "ca.key"
 DEFAULT_DAYS = 730
@@ -150,13 +150,13 @@ def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
 
 def check_unused(directory: Path) -> None:
     """Check that a directory without a plan may become a setup directory."""
-    if set(entries(directory)) - {validation.FILE} and not _is_unfinished(directory):
+    if set(entries(directory)) - {validation.FILE, _gitignore.FILE} and not _is_unfinished(directory):
         raise SetupError(f"{directory} is not empty. Name a new directory with --directory")
 
 
 def _is_unfinished(directory: Path) -> bool:
     """Return True if the directory has only what an interrupted `create` writes before the plan."""
-    files = (_CA_KEY, _CA, validation.FILE)
+    files = (_CA_KEY, _CA, _gitignore.FILE, validation.FILE)
     temporary = tuple(f".{name}." for name in (*files, _PLAN))
     others = [name for name in entries(directory) if name not in files and not name.startswith(temporary)]
     return others == ["members", "secrets"]
@@ -396,6 +396,7 @@ def publish(
     if stored is not None and (changes or plan != stored or ca != read_text(directory / _CA)):
         plan = _as_successor(stored, plan)
     changes.file(directory / _PLAN, encode(plan))
+    _gitignore.add(changes, directory)
     for secret in passwords or ():  # These follow the plan, whose `password_serial` makes the members take them.
         changes.file(directory / "secrets" / secret, secrets[secret])
     changes.file(directory / "secrets" / "pgpass", clients.password_file(secrets["superuser"], plan.roles.superuser))
