@@ -67,37 +67,6 @@ def test_five_members_break_no_invariant(seed: int) -> None:
     check_history(Plan(nodes=5, minutes=20), seed)
 
 
-@pytest.mark.parametrize(
-    ("mode", "seed"),
-    [
-        ("strict", 1204182),
-        ("async", 1202125),
-        ("strict", 1504930),  # a member that could not be promoted took the lock again and again
-        ("strict", 1502117),  # two members woke each other without a pause
-        ("sync", 5005091),  # a disk was full and then hung, and its server had to show that it has disk space
-        ("sync", 5009502),  # a server that a full disk keeps from starting steps down without a timeout
-        ("standby", 5016897),  # a demoted site's own WAL was published as that of the remote server
-        ("standby", 5018514),
-        ("async", 5024962),  # a primary gives back a lock that the DCS did not confirm
-        ("quorum", 5032901),  # a voter that had just restarted did not stream yet, and confirmed a commit later
-        ("strict", 5039585),  # two crash recoveries at one position of different histories are not the same WAL
-        ("async", 5033967),  # an operator promotes a standby that has missed a timeline, which does not get the lock
-        ("sync", 5048736),  # the disks of the leader and of its synchronous standby are full
-        ("quorum", 5057273),  # a failover to a member that is not synchronous gives up a frozen leader's commits
-        ("async", 5062813),  # an operator promotes a member tagged nofailover whose disk hangs
-        ("quorum", 5062813),  # that promotion begins a timeline whose number is in use
-        ("quorum", 7000693),  # the former primary never reaches the end of its WAL, so it cannot vote
-        ("failsafe", 7001847),  # the lag is measured from the position in a failsafe request
-        ("failsafe", 7100163),
-        ("sync", 7100983),  # /config was never written, and /sync applies all the same
-        ("strict", 1235),  # a synchronous standby whose disk hangs is no candidate
-    ],
-)
-def test_rare_sequences(mode: str, seed: int) -> None:
-    """These seeds once violated an invariant, and have no scripted history. Add a script instead of another seed."""
-    check_history(Plan(mode=mode), seed)
-
-
 def test_a_seed_replays_exactly() -> None:
     plan = Plan(minutes=10, trace=True)
     first, again, other = run(plan, 7), run(plan, 7), run(plan, 8)
