@@ -73,11 +73,15 @@ groups:
           description: "Compact and defragment it, because a full etcd refuses writes."
 
       - alert: PatroniCertificateExpires
-        expr: min by (scope, citus_group) (patroni_certificate_expiry) < time() + 14 * 86400
+        expr: >-
+          min by (scope, citus_group) (
+            patroni_certificate_expiry < time() + 14 * 86400
+            unless patroni_certificate_expiry > time() + patroni_certificate_lifetime_seconds / 4
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.scope }} expires within 14 days"
+          summary: "A certificate of {{ $labels.scope }} expires soon"
           description: "`patronictl status {{ $labels.scope }}` names it. In a cluster from setup, use `patronictl setup renew`."
 
       - alert: PatroniCheckFails

@@ -170,6 +170,7 @@ class DcsServer(Struct, frozen=True):
     never_compacted: bool = False
     late: bool = False
     """The server responds, but its metrics have not arrived in time, so nothing else is known about it."""
+    certificate_lifetime: int = 0
 
 
 class Finding(Struct, frozen=True):
@@ -236,6 +237,8 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     """The first few unlogged tables and sequences. A standby finds them in its catalogs too."""
     rebuild_obstacle: str | None = None
     """Why a standby whose WAL is gone is not rebuilt. It is '' if no reason is known, and None if rebuilds are off."""
+    certificate_lifetimes: dict[str, int] = {}
+    """The seconds for which each of `certificates` was issued."""
 
     def missing_access_rules(self, primary: Inspection) -> list[int]:
         """Return the lines of the primary's pg_hba.conf that this member is known to lack."""

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from ._probes.leader_watch import LeaderWatch
     from ._probes.sites import dcs_majority
     from ._probes.tls import file_expiry_time, server_expiry_time
+    from ._probes.tls import inspect as inspect_certificates
     from ._recording.recorder import ROUTINE, Recorder
     from ._state.overview import Evidence, MemberState, Overview, Problem, State, combined, members_to_ask, overview
     from ._state.verdict import commits_with, requested_successors
@@ -74,6 +75,7 @@ __all__ = [
     "file_expiry_time",
     "find_older_pg_dump",
     "guardian_kill",
+    "inspect_certificates",
     "is_accepted",
     "members_to_ask",
     "no_checks",
@@ -116,6 +118,7 @@ _DEFINED_IN = {
     "Segment": ".postgresql._streaming:Segment",
     "removed_segment": ".postgresql._streaming:removed_segment",
     "file_expiry_time": "_probes.tls:file_expiry_time",
+    "inspect_certificates": "_probes.tls:inspect",
     "server_expiry_time": "_probes.tls:server_expiry_time",
     "ROUTINE": "_recording.recorder:ROUTINE",
     "Recorder": "_recording.recorder:Recorder",

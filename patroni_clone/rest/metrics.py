@@ -151,7 +151,7 @@ def _inspected(found: Inspection | None, facts: Facts) -> Iterator[Labelled]:
     if any(map(accepted, fencing_findings(own))):
         found = replace(found, unfenced="")
     if any(map(accepted, certificate_findings(own, time.time()))):
-        found = replace(found, certificates={})
+        found = replace(found, certificates={}, certificate_lifetimes={})
     wait = {"": found.commit_wait.seconds if found.commit_wait else 0}
     yield "commit_wait_seconds", "gauge", "Time for which commits have been waiting for a standby, or 0.", "", wait
     yield (
@@ -165,6 +165,9 @@ def _inspected(found: Inspection | None, facts: Facts) -> Iterator[Labelled]:
     yield "failed_checks", "gauge", "Checks of patronictl doctor that this server fails.", "", {"": failed}
     if ends := {what.replace(" ", "_"): end for what, end in found.certificates.items()}:
         yield "certificate_expiry", "gauge", "Unix time at which each certificate expires.", "certificate", ends
+    if lifetimes := {what.replace(" ", "_"): seconds for what, seconds in found.certificate_lifetimes.items()}:
+        text = "Time for which each certificate was issued."
+        yield "certificate_lifetime_seconds", "gauge", text, "certificate", lifetimes
     if up := {server.address: int(not server.error) for server in found.dcs_servers}:
         yield "dcs_server_up", "gauge", "1 if this member can use the DCS server, else 0.", "server", up
     if used := {server.address: round(server.size / server.quota, 3) for server in found.dcs_servers if server.quota}:

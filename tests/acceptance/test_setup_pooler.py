@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from patroni_clone.features.setup import plan
 from patroni_clone.features.setup.installing import roles
 from patroni_clone.features.setup.record import Record
+from patroni_clone.reports import file_expiry_time
 from tests.support.cluster import running_cluster
 from tests.support.etcd import release
 from tests.support.ports import free_ports
@@ -72,6 +73,18 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[PooledCluster]:
                 yield cluster
             finally:
                 process.kill()
+
+
+def test_the_reports_know_the_certificate_that_the_pooler_serves(cluster: PooledCluster) -> None:
+    member = cluster.members[0]
+
+    def served() -> list[int]:
+        ends = member.get("/inspection").get("certificates", {})
+        return [end for what, end in ends.items() if what.startswith("pooler ")]
+
+    assert cluster.wait(served, 90, "the pooler's probe") == [
+        file_expiry_time(str(member.layout.certificate)).timestamp()
+    ]
 
 
 def test_a_search_path_closes_the_server_connection_only_if_pgbouncer_tracks_it(cluster: PooledCluster) -> None:

@@ -40,6 +40,7 @@ def test_expiry_is_read_from_etcd_and_from_the_files(tmp_path: Path) -> None:
     ends = certificates({"etcd3": section, "restapi": {"cafile": key, "certfile": "/missing"}}, None)
     assert (server.error, server.quota > 0, set(ends)) == ("", True, {"etcd3.cert", "etcd3.cacert"})
     assert server.certificate_expires == ends["etcd3.cert"] > time.time()
+    assert server.certificate_lifetime == 25 * 3600
 
 
 def test_a_server_reports_whether_it_was_ever_compacted(tmp_path: Path) -> None:

@@ -156,6 +156,7 @@ def served() -> dict[str, set[str]]:
         tried, disk_spaces = {Probe.DATA: ProbeState(status.published_at)}, {"data": DiskSpace(1, 2)}
         status = replace(status, vitals=Vitals(tried, disk_spaces), gave_way={"data disk full": 1})
         inspection = Inspection(dcs_servers=(DcsServer("a:2379", quota=1),), certificates={"REST API": 1})
+        inspection = replace(inspection, certificate_lifetimes={"REST API": 1})
         report = Overview("batman", State.HEALTHY, "", (), (), writable=True, survives=True)
         text = metrics(Facts(status, status.published_at), overview=report, inspection=inspection)
         for family in text_string_to_metric_families(text):
@@ -314,6 +315,13 @@ def test_backup_alerts_fire(tmp_path: Path, alert: str, series: list[dict[str, s
 def test_inspection_alerts_fire(tmp_path: Path, alert: str, metric: str, good: float, bad: float) -> None:
     for value in (good, bad):
         check_alert(tmp_path, alert, samples(unfenced="0x40", **{metric: f"{value}x40"}), value == bad, "10m")
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+@pytest.mark.parametrize(("lifetime", "left", "fires"), [(7, 2, False), (7, 1, True), (90, 15, False), (90, 13, True)])
+def test_the_certificate_alert_allows_for_the_lifetime(tmp_path: Path, lifetime: int, left: int, fires: bool) -> None:
+    series = samples(certificate_expiry=f"{left * 86400}x40", certificate_lifetime_seconds=f"{lifetime * 86400}x40")
+    check_alert(tmp_path, "PatroniCertificateExpires", series, fires, "10m")
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")

@@ -44,7 +44,8 @@ def degrading_findings(
 
 
 def _of_this_member(config: Mapping[str, Any], cluster: Cluster, name: str) -> Iterator[CheckResult]:
-    yield from threats.expiring(name, member.certificates(config, cluster.member(name)), time.time())
+    found = member.examine_certificates(config, cluster.member(name))
+    yield from threats.expiring(name, found.certificates, time.time(), lifetimes=found.certificate_lifetimes)
     shared = dynamic(cluster)
     try:
         settings = PgSettings.read(

@@ -86,12 +86,12 @@ def _alarm(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> str | 
 
 
 def _probe(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> _Answer:
-    hosts, error, metrics, expires, late = {endpoint.host}, "", "", 0, False
+    hosts, error, metrics, expires, lifetime, late = {endpoint.host}, "", "", 0, 0, False
     try:
         with closing(_connection(endpoint, settings, seconds)) as connection:
             connection.connect()
             hosts.add(connection.sock.getpeername()[0])
-            expires = _expiry(connection.sock)
+            expires, lifetime = _validity(connection.sock)
             with suppress(HTTPException, ConnectionError, zlib.error):  # The port may serve only gRPC.
                 try:
                     metrics = _read_metrics(connection)
@@ -100,15 +100,16 @@ def _probe(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> _Answe
                     late = True
     except (OSError, ValueError) as problem:
         error = getattr(problem, "strerror", None) or str(problem)
+    server = DcsServer(endpoint.address, error, certificate_expires=expires, certificate_lifetime=lifetime)
     if settings.fixed:
-        return _Answer(endpoint.address, DcsServer(endpoint.address, error, certificate_expires=expires))
+        return _Answer(endpoint.address, server)
     identity = re.search(r'\netcd_server_id\S+?"(\w+)"} 1', metrics)
     if identity and "\netcd_server_has_leader 0" in metrics:
         error = "it has no leader"
     size, quota = _value(metrics, "mvcc_db_total_size_in_bytes"), _value(metrics, "server_quota_backend_bytes")
     learner = bool(_value(metrics, "server_is_learner"))
-    server = DcsServer(endpoint.address, error, tuple(sorted(hosts)), size, quota, expires, learner=learner, late=late)
-    server = replace(server, never_compacted="\netcd_debugging_mvcc_compact_revision -1\n" in metrics)
+    server = replace(server, error=error, hosts=tuple(sorted(hosts)), size=size, quota=quota, learner=learner)
+    server = replace(server, late=late, never_compacted="\netcd_debugging_mvcc_compact_revision -1\n" in metrics)
     peers = frozenset(re.findall(r'\netcd_network_active_peers\S+Remote="(\w+)"} [1-9]', metrics))
     return _Answer(identity[1], server, peers) if identity else _Answer(endpoint.address, server)
 
@@ -140,9 +141,13 @@ def _connection(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> H
     return HTTPSConnection(endpoint.host, endpoint.port, timeout=seconds, context=context)
 
 
-def _expiry(connection: socket.socket) -> int:
+def _validity(connection: socket.socket) -> tuple[int, int]:
+    """Return the Unix time at which the server's certificate expires, and its lifetime. Without TLS, both are 0."""
     certificate = connection.getpeercert() if isinstance(connection, ssl.SSLSocket) else None
-    return ssl.cert_time_to_seconds(str(certificate["notAfter"])) if certificate else 0
+    if not certificate:
+        return 0, 0
+    begin, end = (ssl.cert_time_to_seconds(str(certificate[key])) for key in ("notBefore", "notAfter"))
+    return end, end - begin
 
 
 def _value(metrics: str, name: str) -> int:

@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 
+from msgspec.structs import replace
+
 from ...domain.inspection import Inspection, Need, ProbeResult
 from ...domain.node import NodeStatus
 from ...postgresql.server.connection import QueryError
-from ...reports import Check, Intervals
+from ...reports import Check, Intervals, inspect_certificates, server_expiry_time
 from .access_file import AccessFiles
 from .context import Context
 from .fallback import Fallback
@@ -35,22 +37,30 @@ class PoolerProbe:
                 yield Check(f"pooler {pooler.name}", partial(self._probe, pooler), _INTERVALS, (Need.POOLER,))
 
     def _probe(self, pooler: Pooler) -> Inspection:
-        probe = ProbeResult(Need.POOLER)
+        probe, found = ProbeResult(Need.POOLER), Inspection()
         try:
-            result = probe.conclude(self._log_in(pooler))
+            address = self._address(pooler)
+            # PgBouncer keeps serving a replaced certificate until it is reloaded.
+            served = partial(server_expiry_time, address.host, address.port, postgresql=True)
+            found = inspect_certificates({f"pooler {pooler.name}": served})
+            result = probe.conclude(self._log_in(pooler, address))
         except QueryError as error:
             result = probe.conclude(str(error))
         if result.failed and (reason := self._other_cause()):
             result = probe.skip(reason)
-        return Inspection(probes=(result,))
+        return replace(found, probes=(result,))
 
-    def _log_in(self, pooler: Pooler) -> str:
-        """Return what is wrong although the login works, or ''. Raises QueryError."""
-        servers = self._context.occasion("probe", "switchover").servers
+    def _address(self, pooler: Pooler) -> Address:
+        """Return the address at which clients reach the pooler. Raises QueryError."""
         with closing(Console(pooler, self._context.settings().passfile)) as console:
             port = next(int(row.value) for row in console.show("CONFIG") if row.key == "listen_port")
-        own = servers.members.get(self._context.name)
-        server = identify(Address(own.host if own else "localhost", port), servers.login)
+        own = self._context.occasion("probe", "switchover").servers.members.get(self._context.name)
+        return Address(own.host if own else "localhost", port)
+
+    def _log_in(self, pooler: Pooler, address: Address) -> str:
+        """Return what is wrong although the login works, or ''. Raises QueryError."""
+        servers = self._context.occasion("probe", "switchover").servers
+        server = identify(address, servers.login)
         if server.in_recovery and not servers.standby_cluster:
             return "it routes to a standby"
         failure = self._access_files.failures.get(pooler.name, "")

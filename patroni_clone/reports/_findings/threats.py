@@ -182,13 +182,19 @@ def fencing(facts: MemberFacts) -> Iterator[CheckResult]:
 
 
 def certificates(facts: MemberFacts, now: float) -> Iterator[CheckResult]:
-    """Report the certificates that expire within 14 days of the Unix time `now`."""
-    return expiring(facts.name, facts.inspection.certificates, now, pod=facts.inspection.pod)
+    """Report the certificates that expire soon after the Unix time `now`."""
+    found = facts.inspection
+    return expiring(facts.name, found.certificates, now, pod=found.pod, lifetimes=found.certificate_lifetimes)
 
 
-def expiring(member: str | None, ends: Mapping[str, int], now: float, *, pod: bool = False) -> Iterator[CheckResult]:
-    """Yield one finding if certificates have expired or expire soon. `ends` has their Unix times by purpose."""
-    due = {what: end for what, end in ends.items() if 0 < end < now + _CERTIFICATE_SECONDS}
+def expiring(
+    member: str | None, ends: Mapping[str, int], now: float, *, pod: bool = False, lifetimes: Mapping[str, int] = {}
+) -> Iterator[CheckResult]:
+    """Yield one finding if certificates have less than 14 days and less than a quarter of their lifetime left.
+
+    `ends` has their Unix times by purpose. Releases before 1.7.0 report no lifetimes."""
+    notice = {what: min(seconds / 4, _CERTIFICATE_SECONDS) for what, seconds in lifetimes.items() if seconds > 0}
+    due = {what: end for what, end in ends.items() if 0 < end < now + notice.get(what, _CERTIFICATE_SECONDS)}
     if due:
         end = min(due.values())
         when = format_time(datetime.fromtimestamp(end, UTC))

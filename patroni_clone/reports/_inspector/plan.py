@@ -222,15 +222,21 @@ class Plan:
 
     def _dcs_servers(self) -> Inspection:
         servers = member.dcs_servers(self._dcs, self._config, self._cluster().leader_member)
-        ends = {f"DCS server {each.address}": each.certificate_expires for each in servers if each.certificate_expires}
+        with_tls = {f"DCS server {each.address}": each for each in servers if each.certificate_expires}
         probes = tuple(probe_results(section_of(self._config), servers))
         late = tuple(f"the metrics of the DCS server {each.address}" for each in servers if each.late)
-        return Inspection(dcs_servers=servers, certificates=ends, probes=probes, unchecked=late)
+        return Inspection(
+            dcs_servers=servers,
+            certificates={what: each.certificate_expires for what, each in with_tls.items()},
+            certificate_lifetimes={what: each.certificate_lifetime for what, each in with_tls.items()},
+            probes=probes,
+            unchecked=late,
+        )
 
     def _certificates(self) -> Inspection:
         """Return when the certificates expire, and log the finding of the reports once a day."""
         status = self._node.status()
-        found = Inspection(certificates=member.certificates(self._config, self._cluster().member(status.name)))
+        found = member.examine_certificates(self._config, self._cluster().member(status.name))
         for due in threats.certificates(MemberFacts(Member(status.name), inspection=found), time.time()):
             if not findings.is_accepted(due, status.dynamic.accepted_findings):
                 remedy = due.remedy_for(status.scope)

@@ -143,6 +143,7 @@ def certificate(what: str, end_of: Callable[[], datetime | None], member: str | 
         return _UNREADABLE_CERTIFICATE(member, what=what, problem=problem)
     if end is None:
         return hint("TLS", f"{what} does not use TLS, so its traffic is not encrypted", _TLS_REMEDY, member)
-    for result in expiring(member, {what: int(end.timestamp())}, datetime.now(UTC).timestamp()):
+    now = datetime.now(UTC).timestamp()
+    for result in expiring(member, {what: int(end.timestamp())}, now, lifetimes={what: tls.lifetime(end)}):
         return result if result.severity is Severity.ERROR else result.in_group("tls")
     return ok("TLS", f"{what}: the certificate expires on {end:%Y-%m-%d %H:%M} UTC", member)

@@ -35,7 +35,12 @@ _names = Names(60.0, wait_seconds=0.1)
 
 
 def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, int]:
-    """Return when each certificate expires. The servers are asked too, because they may not have loaded a new file."""
+    """Return the Unix time at which each certificate expires."""
+    return examine_certificates(config, member).certificates
+
+
+def examine_certificates(config: Mapping[str, Any], member: Member | None) -> Inspection:
+    """Read the certificate files. The servers are asked too, because they may not have loaded a new file."""
     readers: dict[str, Callable[[], datetime | None]] = {}
     for keys, read in ((machine.CERTIFICATES, tls.file_expiry_time), (_CA_FILES, tls.ca_expiry_time)):
         readers |= {key: partial(read, str(path)) for key in keys if (path := lookup(config, key))}
@@ -47,12 +52,7 @@ def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, 
             if server.hostname and member.running:
                 port = server.port or 5432
                 readers["PostgreSQL"] = partial(tls.server_expiry_time, server.hostname, port, postgresql=True)
-    found = {}
-    for what, reader in readers.items():
-        with suppress(OSError, ValueError):
-            if end := reader():
-                found[what] = int(end.timestamp())
-    return found
+    return tls.inspect(readers)
 
 
 def dcs_servers(dcs: Dcs, config: Mapping[str, Any], leader: Member | None) -> tuple[DcsServer, ...]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 import socket
 import ssl
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
+from ...domain.inspection import Inspection
 from ...domain.python310 import UTC
 
 SECONDS = 5.0
@@ -20,6 +22,30 @@ class CitusCertificate(ValueError):
     """The server has the certificate that Citus generates. It expires when it is created, and is never verified."""
 
 
+class _Expiry(datetime):
+    """The expiry time of a certificate, with the seconds from the beginning of its validity."""
+
+    lifetime: int
+
+
+def lifetime(end: datetime) -> int:
+    """Return the seconds for which the certificate with this expiry time was issued, or 0 if they are unknown."""
+    return end.lifetime if isinstance(end, _Expiry) else 0
+
+
+def inspect(readers: Mapping[str, Callable[[], datetime | None]]) -> Inspection:
+    """Return the expiry times and lifetimes by purpose. A certificate that cannot be read is omitted."""
+    ends = {}
+    for what, read in readers.items():
+        with suppress(OSError, ValueError):
+            if end := read():
+                ends[what] = end
+    return Inspection(
+        certificates={what: int(end.timestamp()) for what, end in ends.items()},
+        certificate_lifetimes={what: lifetime(end) for what, end in ends.items()},
+    )
+
+
 def expiry_time(certificate: bytes) -> datetime:
     """Return the expiry time of a DER certificate. Raises ValueError if the bytes are not a certificate.
 
@@ -28,11 +54,17 @@ def expiry_time(certificate: bytes) -> datetime:
     try:
         signed = _fields(_fields(certificate)[0][1])[0][1]
         fields = [field for field in _fields(signed) if field[0] != _VERSION]
-        kind, text = _fields(fields[3][1])[1]
-        form = "%y%m%d%H%M%SZ" if kind == _UTC_TIME else "%Y%m%d%H%M%SZ"
-        return datetime.strptime(text.decode("ascii"), form).replace(tzinfo=UTC)
+        validity = _fields(fields[3][1])
+        begin, end = _time(*validity[0]), _time(*validity[1])
     except (IndexError, UnicodeDecodeError) as error:
         raise ValueError("this is not a certificate") from error
+    end.lifetime = int((end - begin).total_seconds())
+    return end
+
+
+def _time(kind: int, text: bytes) -> _Expiry:
+    form = "%y%m%d%H%M%SZ" if kind == _UTC_TIME else "%Y%m%d%H%M%SZ"
+    return _Expiry.strptime(text.decode("ascii"), form).replace(tzinfo=UTC)
 
 
 def _fields(data: bytes) -> list[tuple[int, bytes]]:

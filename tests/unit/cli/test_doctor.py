@@ -668,8 +668,8 @@ def test_a_pod_is_not_told_to_load_a_driver(tmp_path: Path, dcs: str, mode: str)
     assert ("modprobe" in result.remedy) == (dcs != "kubernetes")
 
 
-def certified(directory: Path, days: int) -> Path:
-    """A certificate that lives for `days`, with its key in the same file."""
+def certified(directory: Path, days: int, age: int = 0) -> Path:
+    """A certificate that is `age` days old and lives for `days` more, with its key in the same file."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     certificate = (
@@ -678,7 +678,7 @@ def certified(directory: Path, days: int) -> Path:
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(hours=1))
+        .not_valid_before(now - timedelta(days=age))
         .not_valid_after(now + timedelta(days=days))
         .sign(key, hashes.SHA256())
     )
@@ -689,9 +689,11 @@ def certified(directory: Path, days: int) -> Path:
     return path
 
 
-@pytest.mark.parametrize(("days", "expected"), [(15, "OK"), (13, "WARNING"), (3, "WARNING")])
-def test_certificate_in_a_file(tmp_path: Path, days: int, expected: str) -> None:
-    path = certified(tmp_path, days)
+@pytest.mark.parametrize(
+    ("age", "days", "expected"), [(90, 15, "OK"), (90, 13, "WARNING"), (0, 7, "OK"), (5, 2, "OK"), (6, 1, "WARNING")]
+)
+def test_certificate_in_a_file(tmp_path: Path, age: int, days: int, expected: str) -> None:
+    path = certified(tmp_path, days, age)
     config = {"restapi": {"certfile": str(path)}}
     [found] = [f for f in machine.examine(config) if "restapi.certfile" in f.text]
     assert found.severity.name == expected

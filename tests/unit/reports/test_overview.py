@@ -107,6 +107,10 @@ CASES: list[tuple[Overview, str, str]] = [
     (found_on_primary(dcs_servers=(DcsServer("a", size=85, quota=100),)), "degraded", "uses 85% of its quota"),
     (found_on_primary(certificates={"REST API": TODAY + 13 * 86400}), "degraded", "expires on 2030-01-14"),
     (found_on_primary(certificates={"REST API": TODAY + 15 * 86400}), "healthy", "db1 is the primary"),
+    *(
+        (found_on_primary(certificates={"a": TODAY + left * 86400}, certificate_lifetimes={"a": 7 * 86400}), *expected)
+        for left, *expected in ((2, "healthy", "db1 is the primary"), (1, "degraded", "expires on 2030-01-02"))
+    ),
     (found_on_primary(findings=(Finding("pg_hba", "line 3", "Fix it", True),)), "degraded", "the check of pg_hba"),
     (found_on_primary(unfenced="no pidfds"), "healthy", "db1 is the primary"),
     (seen(replace(STRICT, members=TAGGED)), "degraded", "because no running standby could be promoted."),
