@@ -24,7 +24,7 @@ from ..directory import links, other_files, reuse, unfinished
 from ..directory.directories import empty_directory, remove_data_directory, remove_hidden, undo_interrupted, unstage
 from ..directory.rewind_marker import unmark
 from ..lifecycle.archive import mark_copied_wal_archived
-from ..server.commands import SEE_OUTPUT, Commands, Completed, user_options
+from ..server.commands import SEE_OUTPUT, Commands, Completed, user_option, user_options
 from ..server.connection import QueryError, run_once
 from ..server.controldata import inspect, major_version, parse_version, run_tool
 from ..server.durable import make_durable
@@ -125,6 +125,7 @@ class ReplicaBuilder:
                 if method != BASEBACKUP:  # A script may not flush its files, which now count as complete.
                     with contextlib.suppress(OSError):  # The server flushes them again, and skips what it cannot read.
                         make_durable(data_dir, lambda: self._commands.cancelled)
+                    links.default_to(data_dir, user_option(self._settings.basebackup_options, "waldir"))
                 self.relocated = links.restore(data_dir, reused=reused)
                 reuse.unmark(data_dir)
                 recovery.become_standby(self._settings)

@@ -65,6 +65,27 @@ def _record(data_dir: str, links: dict[str, str]) -> None:
         )
 
 
+def default_to(data_dir: str, wal_dir: str) -> None:
+    """Record the configured `waldir` if no previous location of the WAL is known. Errors are logged.
+
+    Like a base backup, this renames other WAL in that directory, and leaves the directory of a running server alone."""
+    previous = remembered(data_dir)
+    if WAL in previous or not os.path.isabs(wal_dir) or os.path.islink(os.path.join(data_dir, WAL)):
+        return
+    target, data = os.path.realpath(wal_dir), os.path.realpath(data_dir)
+    if os.path.commonpath([target, data]) in (target, data):  # Renaming it would take the data's own files away.
+        return
+    try:
+        os.makedirs(wal_dir, 0o700, exist_ok=True)
+        if user := entries_of(wal_dir) and user_of(wal_dir):
+            raise OSError(f"the server in {user} uses it")
+    except OSError as error:
+        logger.warning("The WAL stays in %s, because the waldir %s cannot be used: %s", data_dir, wal_dir, error)
+        return
+    if vacate(wal_dir, data_dir):
+        _record(data_dir, {**previous, WAL: target})
+
+
 def forget(data_dir: str) -> None:
     Note(data_dir, note_names.LINKS).discard()
 

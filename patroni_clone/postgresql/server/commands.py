@@ -92,6 +92,12 @@ def missing_program(program: str, *, script: bool = False) -> str:
     return f"{program} cannot be run: it is not in {where}, or is not executable. {remedy}"
 
 
+def user_option(options: Any, name: str) -> str:
+    """Return the value of one of the configured options, or an empty string."""
+    arguments = reversed(user_options(options, (), "", numbers=False)[0])
+    return next((each.partition("=")[2] for each in arguments if each.startswith(f"--{name}=")), "")
+
+
 def user_options(
     options: Any, refused: Iterable[str], tool: str, *, numbers: bool = True
 ) -> tuple[list[str], list[str]]:

@@ -165,6 +165,25 @@ def test_a_base_backup_uses_a_subdirectory_beside_the_files_of_the_operator(memb
     assert set(files_in(member.top / "wal")) >= {"notes.txt", SEGMENT, "summaries/summary"}
 
 
+def test_another_method_uses_the_configured_wal_directory_and_keeps_what_was_there(member: ScriptedMember) -> None:
+    write(member.top / "wal/earlier")
+    use_method(member, copying(member))
+    member.configure(basebackup={"waldir": f"{member.top}/wal"})
+    assert member.daemon().clone(None)
+    assert os.readlink(member.data / "pg_wal") == f"{member.top}/wal"
+    assert (member.top / "wal" / SEGMENT).exists()
+    assert len(list(member.top.glob("wal.kept-*/earlier"))) == 1
+
+
+@pytest.mark.parametrize("path", ["pg_wal", ".."])
+def test_a_wal_directory_that_overlaps_the_clone_is_not_renamed(member: ScriptedMember, path: str) -> None:
+    use_method(member, copying(member))
+    member.configure(basebackup={"waldir": f"{member.data}/{path}"})
+    assert (member.daemon().clone(None), rows_of(member.data)) == (True, "cloned")
+    assert not (member.data / "pg_wal").is_symlink()
+    assert (member.data / "pg_wal" / SEGMENT).exists()
+
+
 def test_a_wal_directory_that_is_lost_with_the_old_data_is_reported(member: ScriptedMember) -> None:
     member.create_data(wal=member.top / "wal")
     use_method(member, f"rmdir {member.top}/wal; {copying(member)}")

@@ -50,7 +50,7 @@ rm -f pg_tblspc/16400; printf restored >base/table; printf restored >pg_wal/{SEG
 class Machine:
     """A stopped member with the rows `old`, an earlier kept directory, and other files on its further disks."""
 
-    def __init__(self, top: Path, layout: str) -> None:
+    def __init__(self, top: Path, layout: str, **options: object) -> None:
         self.layout, self.disks = layout, top / "disks"
         # A linked directory can be upgraded only if its path contains the version.
         self.template = f"{self.disks}/{'{version}/' if layout == 'linked' else ''}data"
@@ -65,6 +65,7 @@ class Machine:
             "pgpass": f"{top}/pgpass",
             "keep_data_directories": {"count": 2, "days": 0},
             "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+            **options,
         }
         local = {"scope": "demo", "name": "n1", "postgresql": server, "restapi": {"listen": "127.0.0.1:2"}}
         file = write(top / "n1.yml", json.dumps(local | {"backup": {"program": f"{top}/pgbackrest"}}))
@@ -217,3 +218,10 @@ def test_an_interrupted_operation_loses_nothing_and_can_be_finished(machine: Mac
         if not prevented:
             break
     assert steps > 0
+
+
+def test_a_restore_on_an_empty_machine_uses_the_configured_wal_directory(tmp_path: Path) -> None:
+    machine = Machine(tmp_path, "plain", basebackup={"waldir": f"{tmp_path}/wal"})
+    write(tmp_path / "pgbackrest", PGBACKREST.replace("test -f PG_VERSION || exit", "mkdir base; echo 15 >PG_VERSION"))
+    restore(machine)
+    assert os.readlink(f"{machine.data}/pg_wal") == f"{tmp_path}/wal"

@@ -18,6 +18,7 @@ from ....postgresql.configuration.configfiles import ConfigFiles
 from ....postgresql.directory import directories, links, rewind_marker
 from ....postgresql.directory.external_dirs import user_of
 from ....postgresql.directory.protection import wal_entries
+from ....postgresql.server.commands import user_option
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from .port import RestoreError
@@ -83,6 +84,8 @@ def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None
     remains = not resumable and os.path.isdir(data_dir) and directories.entries_of(data_dir)
     if remains and not server.clear_data_directory():
         raise RestoreError(f"{data_dir} cannot be emptied. See the daemon's log")
+    if not resumable:
+        links.default_to(data_dir, user_option(server.settings.basebackup_options, "waldir"))
     options = ["--type=standby", f"--target-timeline={plan.target_timeline}", *_place_links(server, tool, plan)]
     server.forget_unfinished()  # The note of the restore has taken the place of that record.
     rewind_marker.unmark(data_dir)
