@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from ...cli._completion import complete_directory, complete_file
-from ...cli.options import combined
+from ...cli.options import combined, option_report_format
 from ...domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
 
 _PORT = click.IntRange(1024, 65535)
@@ -340,6 +340,7 @@ def create(directory: Path, **given: Any) -> None:
 @option_config_dir
 @option_timeout
 @_option_force_bundle
+@option_report_format
 @_writes_bundles
 def apply(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
     from .apply import command
@@ -465,6 +466,18 @@ def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) ->
     from .planning.networks import change_clients
 
     change_clients(directory, (), networks, dry_run=dry_run)
+
+
+@_setup.command(
+    "enforce-hba",
+    help="Write bundles in which the pg_hba rules of settings.yml also apply to connections from the members. Only a "
+    "cluster from release 1.6.0 or earlier needs this.",
+)
+@_writes_bundles
+def _enforce_hba(directory: Path, dry_run: bool) -> None:
+    from .planning.networks import enforce_hba
+
+    enforce_hba(directory, dry_run=dry_run)
 
 
 @_setup.command("set-virtual-ip", help="Write bundles that give the primary a virtual IP address.")

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import yaml
 from msgspec import Struct, field
-from msgspec.structs import asdict
+from msgspec.structs import asdict, astuple
 
 from ...domain.failover_time import CHOICES
 from ...domain.values import join_host_port
@@ -354,14 +354,27 @@ def network_rules(plan: Plan) -> list[str]:
     return list(dict.fromkeys((*member_rules(plan), *clients)))
 
 
-def member_rules(plan: Plan) -> list[str]:
-    """Return the rules of pg_hba for connections from the members, including those of the other site."""
-    replicator = plan.roles.replication
+def member_addresses(plan: Plan) -> list[str]:
+    """Return the addresses of the members, including those of the other site, as pg_hba writes them."""
     ips = dict.fromkeys(member.ip for member in (*plan.members, *(plan.other_site.members if plan.other_site else ())))
-    members = [f"{ip}/{128 if ':' in ip else 32}" for ip in ips]
+    return [f"{ip}/{128 if ':' in ip else 32}" for ip in ips]
+
+
+def member_rules(plan: Plan) -> list[str]:
+    """Return the rules of pg_hba for connections from the members."""
+    return _from_members(plan, "all")
+
+
+def rules_for_own_roles(plan: Plan) -> list[str]:
+    """Return the rules that replication, rewinds, backups and the pooler's lookup of passwords need."""
+    return _from_members(plan, ",".join(dict.fromkeys(astuple(plan.roles))))
+
+
+def _from_members(plan: Plan, roles: str) -> list[str]:
+    members = member_addresses(plan)
     return [
-        *(f"hostssl replication {replicator} {address} scram-sha-256" for address in members),
-        *(f"hostssl all all {address} {_method(plan)}" for address in members),
+        *(f"hostssl replication {plan.roles.replication} {address} scram-sha-256" for address in members),
+        *(f"hostssl all {roles} {address} {_method(plan)}" for address in members),
     ]
 
 

@@ -212,6 +212,8 @@ class Plan(Struct, frozen=True):
     """The locale for initdb, or `auto`. It is empty after a move, in a copy, and in plans of earlier releases."""
     etcd_peers_by_ip: bool = False
     """The servers of the new etcd reach each other without DNS. One that an earlier release has created uses `host`."""
+    own_rules_first: bool = False
+    """The operator's rules of pg_hba also apply to connections from the members. Earlier releases exempted those."""
 
     @property
     def pending_follow(self) -> Follow | None:

@@ -20,13 +20,18 @@ from ..configuration import step_label
 from ..plan import Member, Plan, SetupError
 from ..planning import _gitignore, follow, rollout
 from ..planning.directory import DEFAULT_DAYS, publish, require_plan
-from ..settings import validation
+from ..settings import _own_rules, validation
 from ..sites import link
 from . import order
+from ._outcome import Outcome
 from .messages import Report, Request, Step
 from .ssh import Login
 
 _INTERRUPTED = "A machine that is being changed finishes its step. Repeat the command to do the remaining steps."
+_BYPASSED = (
+    "On the members' machines, a password suffices for every role, although pg_hba in settings.yml demands more. To "
+    "apply your rules there too, run"
+)
 _NO_COPY = (
     "--new-cluster does not copy {}, so the database is empty unless you restore a backup. If the cluster was never "
     "promoted, repeat patronictl setup create --follow with a new directory instead"
@@ -47,11 +52,19 @@ class Options:
     force: bool
     dry_run: bool
     new_cluster: bool = False
+    output: str = "pretty"
 
 
 def apply(directory: Path, login: Login, options: Options) -> None:
     """Bring all machines in line with the setup directory, through all steps of a new CA or raft password."""
+    outcome = Outcome()
+    with outcome.printed(options.output, dry_run=options.dry_run):
+        _apply(directory, login, options, outcome)
+
+
+def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) -> None:
     plan = require_plan(directory)
+    outcome.cluster = plan.cluster
     if unknown := set(options.skip) - {member.name for member in (*plan.machines, *plan.former_members)}:
         raise SetupError(f"--skip: there is no member {min(unknown)!r}")
     if all(member.name in options.skip for member in plan.members):
@@ -60,10 +73,11 @@ def apply(directory: Path, login: Login, options: Options) -> None:
         raise SetupError("--new-cluster must check that all machines are empty. Omit --skip")
     login = login.or_remembered(directory)
     with _locked(directory), notice_on_interrupt(_INTERRUPTED):
-        current = _Round(directory, login, options, first=True)
+        current = _Round(directory, login, options, outcome, first=True)
         current.check()
         current.show_plan()
         if options.dry_run:
+            current.record_plan()
             _output.say("\nThis was a dry run. Nothing was changed.")
             return
         login.remember(directory)
@@ -72,7 +86,7 @@ def apply(directory: Path, login: Login, options: Options) -> None:
         source = current.plan.pending_follow
         while step_label(current.plan):
             current.write_next_step()
-            current = _Round(directory, login, options, first=False)
+            current = _Round(directory, login, options, outcome, first=False)
             current.check()
             current.carry_out()
         current.show_result()
@@ -123,7 +137,8 @@ def _label(member: Member) -> str:
 class _Round:
     """The installation of one set of bundles."""
 
-    def __init__(self, directory: Path, login: Login, options: Options, *, first: bool) -> None:
+    def __init__(self, directory: Path, login: Login, options: Options, outcome: Outcome, *, first: bool) -> None:
+        self._outcome = outcome
         self._directory, self._login, self._options, self._first = directory, login, options, first
         self._bundles = _read_bundles(directory, repair=not options.dry_run)
         sample = next(iter(self._bundles.values()))
@@ -133,6 +148,10 @@ class _Round:
             self._change_plan(self.plan.detached().with_members(founders))
         self._cas = (certificates.ca_identity(sample.ca), *self.plan.former_cas)
         self._members = [member for member in self.plan.machines if member.name not in options.skip]
+        for member in self.plan.machines:
+            entry = outcome.of(member)
+            if member not in self._members:
+                entry.action = "skip"
         self._data_dir = options.data_dir
         self._reports: dict[Member, Report] = {}
         self._former: dict[Member, Report] = {}
@@ -273,6 +292,23 @@ class _Round:
         for member, report in self._reports.items():
             for warning in report.warnings:
                 _output.say(f"Warning: {member.name}: {warning}.")
+            self._outcome.of(member).warnings += report.warnings
+        settings = validation.parse(self._bundles[self.plan.members[0]].secrets.get("settings", "")).data
+        if _own_rules.are_bypassed(settings, self.plan):
+            self._outcome.warnings.append(f"{_BYPASSED}: {_output.setup_command('enforce-hba', self._directory)}")
+            _output.say(f"Warning: {self._outcome.warnings[-1]}")
+
+    def record_plan(self) -> None:
+        """Add the changes that a dry run has found to the outcome."""
+        for member in (member for member, report in self._former.items() if not report.error):
+            self._outcome.add_change(member, "stop")
+        for member, report in self._reports.items():
+            if report.pending or self.plan.ca_step or self.plan.raft_step:
+                self._record_installation(member)
+
+    def _record_installation(self, member: Member) -> None:
+        action = "update" if self._reports[member].installed else "install"
+        self._outcome.add_change(member, action, self._details[member])
 
     # ---------------------------------------------------------------- changing
 
@@ -283,11 +319,13 @@ class _Round:
             self._bundles, self.plan = _read_bundles(self._directory, repair=False), require_plan(self._directory)
         for member in sorted(self._former, key=lambda member: self._former[member].leader):
             if not self._former[member].error:
+                self._outcome.add_change(member, "stop")
                 self._run(member, "stop-former", f"Stopping {_label(member)}")
         pending = order.pending_in_order(self._reports)
         unfinished = [member for member, report in self._reports.items() if not (report.pending or report.ready)]
         reports = {}
         for number, member in enumerate(pending, 1):
+            self._record_installation(member)
             reports[member] = self._run(member, "install", f"[{number}/{len(pending)}] Installing on {_label(member)}")
         for member in [*unfinished, *(member for member in pending if reports[member].pending)]:
             reports[member] = self._run(member, "wait", f"Waiting for {_label(member)}")

@@ -14,9 +14,9 @@ from msgspec.structs import astuple
 
 from ....postgresql.configuration.roles import identifier
 from ....postgresql.copies.source_inventory import Login, column, query
+from .._hba_fields import fields as fields
 from ..plan import Plan, is_ip
 
-_FIELD = re.compile(r'(?:"[^"]*"|,\s*|[^\s"#])+|#.*')
 _KEYWORD = re.compile(r'all|sameuser|samerole|samegroup|replication|\+[^\s,"#]+')
 _OWNER_MAP = "setup_owner"
 
@@ -30,10 +30,6 @@ class Access:
     notes: dict[str, list[str]] = field(default_factory=dict)
     guards: list[str] = field(default_factory=list)
     """The added rules that demand a password of the daemon's new roles. The source needs them too."""
-
-
-def fields(line: str) -> list[str]:
-    return [word for word in _FIELD.findall(line) if not word.startswith("#")]
 
 
 def obstacles(login: Login) -> list[str]:

@@ -83,7 +83,7 @@ def _within_unit(unit: str, memory_mb: int, cpus: int) -> tuple[int, int]:
     return memory_mb, cpus
 
 
-def sized(layout: Layout, plan: Plan, other_clusters: int) -> Layout:
+def sized(layout: Layout, plan: Plan, other_clusters: int, wal_dir: str = "") -> Layout:
     """Return the layout with the parameters for this machine, and print them.
 
     Each of the machine's `other_clusters` halves what this one gets, so that all buffers fit into half the memory."""
@@ -93,8 +93,7 @@ def sized(layout: Layout, plan: Plan, other_clusters: int) -> Layout:
     memory_mb = min(parse_int(plan.memory, "MB") or installed_mb >> other_clusters, installed_mb)
     if service.is_available():
         memory_mb, cpus = _within_unit(layout.unit, memory_mb, cpus)
-    disk = next(filter(os.path.isdir, (Path(layout.data_dir), *Path(layout.data_dir).parents)))
-    disk_mb = shutil.disk_usage(disk).free >> (20 + other_clusters)
+    disk_mb = shutil.disk_usage(existing_parent(wal_dir or layout.data_dir)).free >> (20 + other_clusters)
     version = layout.version or int(versions.newest_installed({"bin_dir": layout.bin_dir}) or 0)
     chosen = parameters(memory_mb, cpus, disk_mb, version)
     # The database and its retained WAL have since used up free space, and a lower limit could invalidate a slot.
@@ -106,3 +105,18 @@ def sized(layout: Layout, plan: Plan, other_clusters: int) -> Layout:
         f"It logs lock waits and statements over 5 s. To override a value: {layout.ctl} edit-config -p NAME=VALUE"
     )
     return replace(layout, parameters=chosen)
+
+
+def within_volume(layout: Layout, wal_dir: str) -> Layout:
+    """Return the layout with lower WAL limits if they were chosen for a much larger volume than that of `wal_dir`."""
+    size_mb, chosen = shutil.disk_usage(existing_parent(wal_dir)).total >> 20, dict(layout.parameters)
+    for name, most_mb in zip(_WAL_LIMITS, (max(size_mb // 8, 128), max(size_mb // 2, 256)), strict=True):
+        if (parse_int(chosen.get(name), "MB") or 0) > most_mb:
+            chosen[name] = _size(most_mb)
+            click.echo(f"{name} is lowered to {chosen[name]}, so that the WAL fits on the volume of {wal_dir}.")
+    return replace(layout, parameters=chosen)
+
+
+def existing_parent(path: str) -> Path:
+    """Return the path or its nearest parent that exists, which is on the same volume."""
+    return next(filter(os.path.isdir, (Path(path), *Path(path).parents)))

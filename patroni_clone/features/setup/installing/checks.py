@@ -17,7 +17,7 @@ from ..configuration import Layout
 from ..host import _locales, machine, sizing
 from ..plan import SetupError
 from ..record import Record, all_records, check_other_clusters, directory_of, read_record
-from . import pgbackrest_file
+from . import _wal_directory, pgbackrest_file
 
 _SYSTEM_SOCKETS = "/var/run/postgresql"
 HOMES = ("/var/lib/postgresql", "/var/lib/pgsql")
@@ -72,9 +72,12 @@ def check_machine(
         _check_locale(
             _locale_names.effective(plan.locale), founds=bundle.member.founder and not plan.follow, force=force
         )
+    wal = "" if record.is_witness else _wal_directory.wanted(bundle, replace(record, layout=layout))
     if not record.is_witness and (before is None or before.plan.memory != plan.memory):
         others = sum(other.plan.cluster != plan.cluster and not other.is_witness for other in all_records(top))
-        record = replace(record, layout=sizing.sized(layout, plan, others))
+        record = replace(record, layout=sizing.sized(layout, plan, others, wal))
+    elif wal and not _wal_directory.elsewhere(record, wal):
+        record = replace(record, layout=sizing.within_volume(layout, wal))
     return before, record
 
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from ....config import schema
+from ....domain.values import lookup
 from ....system.reload_result import reload_daemon
 from .. import configuration
 from ..bundle import Bundle
@@ -33,12 +36,18 @@ def new_config(bundle: Bundle, record: Record) -> dict[str, Any]:
 
 def previous_config(before: Record, current: Mapping[str, Any]) -> dict[str, Any]:
     """Return the configuration that the installed bundle has written."""
-    return founding.as_installed(merging.combine(before.config(), _installed(before), before.plan), current)
+    installed = _installed(before)
+    config, options = merging.combine(before.config(), installed, before.plan), lookup(current, "postgresql.basebackup")
+    if options and options == lookup(installed, "postgresql.basebackup"):  # Releases up to 1.6.0 added no option.
+        config["postgresql"] = {**config["postgresql"], "basebackup": options}
+    return founding.as_installed(config, current)
 
 
 def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapping[str, Any]) -> dict[str, Any]:
     """Return the configuration `current` with the changes of the plan, and then with those of the settings."""
-    planned = merging.combine(record.config(), _installed(before), record.plan)
+    # Only the second step can change the order of the rules.
+    same_order = replace(record.plan, own_rules_first=before.plan.own_rules_first)
+    planned = merging.combine(record.config(), _installed(before), same_order)
     config = configuration.merge(current, previous_config(before, current), planned)
     if before.member.founder and not record.member.founder:  # The operator's keys would still allow a bootstrap.
         config = {**config, "bootstrap": planned["bootstrap"]}

@@ -1,4 +1,4 @@
-"""`add-clients` and `remove-clients`, which change the networks from which applications may connect."""
+"""`add-clients`, `remove-clients` and `enforce-hba`, which change from where applications may connect."""
 
 from __future__ import annotations
 
@@ -26,4 +26,17 @@ def change_clients(directory: Path, add: Sequence[str], remove: Sequence[str], *
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         if set(removed) & set(stored.clients):
             _output.add_step("afterwards", "Close any connections from the removed network. Otherwise they stay open.")
+        show_next_steps(directory, plan)
+
+
+def enforce_hba(directory: Path, *, dry_run: bool) -> None:
+    """Write bundles in which the operator's rules of pg_hba also apply to connections from the members."""
+    stored = require_plan(directory)
+    plan = replace(stored, own_rules_first=True)
+    if plan != stored:
+        _output.say(
+            "Warning: the rules in settings.yml will also apply to clients on the members' machines, and to those of "
+            "a proxy or pooler there. Check that the rules admit them from the members' addresses."
+        )
+    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         show_next_steps(directory, plan)

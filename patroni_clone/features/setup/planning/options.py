@@ -65,6 +65,7 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         etcd_username=options["etcd_username"] or "",
         etcd_servers=(*members, *witnesses) if dcs == "new-etcd" else (),
         etcd_peers_by_ip=dcs == "new-etcd",
+        own_rules_first=True,
         replication=options.get("replication") or "async",
         bin_dir=os.path.abspath(options["bin_dir"]) if options.get("bin_dir") else "",
         repository=repository.from_options(options),

@@ -46,6 +46,8 @@ def create(
         secrets |= {name: link.read_file(first_directory / "secrets" / name) for name in names}
     plan = _inherit(replace(plan, version=version), first, dynamic, given)
     settings = None if stored or validation.read(directory, plan) else validation.read(first_directory, first)
+    if settings:  # The same clients must be able to connect after the sites swap roles.
+        plan = replace(plan, own_rules_first=first.own_rules_first)
     _show_inherited(plan, first, settings=bool(settings))
 
     def update_first() -> None:

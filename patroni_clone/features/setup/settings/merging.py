@@ -9,6 +9,7 @@ from ....config.redact import without_secrets
 from ....domain.values import lookup, patched, same_values
 from .. import configuration
 from ..plan import Plan
+from . import _basebackup, _own_rules
 
 _RULE_LISTS = ("pg_hba", "pg_ident")
 
@@ -23,14 +24,14 @@ def combine(generated: Mapping[str, Any], settings: Mapping[str, Any], plan: Pla
     """Return the configuration of a new member.
 
     The operator's rules of pg_hba precede the general ones, which would hide them. They follow the rules for the
-    members' addresses, so that they cannot stop replication."""
-    result, own = patched(generated, settings), lookup(settings, "postgresql.pg_hba")
+    cluster's own roles, so that they cannot stop replication."""
+    result, own = _basebackup.completed(patched(generated, settings)), lookup(settings, "postgresql.pg_hba")
     if isinstance(own, list):
         rules = generated["postgresql"]["pg_hba"]
         local = [rule for rule in rules if rule.startswith("local ")]
         peer = [rule for rule in local if rule.endswith(" peer")]
         own_local = [rule for rule in own if str(rule).split()[:1] == ["local"]]
-        ordered = [*peer, *own_local, *local, *configuration.member_rules(plan), *own, *rules]
+        ordered = [*peer, *own_local, *local, *_own_rules.ahead_of_general_rules(own, plan), *rules]
         unique = [rule for number, rule in enumerate(ordered) if rule not in ordered[:number]]
         result["postgresql"] = {**result["postgresql"], "pg_hba": unique}
     return result

@@ -281,3 +281,36 @@ def test_only_the_copy_of_a_server_ends_with_the_command_that_completes_the_move
     answer(ssh, STANDBY)
     assert ("promote-cluster --after-shutdown" in run("apply").output) == bool(identifier)
     assert "promote-cluster" not in run("apply").output
+
+
+@pytest.mark.parametrize("dry_run", [(), ("--dry-run",)])
+def test_json_says_what_changes_on_each_member(ssh: Path, dry_run: tuple[str, ...]) -> None:
+    pending, done = (msgspec.json.encode(replace(STANDBY, pending=each)).decode() for each in (True, False))
+    changed = f"echo 'Would update /etc/patroni/patroni.yml (mode 0640)'; echo '{REPORT_PREFIX}{pending}'"
+    ssh.write_text(f"#!/bin/sh\ncase \"$*\" in *192.0.2.12*) {changed};; *) echo '{REPORT_PREFIX}{done}';; esac")
+    (DIRECTORY / ".gitignore").unlink()
+    document = json.loads(run("apply", "-f", "json", "--skip", "db3", *dry_run).stdout)
+    assert (document["changed"], document["dry_run"], document["error"]) == (True, bool(dry_run), None)
+    assert [(each["name"], each["changed"], each["action"], each["files"]) for each in document["members"]] == [
+        ("db1", False, "none", {}),
+        ("db2", True, "update", {"/etc/patroni/patroni.yml": "update"}),
+        ("db3", False, "skip", {}),
+    ]
+    assert len(document["next_steps"]) == (not dry_run) == (DIRECTORY / ".gitignore").exists()
+
+
+def test_json_reports_no_change_and_a_failure(ssh: Path) -> None:
+    answer(ssh, replace(STANDBY, pending=False))
+    assert json.loads(run("apply", "-f", "json").stdout)["changed"] is False
+    answer(ssh, Report(error="It is unreachable"))
+    document = json.loads(run("apply", "-f", "json", code=1).stdout)
+    assert (document["changed"], "db1 (192.0.2.11): It is unreachable" in document["error"]) == (False, True)
+
+
+def test_a_directory_of_an_earlier_release_is_told_that_members_bypass_its_rules(ssh: Path) -> None:
+    answer(ssh, replace(STANDBY, pending=False))
+    (DIRECTORY / "settings.yml").write_text("postgresql: {pg_hba: [host all bob all reject]}")
+    assert "enforce-hba" not in run("apply").output
+    plan = read("db1").plan
+    publish(DIRECTORY, plan, replace(plan, own_rules_first=False), 30, dry_run=False)
+    assert "run: patronictl setup enforce-hba" in run("apply").output

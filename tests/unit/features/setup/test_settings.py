@@ -45,6 +45,10 @@ def rules() -> Any:
     return config()["postgresql"]["pg_hba"]
 
 
+def client_rules() -> list[str]:
+    return [rule for rule in rules() if " 192.0.2." not in rule]
+
+
 def edit(**postgresql: Any) -> None:
     CONFIG.write_text(yaml.safe_dump({**config(), "postgresql": config()["postgresql"] | postgresql}))
 
@@ -59,14 +63,14 @@ def test_a_new_member_gets_the_settings(command: str, name: str) -> None:
     SETTINGS.write_text(yaml.safe_dump({"postgresql": {"pg_hba": [SHOP]}, "poolers": poolers}))
     run(command, f"{name}=192.0.2.14")
     install_files(name)
-    assert (rules()[-2:], config()["poolers"]) == ([SHOP, CLIENTS], poolers)
+    assert (client_rules()[-2:], config()["poolers"]) == ([SHOP, CLIENTS], poolers)
 
 
 def test_own_rules_precede_the_general_ones_but_not_those_of_an_added_member() -> None:
     record = install(postgresql={"pg_hba": [REJECT, "local all monitor peer"]})
     run("add-member", "db4=192.0.2.14")
     record = install_files(before=record)
-    assert rules()[-3:] == ["hostssl all all 192.0.2.14/32 scram-sha-256", REJECT, CLIENTS]
+    assert rules()[-7:-5] == ["hostssl all postgres,replicator,rewind_user 192.0.2.14/32 scram-sha-256", REJECT]
     assert rules().index("local all monitor peer") < rules().index("local all all scram-sha-256")
     assert warnings(record) == ""
 
@@ -85,7 +89,7 @@ def test_edits_survive_changed_and_removed_settings_and_are_named() -> None:
     edit(callbacks={"on_start": "/mine", "on_stop": "/a"}, pg_hba=[LDAP, *rules()])
     record = install(record, postgresql={"callbacks": {"on_start": "/b", "on_stop": "/b"}, "pg_hba": [SHOP, REJECT]})
     assert config()["postgresql"]["callbacks"] == {"on_start": "/mine", "on_stop": "/b"}
-    assert (rules()[0], rules()[-3:]) == (LDAP, [SHOP, REJECT, CLIENTS])
+    assert (rules()[0], client_rules()[-3:]) == (LDAP, [SHOP, REJECT, CLIENTS])
     assert "callbacks.on_start, the pg_hba rule 'hostssl all all 10.8.0.0/16 ldap" in warnings(record)
     assert not any(word in warnings(record) for word in ("hunter2", "on_stop", "shop"))
     install(record)
@@ -106,7 +110,7 @@ def test_removed_and_reordered_rules_stay_so_and_are_named() -> None:
     record = install()
     edit(pg_hba=(edited := rules()[-2::-1]))
     record = install(record, postgresql={"pg_hba": [SHOP]})
-    assert [rule for rule in rules() if rule != SHOP] == edited
+    assert [rule for rule in rules() if rule != SHOP and "rewind_user" not in rule] == edited
     assert f"the removal of the pg_hba rule '{CLIENTS}', the order of the pg_hba rules" in warnings(record)
 
 
@@ -182,7 +186,7 @@ def test_wrong_settings_are_refused_before_anything_is_written(text: str, messag
 def test_unusual_rules_are_accepted() -> None:
     own = ['host "my db" a, b 10.0.0.0 255.0.0.0 md5# why', "# a b c d", "include more.conf"]
     install(postgresql={"pg_hba": own})
-    assert rules()[-4:-1] == own
+    assert client_rules()[-4:-1] == own
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -191,7 +195,7 @@ def test_a_file_from_windows_is_accepted(encoding: str) -> None:
     run("continue")
     record, before = install_files(), files()
     run("continue")
-    assert (rules()[-2:], warnings(record), files()) == ([SHOP, CLIENTS], "", before)
+    assert (client_rules()[-2:], warnings(record), files()) == ([SHOP, CLIENTS], "", before)
 
 
 def test_another_encoding_is_refused_with_the_place_and_the_remedy() -> None:
@@ -246,7 +250,7 @@ installed = record.Record("db1", "", own.plan, layout, tuple(own.secrets))
     environment = {**os.environ, "PYTHONPATH": str(released_tree(release))}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)
     record = install(read_record(Path("etc/setup.json")), postgresql={"pg_hba": [SHOP]})
-    assert (rules()[-2:], warnings(record)) == ([SHOP, CLIENTS], "")
+    assert (client_rules()[-2:], warnings(record)) == ([SHOP, CLIENTS], "")
 
 
 def test_rules_without_edits_take_the_new_order_when_a_client_becomes_a_member() -> None:

@@ -16,7 +16,19 @@ from ...host import machine, service
 from ...host.running import is_primary
 from ...plan import DAEMON, Plan, SetupError
 from ...record import Record, parse_config
-from .. import etcd_move, founding, joining, pgbackrest_file, requirements, roles, settings, sites, supersede, trial
+from .. import (
+    _wal_volume,
+    etcd_move,
+    founding,
+    joining,
+    pgbackrest_file,
+    requirements,
+    roles,
+    settings,
+    sites,
+    supersede,
+    trial,
+)
 from ..checks import HOMES
 from ..etcd_servers import EtcdServers
 from . import witness
@@ -60,9 +72,11 @@ class Daemon(Service):
             drop_in = service.UNITS / f"{layout.unit}.d" / "setup.conf"  # An unmounted volume would seem empty.
             changes.directory(drop_in.parent, 0o755)
             changes.file(drop_in, f"[Unit]\nRequiresMountsFor={layout.data_dir}\n", 0o644)
+        _wal_volume.add_drop_in(changes, job)
 
     def check(self) -> None:
         job, layout = self._job, self._job.record.layout
+        _wal_volume.check(job)
         if job.before is None:
             witness.check_voter_restart(layout, job.warn, force=job.force)
             if job.check_source:
