@@ -18,7 +18,7 @@ from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.server import SimServer
 from patroni_clone.simulate.upgrades import SimUpgrader
 from patroni_clone.simulate.world import World
-from tests.support.simulation.cluster import until_led
+from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.upgrades import answer, begun, key, leader, upgrade_all
 
 
@@ -166,9 +166,7 @@ def test_the_poolers_are_resumed_though_that_fails_at_first(world: World, monkey
 def upgraded(seed: int) -> tuple[World, SimNode]:
     """A cluster that can go back, and a member that has the old data. With one seed all members have them beside the
     new ones, with the other a replica that is down has them alone."""
-    world = World(seed)
-    world.start()
-    world.settle(120.0)
+    world, _ = settled(seed, untagged=True)  # The only standby that may be promoted would not stay down.
     found = upgrade_all(world)
     return world, world.nodes[found.reserve or next(name for name in found.holders if name != leader(world).name)]
 
