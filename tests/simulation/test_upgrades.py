@@ -451,7 +451,8 @@ def test_the_reported_outage_includes_the_wait_for_a_synchronous_standby(seed: i
     while not node.server.standbys():
         assert not key(world).opened, "no commit can have been acknowledged yet"  # type: ignore[union-attr]
         world.run(0.01, step=0.01)
-    assert world.kernel.now - committed < 10
+    upgraded_at = next(float(line.split()[0]) for line in world.timeline if line.endswith("comes along"))
+    assert upgraded_at - committed < 10  # It streams only after it has replayed its own WAL.
     world.run(30.0)
     assert key(world).opened  # type: ignore[union-attr]
 
