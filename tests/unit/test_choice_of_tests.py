@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -37,3 +38,22 @@ def test_a_missing_server_is_the_reason_for_a_skip() -> None:
     output = run_pytest("tests/contract/test_contract.py -k etcd3")
     assert "etcd is not installed" in output
     assert not {"ERROR", "FAILED"} & set(output.split())
+
+
+_MACHINE = """
+prepare() { :; }; find_room() { :; }; need_released() { :; }; say() { :; }; account() { :; }; choose_tests() { :; }
+unprivileged() { echo "needs: unprivileged"; exit; }
+need_postgresql() { echo "installing the programs"; exit; }
+"""
+"""Replaces the shell functions that would change this machine."""
+
+
+@pytest.mark.parametrize(("options", "installs"), [("--all", True), ("--ci", False), ("", False)])
+def test_only_a_complete_run_installs_programs_for_the_unit_tests(options: str, installs: bool, tmp_path: Path) -> None:
+    """Some unit tests use promtool or pgBackRest, and scripts/complete counts their skips as failures."""
+    script = shutil.copy(Path(__file__).parents[2] / "scripts/test", tmp_path)
+    (tmp_path / "lib").mkdir()
+    for name in ("common", "servers", "drivers"):
+        (tmp_path / f"lib/{name}.sh").write_text(_MACHINE)
+    output = subprocess.check_output(["bash", script, *options.split(), "tests/unit"], text=True)
+    assert ("installing the programs" in output) == installs
