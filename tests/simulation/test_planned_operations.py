@@ -636,7 +636,9 @@ def test_a_synchronous_standby_that_was_promoted_by_hand_is_not_elected_after_a_
     (aside,) = (world.nodes[name] for name in world.listed().voters)
     aside.server.rewinds = False
     aside.server.promote_by_hand()
-    world.run(3.0, step=0.5)
+    # The leader's next cycle lets commits return without that standby.
+    assert world.run_until(lambda: bool(world.commits.acknowledged - set(aside.server.data.wal)), 30.0, step=0.1)
+    assert set(world.listed().voters) <= {aside.name}
     assert first.loop is not None
     assert aside.server.data.timeline > first.server.data.timeline
     first.loop.stop()
