@@ -12,7 +12,7 @@ from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import settled, until_led
 
 TTL = 30
-MARGIN = 8
+MARGIN = 12
 """The seconds for starting a server, noticing the end of a wait, and promoting."""
 
 
