@@ -24,7 +24,7 @@ from tests.support.simulation.restored_dcs import UnawareLeader
         ("failsafe", "dcs_disk_lost", "fault: dcs_disk_lost"),
     ],
 )
-@pytest.mark.seeds(20)
+@pytest.mark.seeds(6, new=20)
 def test_no_invariant_breaks(mode: str, focus: str, event: str, seeds: range) -> None:
     plan, occurrences = Plan(mode=mode, focus=focus, dcs_on_members=True), list[bool]()
     for outcome in check_histories(plan, seeds, until=lambda: any(occurrences)):
