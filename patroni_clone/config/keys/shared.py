@@ -95,6 +95,8 @@ _BACKUP = (
         "dynamic", minimum=10, maximum=366 * 86400, unit="s"),
     Key("backup.at", "text", "02:00", "time of day in UTC from which `backup.every` is counted", "dynamic",
         privileged=False),
+    Key("backup.repositories", "list", None, "numbers of pgBackRest's repositories that get scheduled backups. "
+        "`patronictl backup enable` sets it if there are several. The default is the first one", "dynamic"),
     Key("backup.fetch_timeout", "integer", "15s", "time that a standby waits for one WAL file from the repository. "
         "After that, it uses only streaming for a minute", "dynamic", minimum=1, maximum=3600, unit="s"),
     Key("backup.verify_every", "integer", 0, "time between two automatic runs of `patronictl backup verify`. With 0, "

@@ -33,7 +33,7 @@ def check(context: Context, request: CheckRequest) -> Check:
     """Carry out one step, and describe this member. Raises BackupError."""
     if context.citus:
         raise BackupError("Backups of Citus clusters are not supported")
-    settings = context.settings()
+    settings = context.settings().of_repository(0)
     if request.stanza and request.stanza != settings.stanza:
         if (context.config.local.get("backup") or {}).get("stanza"):
             raise BackupError(f"backup.stanza in this member's file selects {settings.stanza}. Remove that setting")
@@ -42,6 +42,8 @@ def check(context: Context, request: CheckRequest) -> Check:
     version, repository = require_backups(tool, context.major_version()), tool.info()
     identifier = context.snapshot().system_identifier or context.state.view.initialize or ""
     state = stanza_state(repository, identifier, context.state.view.upgrade, context.state.view.restore)
+    further = [PgBackRest(settings.of_repository(number)) for number in repository.others]
+    contents = [(tool, repository), *((each, _read_further(each, context, identifier, request)) for each in further)]
     if request.step in ("mark", "create"):
         if not context.is_primary():
             raise BackupError("This member is not the primary. Repeat the command")
@@ -49,9 +51,9 @@ def check(context: Context, request: CheckRequest) -> Check:
             raise BackupError(foreign_stanza(repository, identifier))
         if why := ownership.obstacle(tool, repository, context.state.view.restore):
             raise BackupError(why)
-        if state == "missing":
+        if not all(content.exists for _, content in contents):
             tool.create_stanza(context.server.settings.data_dir)
-            state = "ready"
+            state = "ready" if state == "missing" else state
     found = Check(
         time=int(time.time()),
         stanza=settings.stanza,
@@ -59,8 +61,24 @@ def check(context: Context, request: CheckRequest) -> Check:
         state=state,
         marked=state in ("ready", "outdated"),
         fingerprint=_fingerprint(tool, repository) if request.marker else "",
+        repositories={one.number: _fingerprint(each, one) if one.exists else "" for each, one in contents},
     )
     return _with_server(context, found)
+
+
+def _read_further(tool: PgBackRest, context: Context, identifier: str, request: CheckRequest) -> Repository:
+    """Return a repository other than the first. Raises BackupError if it cannot be read, or may not be written."""
+    view = context.state.view
+    try:
+        repository = tool.info()
+        if request.step in ("mark", "create"):
+            if stanza_state(repository, identifier, view.upgrade, view.restore) == "foreign":
+                raise BackupError(foreign_stanza(repository, identifier))
+            if why := ownership.other_owner(tool.settings, repository):
+                raise BackupError(why)
+    except BackupError as error:
+        raise BackupError(f"repo{tool.settings.repository}: {error}") from None
+    return repository
 
 
 def _with_stanza(settings: Settings, stanza: str) -> Settings:

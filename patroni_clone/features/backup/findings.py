@@ -67,6 +67,13 @@ _NO_BACKUP = Topic(BACKUP).warning("no_backup", Effect.BACKUPS, "the repository 
 _OLD_BACKUP = Topic(BACKUP).warning(
     "old_backup", Effect.BACKUPS, "the last usable backup is {duration} old", "", "backup"
 )
+_FURTHER_REPOSITORY = Topic(BACKUP).warning(
+    "further_repository",
+    Effect.BACKUPS,
+    "repo{number} {problem}",
+    "Fix the cause. The daemon retries by itself. To retry at once, run: patronictl backup enable CLUSTER",
+    "backup",
+)
 _CHECKSUM_ERRORS = Topic(BACKUP).warning(
     "checksum_errors",
     Effect.BACKUPS,
@@ -210,6 +217,11 @@ def backup_notes(cluster: Cluster, now: float) -> Iterator[str]:
         yield f"No backup expires and the repository grows, because {report.protected} is the last intact one."
     if report is not None and (running := report.running):
         yield f"{cluster.leader_name} is taking a backup ({running.type}, {running.percent}%)."
+    for each in report.further if report else ():
+        if last := each.last:
+            yield f"The last backup in repo{each.repository} was completed {_duration(now - last.stopped)} ago."
+    for number in report.unused if report else ():
+        yield f"No backup was found in repo{number}. To add it to the schedule, run: patronictl backup enable"
 
 
 def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
@@ -243,6 +255,20 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
         yield _OLD_BACKUP(duration=_duration(now - last.stopped), remedy=remedy)
     if last is not None and last.checksum_errors:
         yield _CHECKSUM_ERRORS(label=last.label, stanza=report.stanza)
+    for each in report.further:
+        if problem := _further_problem(each, now, age_limit(shared_settings(cluster))):
+            yield _FURTHER_REPOSITORY(number=each.repository, problem=problem)
+
+
+def _further_problem(report: Report, now: float, limit: int) -> str:
+    if report.failure:
+        return f"has failed: {report.failure.message}"
+    if report.gap:
+        return f"is behind, because it lacks the WAL segment {report.gap.wal}"
+    if report.last is None:
+        return "is behind, because it has no usable backup" if report.known and not report.running else ""
+    age = now - report.last.stopped
+    return f"is behind, because its last usable backup is {_duration(age)} old" if age > limit else ""
 
 
 def _restore_problems(report: Report, now: float) -> Iterator[CheckResult]:

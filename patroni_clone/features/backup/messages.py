@@ -14,13 +14,15 @@ CheckStep = Literal["inspect", "mark", "unmark", "create"]
 MARKER_PATTERN = "^[0-9a-f]{0,32}$"
 
 
-class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True):
+class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The body of `POST /backup`."""
 
     type: BackupType | None = None
     """None selects the type that the schedule would take next."""
     since: int = 0
     """If it is set, a backup of this type that has started at or after this Unix time satisfies the request."""
+    repository: int = 0
+    """The number of a repository in `backup.repositories`, or 0 for the first one."""
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -70,6 +72,8 @@ class Check(Struct, frozen=True, kw_only=True):
     """The archiving parameters that the daemon cannot set, because ALTER SYSTEM or a library takes precedence."""
     fingerprint: str = ""
     """A value that is equal on members that see the same stanza. It is set if the request has a marker."""
+    repositories: dict[int, str] | None = None
+    """The fingerprint in each repository, or '' if that lacks the stanza. Releases up to 1.6.0 omit the field."""
 
 
 class Listing(Struct, frozen=True, kw_only=True):

@@ -37,7 +37,8 @@ def metrics(facts: Facts) -> Iterator[Metric]:
         yield "backup_last_completed", "gauge", text, last.stopped if last else 0
     yield "backup_age_limit_seconds", "gauge", "Age at which the last backup counts as too old.", age_limit(settings)
     yield "backup_running", "gauge", "1 if the primary is taking a backup, else 0.", report.running is not None
-    yield "backup_failed", "gauge", "1 if the last attempt to take a backup failed, else 0.", report.failure is not None
+    failed = any(each.failure for each in (report, *report.further))
+    yield "backup_failed", "gauge", "1 if the last attempt to take a backup failed, else 0.", failed
     corrupt = last is not None and last.checksum_errors
     yield "backup_checksum_errors", "gauge", "1 if the last backup has pages with checksum errors, else 0.", corrupt
     if archiving is not None:

@@ -26,6 +26,7 @@ OnProgress = Callable[[int], None]
 """Receives the percentage of the bytes that have been copied."""
 
 _LOCK_IS_HELD, _STOP_FILE_EXISTS = 50, 62  # exit codes
+_FOR_ONE_REPOSITORY = ("annotate", "backup", "info", "repo-get", "repo-ls")
 _LOCK_SECONDS, _LOCK_RETRY_SECONDS = 10.0, 0.3
 _PROGRESS = re.compile(r"DETAIL: .*\(.*?(\d+)(?:\.\d+)?%\)")
 _ERROR = re.compile(r"ERROR: \[\d+\]: (.*?)(?=^\S*\s*(?:DETAIL|INFO|WARN|ERROR): |\Z)", re.DOTALL | re.MULTILINE)
@@ -249,7 +250,8 @@ class PgBackRest:
         if mistake := stanza_mistake(self.settings.stanza):
             raise BackupError(mistake)
         logging = ("--log-level-console=off", f"--log-level-stderr={log_level}")
-        return [*_program(self.settings), *logging, command, *arguments]
+        number = self.settings.repository if command in _FOR_ONE_REPOSITORY else 0
+        return [*_program(self.settings), *logging, *([f"--repo={number}"] if number else []), command, *arguments]
 
     def _execute(self, command: str, argv: Sequence[str], timeout: float | None, **options: Any) -> str:
         if shutil.which(program := self.settings.program) is None:
@@ -272,4 +274,6 @@ def _failure(command: str, done: Completed) -> str:
         return without_secrets(done.tail(1))
     errors = _ERROR.findall(done.stderr)
     reason = without_secrets(errors[-1] if errors else done.tail(1))
+    if unknown := re.fullmatch(r"key '(\d+)' is not valid for 'repo' option", reason):
+        return f"pgBackRest's files on this member lack repo{unknown[1]}. Add it, or run patronictl backup enable"
     return f"pgbackrest {command} failed with code {done.code}: {reason}"

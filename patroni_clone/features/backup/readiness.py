@@ -53,4 +53,11 @@ def _read_stanza(settings: Settings, major: Callable[[], int], cluster: Cluster)
     if tool.is_stopped():
         remedy = _START_REMEDY.format(stanza=settings.stanza)
         return Inspection(findings=(encode_finding(_UNUSABLE(error="pgBackRest has been stopped", remedy=remedy)),))
+    report = leader_report(cluster)
+    for number in (each.repository for each in (report.further if report else ()) if each.last and not each.failure):
+        try:
+            if not PgBackRest(settings.of_repository(number), timeout=_SECONDS).info().exists:
+                raise BackupError(f"the stanza {settings.stanza} is missing")
+        except BackupError as error:
+            return Inspection(findings=(encode_finding(_UNUSABLE(error=f"repo{number}: {error}")),))
     return Inspection()

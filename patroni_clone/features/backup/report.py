@@ -87,6 +87,12 @@ class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The label of the last intact backup, if nothing expires because the later ones are damaged or corrupt."""
     restore_limit: str = ""
     """Why the daemons cannot restore these backups themselves, if that is so."""
+    repository: int = 0
+    """The number of the repository, in an entry of `further`."""
+    further: tuple[Report, ...] = ()
+    """The state of each repository but the first, if the schedule includes it."""
+    unused: tuple[int, ...] = ()
+    """The numbers of the repositories that have no backup, and that the schedule does not include."""
 
     def restorable_lag(self, now: float) -> float | None:
         """Return for how many seconds before `now` commits may be missing from a restore, or None if it is unknown."""

@@ -88,7 +88,7 @@ class Backup(Struct, frozen=True, kw_only=True):
 
 
 class Repository(Struct, frozen=True, kw_only=True):
-    """One stanza in the first repository, which is where pgBackRest stores backups. Both lists are oldest first."""
+    """One stanza in one repository, which is normally the first. Both lists are oldest first."""
 
     stanza: str
     databases: tuple[Database, ...] = ()
@@ -97,6 +97,11 @@ class Repository(Struct, frozen=True, kw_only=True):
     """True while a backup or an expiry runs on the machine that was asked."""
     damaged_wal: tuple[str, ...] = ()
     """The `StoredFile.identity` of each WAL segment that a restore or a verification has found damaged."""
+    others: tuple[int, ...] = ()
+    """The numbers of the further repositories that `info` has read."""
+    unused: tuple[int, ...] = ()
+    """Those among them in which it has found no backup."""
+    number: int = 1
 
     @property
     def exists(self) -> bool:
@@ -136,7 +141,12 @@ def parse_info(stanza: str, output: str) -> Repository:
     try:
         entries = json.loads(output, strict=False)  # After a wrong passphrase, the message quotes random bytes.
         found = next((entry for entry in entries if entry["name"] == stanza), None)
-        return Repository(stanza=stanza) if found is None else _repository(found)
+        if found is None:
+            return Repository(stanza=stanza)
+        codes = {repo["key"]: repo["status"]["code"] for repo in found.get("repo") or ()}
+        number, *others = sorted(codes) or [1]
+        unused = tuple(other for other in others if codes[other])
+        return replace(_repository(found), number=number, others=tuple(others), unused=unused)
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise BackupError(
             f"The output of pgbackrest info cannot be read ({error!r}). Version 2.41 or later is required"
@@ -150,7 +160,8 @@ def _repository(entry: Mapping[str, Any]) -> Repository:
     if first["status"]["code"] not in _READABLE:
         message = first["status"]["message"]
         if "unable to load info file" in message and re.search("(Crypto|Format)Error", message):
-            message = "its info file is damaged or cannot be decrypted. Check repo1-cipher-type and the passphrase"
+            option = f"repo{first['key']}-cipher-type"
+            message = f"its info file is damaged or cannot be decrypted. Check {option} and the passphrase"
         raise BackupError(f"The repository cannot be read: {without_secrets(message)}")
 
     def in_first(name: str) -> list[Mapping[str, Any]]:

@@ -31,6 +31,7 @@ _BACKUP = object_of(
             "the backup type. The default is the type of the next scheduled backup",
         ),
         "since": described({"type": "integer"}, "take no backup if one of this type has started since this Unix time"),
+        "repository": described({"type": "integer"}, "a number in `backup.repositories`. The default is the first"),
     }
 )
 _CHECK = object_of(

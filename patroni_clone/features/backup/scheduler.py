@@ -71,12 +71,18 @@ class _Background:
 
 
 class _Term:
-    """What is known while one server is the primary of one timeline. A thread that outlives it can change no other."""
+    """What is known while one server is the primary of one timeline. A thread that outlives it can change no other.
 
-    def __init__(self, context: Context, settings: Settings, inherited: LastBackup | None) -> None:
+    Each further repository has a term of its own, with its own schedule and retries. `first` is then the main term."""
+
+    def __init__(
+        self, context: Context, settings: Settings, inherited: LastBackup | None, first: _Term | None = None
+    ) -> None:
         server = context.snapshot()
         self.settings, self.identifier, self.timeline = settings, server.system_identifier, server.timeline
-        self.archiving = ArchiveWatch(context)
+        self.first = first or self
+        self.further: dict[int, _Term] = {}
+        self.archiving: ArchiveWatch = first.archiving if first else ArchiveWatch(context)
         self.report = Report(
             stanza=settings.stanza, last=inherited, restore_limit=restore_limit(context.major_version())
         )
@@ -95,6 +101,15 @@ class _Term:
         self.missing_since = 0.0
         self.damaged: frozenset[str] = frozenset()
         """The labels that the members reported as damaged in the last cycle."""
+
+    @property
+    def all(self) -> tuple[_Term, ...]:
+        return self, *self.further.values()
+
+    @property
+    def place(self) -> str:
+        """The words that name a further repository in a message."""
+        return "" if self.first is self else f" in repo{self.settings.repository}"
 
 
 class Scheduler:
@@ -139,19 +154,26 @@ class Scheduler:
         may_start = not busy and not self._obstacle(term)
         damaged = damaged_labels(view)
         changed = settings != term.settings or (may_start and not term.may_start) or damaged - term.damaged
-        term.settings, term.may_start, term.damaged = settings, may_start, damaged
-        if changed:
-            term.stale = True
+        term.settings, term.damaged = settings, damaged
+        term.further = {n: term.further.get(n) or _Term(context, settings, None, term) for n in settings.further}
+        for number, each in term.further.items():
+            each.settings = settings.of_repository(number)
+        for each in term.all:
+            each.may_start, each.stale = may_start, each.stale or bool(changed)
         if context.server.disk_silent():
             return None
         self._watcher.start(lambda: self._watch(term))
-        if term.stale or time.time() >= term.wake_at or self._waiting_job():
-            self._worker.start(lambda: self._work(term))
+        due = min((term,) if term.report.excluded else term.all, key=lambda each: 0 if each.stale else each.wake_at)
+        if due.stale or time.time() >= due.wake_at or self._waiting_job():
+            self._worker.start(lambda: self._work(due))
         return None
 
     def report(self) -> Report | None:
-        term = self._term
-        return replace(term.report, archiving=term.archiving.state) if term else None
+        if (term := self._term) is None:
+            return None
+        further = tuple(replace(each.report, repository=number) for number, each in term.further.items())
+        running = next((each.running for each in (term.report, *further) if each.running), None)
+        return replace(term.report, archiving=term.archiving.state, further=further, running=running)
 
     def status(self) -> Status:
         with self._lock:
@@ -166,6 +188,8 @@ class Scheduler:
                 raise Refused("this member is not the primary")
             if obstacle := self._obstacle(term):
                 raise Refused(obstacle)
+            if request.repository not in (0, term.settings.repository or 1, *term.further):
+                raise Refused(f"the schedule does not include repo{request.repository}. Run patronictl backup enable")
             if any(job.state == "waiting" for job in self._jobs.values()):
                 raise Refused("another requested backup is waiting to begin")
             job = Job(id=secrets.token_hex(8), request=request)
@@ -178,6 +202,9 @@ class Scheduler:
             self._term = None
         if job := self._waiting_job():
             self._update(job, state="failed", error=reason)
+
+    def _is_current(self, term: _Term) -> bool:
+        return self._term is term.first and term in term.first.all
 
     def _obstacle(self, term: _Term) -> str:
         """Return why no backup may start, or ''."""
@@ -209,14 +236,19 @@ class Scheduler:
             return
         if before is None or (before.on, before.failed_wal) != (after.on, after.failed_wal):
             self._context.state.wake()
-        if before is not None and before.failed_wal and not after.failed_wal:
-            term.stale = True
-        elif term.archiving.position != term.read_position and term.report.failure is None:
-            term.wake_at = min(term.wake_at, term.read_at + _NEW_WAL_SECONDS)
+        # When archiving begins to fail, only reading the repositories shows which of several is the cause.
+        turned = before is not None and bool(before.failed_wal) != bool(after.failed_wal)
+        for each in term.all:
+            if turned and (term.further or not after.failed_wal):
+                each.stale = True
+            elif term.archiving.position != each.read_position and each.report.failure is None:
+                each.wake_at = min(each.wake_at, each.read_at + _NEW_WAL_SECONDS)
 
     def _work(self, term: _Term) -> None:
         job = self._waiting_job()
         self._update(job, state="running")
+        if job is not None:
+            term = term.first.further.get(job.request.repository, term.first)
         term.stale, term.wake_at = False, time.time() + REFRESH_SECONDS
         term.read_at, term.read_position = time.time(), term.archiving.position
         try:
@@ -234,10 +266,13 @@ class Scheduler:
         """Read the repository, and take the backup that is requested or due. Raises BackupError or Refused."""
         tool = PgBackRest(term.settings)
         repository = tool.info()
-        self._check_owner(term, tool, repository)
+        if term is term.first:
+            self._check_owner(term, tool, repository)
+        elif why := ownership.other_owner(tool.settings, repository):
+            raise BackupError(why)
         repository = self._annotate(term, tool, repository.with_damaged(tool.find_deleted(repository)))
         usable, plan = self._assess(term, repository)
-        if self._context.is_paused() or self._term is not term or not self._context.is_primary():
+        if self._context.is_paused() or not self._is_current(term) or not self._context.is_primary():
             raise Refused(self._obstacle(term) or _NOT_PRIMARY)
         with self._explaining(tool):
             self._prepare_stanza(term, tool, repository)
@@ -259,7 +294,7 @@ class Scheduler:
         wanted = request.type if request else term.retry if plan.type != "full" else None
         kind = "full" if plan.required else wanted or plan.type
         why = "An operator requested it." if request else _why_due(term.report, plan)
-        return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind))
+        return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind), term.place)
 
     @contextmanager
     def _explaining(self, tool: PgBackRest) -> Iterator[None]:
@@ -271,19 +306,19 @@ class Scheduler:
                 require_backups(tool, self._context.major_version())
             raise
 
-    def _reported(self, kind: BackupType, why: str, back_up: Callable[[], LastBackup]) -> LastBackup:
+    def _reported(self, kind: BackupType, why: str, back_up: Callable[[], LastBackup], place: str = "") -> LastBackup:
         """Take a backup, and record its beginning and its end for `patronictl events`."""
         state, name = self._context.state, self._context.server.settings.name
-        incident = Incident("backup", secrets.token_hex(8), f"{name} is taking {_NAMES[kind]} backup.", why=why)
-        logger.info("Starting %s backup. %s", _NAMES[kind], why)
+        incident = Incident("backup", secrets.token_hex(8), f"{name} is taking {_NAMES[kind]} backup{place}.", why=why)
+        logger.info("Starting %s backup%s. %s", _NAMES[kind], place, why)
         state.report(incident)
         try:
             backup = back_up()
         except Exception as error:
-            what = f"{name} has failed to take {_NAMES[kind]} backup."
+            what = f"{name} has failed to take {_NAMES[kind]} backup{place}."
             state.report(replace(incident, status=FAILED, what=what, why=f"{error}."))
             raise
-        what = f"{name} has taken {_NAMES[backup.type]} backup, {backup.label} ({format_size(backup.size)})."
+        what = f"{name} has taken {_NAMES[backup.type]} backup{place}, {backup.label} ({format_size(backup.size)})."
         what += " It contains pages with checksum errors." if backup.checksum_errors else ""
         logger.log(logging.WARNING if backup.checksum_errors else logging.INFO, "%s", what)
         state.report(replace(incident, status=DONE, what=what))
@@ -345,6 +380,7 @@ class Scheduler:
             gap=gap,
             damaged=next((backup.label for backup in repository.backups[-1:] if backup.damaged), ""),
             protected=schedule.protected_backup(repository),
+            unused=repository.unused,
         )
         return usable, plan
 
@@ -379,14 +415,19 @@ class Scheduler:
         def abort() -> str:
             if not self._context.is_primary():
                 return _NOT_PRIMARY
-            return "" if self._term is term else "backups have been disabled or moved to another stanza"
+            return "" if self._is_current(term) else "backups have been disabled or moved to another stanza"
 
         on_progress(0)
         term.retry = kind
         self._context.state.wake()
         # The history is missing from the archive if archiving was turned on after the last promotion.
         if os.path.exists(os.path.join(server.settings.wal_dir, history := timelines.file_name(term.timeline))):
-            tool.archive(server.settings.data_dir, history)
+            try:
+                tool.archive(server.settings.data_dir, history)
+            except BackupError:  # The failure of one repository must not prevent the backups in another.
+                current = before.current.archive_id if before.current else ""
+                if not (term.first.further and tool.list_files(f"archive/{before.stanza}/{current}", f"^{history}$")):
+                    raise
         expire = schedule.may_expire(term.settings, self._context.state.view.restore, time.time())
         expire = expire and schedule.expiry_is_safe(term.settings, before, kind)
         with self._explaining(tool):
@@ -394,7 +435,7 @@ class Scheduler:
         term.retry = None
         usable, plan = self._assess(term, tool.info())
         if not usable or usable[-1] in before.backups or plan.required:
-            raise BackupError("pgBackRest has reported success, but its first repository has no new usable backup")
+            raise BackupError("pgBackRest has reported success, but the repository has no new usable backup")
         self._succeed(term, plan.due_at)
         return _summary(usable[-1])
 
@@ -411,8 +452,10 @@ class Scheduler:
         failure = Failure(at=int(now), message=message, retry_at=int(term.wake_at))
         what = "The backup has failed" if term.report.running else "Backups cannot be taken"
         term.report = replace(term.report, running=None, failure=failure)
-        retry = f". Trying again in {pause:.0f} seconds" if self._term is term and self._context.is_primary() else ""
-        logger.error("%s: %s%s", what, message, retry)
+        retry = (
+            f". Trying again in {pause:.0f} seconds" if self._is_current(term) and self._context.is_primary() else ""
+        )
+        logger.error("%s%s: %s%s", what, term.place, message, retry)
 
 
 def _confirmed_gap(

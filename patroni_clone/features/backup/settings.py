@@ -43,15 +43,22 @@ class Settings(Struct, frozen=True, kw_only=True):
     replaces: str = ""
     source_stanza: str = ""
     source_config: str = ""
+    repository: int = 0
+    """The number of the repository that is read and gets the backup, or 0 for pgBackRest's first one."""
+    further: tuple[int, ...] = ()
+    """The numbers of the other repositories that get scheduled backups."""
 
     @property
     def needs_permission(self) -> bool:
         """True if the stanza is not named after the cluster, so that archiving waits for a check of its owner."""
         return self.scope not in ("", self.stanza)
 
+    def of_repository(self, number: int) -> Settings:
+        return replace(self, repository=number, further=())
+
     def of_source(self, stanza: str) -> Settings:
         """Return the settings with which another cluster's stanza is read, or these if `stanza` is empty."""
-        return replace(self, stanza=stanza, config=self.source_config) if stanza else self
+        return replace(self, stanza=stanza, config=self.source_config, repository=0) if stanza else self
 
 
 def is_enabled(dynamic: Mapping[str, Any]) -> bool:
@@ -71,7 +78,11 @@ def read_settings(scope: str, local: Mapping[str, Any], dynamic: Mapping[str, An
 
     at = parse_time_of_day(section.get("at") or value("at"))
     mistake = "backup.at must be a time such as 02:00, so the default applies. Correct it with patronictl edit-config"
+    listed = section.get("repositories")
+    numbers = sorted({n for n in listed if type(n) is int and n > 0}) if isinstance(listed, list | tuple) else []
     return Settings(
+        repository=min(numbers, default=0),
+        further=tuple(numbers[1:]),
         enabled=is_enabled(dynamic),
         stanza=value("stanza") or scope,
         every=value("every"),

@@ -18,7 +18,7 @@ SecretName = Literal[
     "etcd", "etcd-ca.pem", "etcd-client.pem", "etcd-client.key",
     "backup-s3-key", "backup-s3-ca.pem", "backup-passphrase",
     "source-s3-key", "source-s3-ca.pem", "source-passphrase",
-    "settings",
+    "settings", "pgbackrest",
 ]  # fmt: skip
 """The names of the files in `secrets/`. Those that begin with `etcd` belong to an existing etcd."""
 

@@ -20,7 +20,7 @@ from ....domain.timing import Deadline
 from ....domain.values import mapping_at, patched, slot_name
 from ..findings import archiver_is_left_on
 from ..messages import BackupRequest, Check, CheckRequest
-from ..report import leader_report
+from ..report import Report, leader_report
 from ..settings import is_enabled, parse_time_of_day, read_settings, stanza_mistake
 from .backup import POLL_SECONDS, take_backup
 from .requests import REPOSITORY_SECONDS, ask, leader_of, open_cluster
@@ -56,6 +56,9 @@ def enable(
     _confirm_replacement(checks, force)
     _create_stanza(dcs, cluster, checks[leader.name])
     _check_shared(dcs, cluster, checks[leader.name].stanza)
+    stanzas = checks[leader.name].repositories or {}
+    if len(stanzas) > 1 or "repositories" in section:
+        section["repositories"] = sorted(stanzas) if len(stanzas) > 1 else None
     _write(dcs, config, {"backup": section, **_without_placeholder(config)})
     click.echo(
         f"Enabled a backup every {section['every']} and a full backup every {section['full_every']}, counted from "
@@ -68,6 +71,25 @@ def enable(
     if before is None or before.stanza != first.stanza or not before.standby_ready:  # Otherwise only the times change.
         take_backup(dcs, BackupRequest("full", since=first.time))
         _check_shared(dcs, dcs.read(), first.stanza)  # Only a new backup tells a repository from an exact copy of it.
+    _back_up_further(dcs, before, first)
+
+
+def _back_up_further(dcs: Store, before: Report | None, first: Check) -> None:
+    """Take a backup in each further repository that has none, or whose last attempt has failed."""
+    stanzas = first.repositories or {}
+    further = sorted(stanzas)[1:]
+    _wait(dcs, lambda view: _scheduled(view) == further, "The primary has not applied the list of repositories")
+    ready = {each.repository for each in (before.further if before else ()) if each.standby_ready and not each.failure}
+    for number in further:
+        if number not in ready or not stanzas[number]:
+            click.echo(f"The schedule also includes repo{number}")
+            take_backup(dcs, BackupRequest(since=first.time, repository=number))
+            _check_shared(dcs, dcs.read(), first.stanza)
+
+
+def _scheduled(cluster: Cluster) -> list[int]:
+    report = leader_report(cluster)
+    return [each.repository for each in report.further] if report else []
 
 
 def disable(session: Session, name: str | None, *, force: bool) -> None:
@@ -168,6 +190,12 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
             "pgBackRest's file on every member. A directory must be on a file system that all of them mount"
         )
     for name, check in checks.items():
+        own, wanted = check.repositories or {}, checks[leader].repositories or {}
+        if own and wanted and (numbers := {number for number, _ in own.items() ^ wanted.items()}):
+            return (
+                f"{name} and {leader} do not share repo{min(numbers)}. Configure it in pgBackRest's files on every "
+                "member. A directory must be on a file system that all of them mount"
+            )
         if check.overridden:
             return (
                 f"{name} has its own value of {' and '.join(check.overridden)}, which would override the daemon's "
@@ -197,7 +225,7 @@ def _confirm_replacement(checks: Mapping[str, Check], force: bool) -> None:
 
 def _create_stanza(dcs: Store, cluster: Cluster, found: Check) -> None:
     """Create the stanza before any server archives into it."""
-    if found.state == "missing":
+    if found.state == "missing" or not all((found.repositories or {}).values()):
         _ask(dcs, leader_of(cluster), CheckRequest("create", found.stanza))
         click.echo(f"Created the stanza {found.stanza} with pgBackRest {found.version}")
 

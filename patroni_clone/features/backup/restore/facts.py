@@ -22,6 +22,7 @@ KEYS = frozenset(
     {
         "every",
         "full_every",
+        "repositories",
         "at",
         "fetch_timeout",
         "verify_every",

@@ -14,7 +14,7 @@ import click
 from msgspec.structs import replace
 
 from ....cli.progress import notice_on_interrupt
-from .. import _locale_names, _output, bundle, certificates, clients
+from .. import _locale_names, _output, _pgbackrest_options, bundle, certificates, clients
 from ..bundle import Bundle
 from ..configuration import step_label
 from ..plan import Member, Plan, SetupError
@@ -111,11 +111,11 @@ def _locked(directory: Path) -> Iterator[None]:
 def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
     """Return the bundles with the present settings. With `repair`, write those that are missing or outdated."""
     plan = require_plan(directory)
-    settings = validation.read(directory, plan)
+    settings, options = validation.read(directory, plan), _pgbackrest_options.read(directory, plan)
     paths = {member: directory / f"{member.name}.bundle" for member in plan.machines}
     found = {member: bundle.read(str(path)) for member, path in paths.items() if path.exists()}
     if all(m in found and (found[m].name, found[m].plan) == (m.name, plan) for m in plan.machines):
-        current = {member: _with_settings(each, settings) for member, each in found.items()}
+        current = {member: _with_settings(each, settings, options) for member, each in found.items()}
         if current == found or not repair:
             return current
     if not repair:
@@ -124,10 +124,10 @@ def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
     return _read_bundles(directory, repair=False)
 
 
-def _with_settings(stored: Bundle, text: str) -> Bundle:
-    secrets = stored.secrets.copy()
-    secrets.pop("settings", None)
-    return replace(stored, secrets={**secrets, "settings": text} if text and not stored.is_witness else secrets)
+def _with_settings(stored: Bundle, text: str, pgbackrest: str = "") -> Bundle:
+    edited: dict[bundle.SecretName, str] = {"settings": text, "pgbackrest": pgbackrest}
+    secrets = {name: content for name, content in (stored.secrets | edited).items() if content or name not in edited}
+    return stored if stored.is_witness else replace(stored, secrets=secrets)
 
 
 def _label(member: Member) -> str:

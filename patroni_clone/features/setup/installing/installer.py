@@ -122,7 +122,7 @@ def _add_secrets(changes: Changes, job: Job) -> None:
     if job.recovered:
         replaced = (*replaced, "raft")  # The voters of the former DCS must not reach the new one.
     for name, content in bundle.secrets.items():
-        if name in (*repository_secrets(bundle.plan), "settings"):
+        if name in (*repository_secrets(bundle.plan), "settings", "pgbackrest"):
             continue  # It follows the configuration file that is made from it.
         if name in replaced:
             changes.file(layout.secret(name), content, 0o600, job.own)

@@ -20,6 +20,7 @@ from typing import Any
 
 import click
 
+from .. import _pgbackrest_options
 from ..bundle import Bundle, repository_secrets
 from ..changes import UNCHANGED, Changes, Owner, entries, read_text
 from ..configuration import Layout
@@ -33,7 +34,7 @@ _Result = subprocess.CompletedProcess[str] | None
 _HEADER = "# Written by patronictl setup."
 _CHECK_SECONDS = 60
 _MOST_PROCESSES = 8
-_QUIET = ("--io-timeout=10", "--log-level-console=off", "--log-level-stderr=error", "--no-log-timestamp")
+_QUIET = ("--io-timeout=10", "--log-level-console=off", "--no-log-timestamp")
 
 
 def location(cluster: str) -> Path:
@@ -44,7 +45,17 @@ def location(cluster: str) -> Path:
 
 def render(bundle: Bundle, repository: Repository, ca_file: Path) -> str:
     """Return the content of the file, which has secrets. Raises SetupError."""
-    return _section(bundle, bundle.plan.cluster, repository, ca_file, "backup")
+    cluster = bundle.plan.cluster
+    own = _pgbackrest_options.parse(bundle.secrets.get("pgbackrest", ""), cluster)
+    text, current = _section(bundle, cluster, repository, ca_file, "backup"), cluster
+    for section, name, value in (*own, (cluster, "", "")):  # The options of `_tuning` follow in the cluster's section.
+        text += f"[{section}]\n" * (section != current) + f"{name}={value}\n" * bool(name)
+        current = section
+    return text
+
+
+def _further(bundle: Bundle) -> dict[int, str]:
+    return _pgbackrest_options.further_repositories(bundle.secrets.get("pgbackrest", ""), bundle.plan.cluster)
 
 
 def _render_source(bundle: Bundle, source: Source, ca_file: Path) -> str:
@@ -56,13 +67,13 @@ def _processes(cpus_each: int) -> int:
     return min(max((os.cpu_count() or 1) // cpus_each, 2), _MOST_PROCESSES)
 
 
-def _tuning(cluster: str, layout: Layout) -> str:
-    """Return the options for a large database, except those that the operator has set in another file.
+def _tuning(cluster: str, layout: Layout, rendered: str = "") -> str:
+    """Return the options for a large database, except those that the operator has set in `rendered` or another file.
 
     WAL is not fetched asynchronously, because such a fetch would outlive `backup.fetch_timeout`."""
     own = location(cluster)
     paths = [Path("/etc/pgbackrest.conf"), own.parents[1] / "pgbackrest.conf", *own.parent.glob("*.conf")]
-    present: set[str] = set()
+    present = {line.partition("=")[0] for line in rendered.splitlines() if "=" in line}
     for path in set(paths) - {own}:
         with suppress(OSError):
             if not (text := path.read_text(errors="replace")).startswith(_HEADER):
@@ -116,7 +127,8 @@ def _is_current(bundle: Bundle, before: Record | None) -> bool:
     plan = bundle.plan
     if before is None or (before.plan.repository, before.plan.source) != (plan.repository, plan.source):
         return False
-    same = all(read_text(before.layout.secret(name)) == bundle.secrets.get(name) for name in repository_secrets(plan))
+    names = (*repository_secrets(plan), _pgbackrest_options.SECRET)
+    same = all(read_text(before.layout.secret(name)) == bundle.secrets.get(name) for name in names)
     files = ((plan.repository, location(plan.cluster)), (plan.source, before.layout.source_file))
     return same and all(os.path.exists(path) for needed, path in files if needed)
 
@@ -130,8 +142,21 @@ def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layou
         text = _render_source(bundle, plan.source, layout.secret("source-s3-ca.pem"))
         changes.file(layout.source_file, text, 0o600, owner)
     if plan.repository is not None:
-        text = render(bundle, plan.repository, layout.secret("backup-s3-ca.pem")) + _tuning(plan.cluster, layout)
-        _write_own(changes, plan, text, owner)
+        text = render(bundle, plan.repository, layout.secret("backup-s3-ca.pem"))
+        _write_own(changes, plan, text + _tuning(plan.cluster, layout, text), owner)
+    copy = layout.secret(_pgbackrest_options.SECRET)
+    if (
+        before
+        and _further(bundle).keys()
+        != _pgbackrest_options.further_repositories(read_text(copy) or "", plan.cluster).keys()
+    ):
+        click.echo(
+            f"The repositories change. When all members have this bundle, run at once: {layout.ctl} backup enable"
+        )
+    if options := bundle.secrets.get(_pgbackrest_options.SECRET):
+        changes.file(copy, options, 0o600, owner)
+    else:
+        changes.remove(copy)
     names = repository_secrets(plan)
     for name in names:
         changes.file(layout.secret(name), bundle.secrets[name], 0o600, owner)
@@ -173,11 +198,28 @@ def check(bundle: Bundle, before: Record | None, user: pwd.struct_passwd) -> Non
         _check_source(program, bundle, source, user)
     if repository is None:
         return
-    problem = _directory_problem(repository, user) or _listing_problem(program, bundle, repository, user)
+    if "pgbackrest" in bundle.secrets:
+        _check_options(program, bundle, repository, user)
+    problem = ""
+    for number, path in {1: "" if repository.bucket else repository.path, **_further(bundle)}.items():
+        problem = (
+            problem or _directory_problem(path, user) or _listing_problem(program, bundle, repository, user, number)
+        )
     if problem and before is None and not bundle.member.founder:
         click.echo(f"Warning: {problem}. Until then, this member cannot archive WAL if it becomes the primary.")
     elif problem:
         raise SetupError(f"{problem}, and repeat the command")
+
+
+def _check_options(program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd) -> None:
+    """Raise SetupError if pgBackRest rejects or ignores an option. `help` parses those of a command, and runs none."""
+    for command in ("archive-push", "archive-get", "backup", "restore"):
+        done = _ask_repository(program, bundle, repository, user, "help", command, level="warn")
+        if done is not None and (found := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", done.stderr)):
+            raise SetupError(
+                f"pgBackRest rejects its configuration: {found[1].partition(' at line ')[0]}. Correct "
+                f"{_pgbackrest_options.FILE} in the setup directory, which must not repeat an option of set-repository"
+            )
 
 
 def reason_to_wait(record: Record, user: pwd.struct_passwd) -> str:
@@ -215,15 +257,15 @@ def _run_as(user: pwd.struct_passwd, *command: str) -> _Result:
         raise SetupError(f"The OS user {user.pw_name} cannot run {command[0]}: {error.strerror}") from None
 
 
-def _directory_problem(repository: Repository, user: pwd.struct_passwd) -> str:
+def _directory_problem(path: str, user: pwd.struct_passwd) -> str:
     """Setup never creates the directory, because it would be a local one if the shared storage is not mounted."""
-    if repository.bucket:
+    if not path:
         return ""
-    done = _run_as(user, "test", "-d", repository.path, "-a", "-w", repository.path)
+    done = _run_as(user, "test", "-d", path, "-a", "-w", path)
     if done is not None and done.returncode == 0:
         return ""
     return (
-        f"The repository {repository.path} is not a directory that the OS user {user.pw_name} can write to. Mount "
+        f"The repository {path} is not a directory that the OS user {user.pw_name} can write to. Mount "
         "the shared storage there and give it to that user"
     )
 
@@ -266,7 +308,13 @@ def _source_info(program: str, bundle: Bundle, source: Source, user: pwd.struct_
     with _temporary_directory(user) as name:
         text = _render_source(bundle, source, Path(name, "ca.pem"))
         _hand_over(Path(name), {"conf": text, "ca.pem": bundle.secrets.get("source-s3-ca.pem", "")}, user)
-        options = (f"--config={name}/conf", f"--stanza={source.stanza}", *_QUIET, "--output=json")
+        options = (
+            f"--config={name}/conf",
+            f"--stanza={source.stanza}",
+            *_QUIET,
+            "--log-level-stderr=error",
+            "--output=json",
+        )
         return _run_as(user, program, *options, "info")
 
 
@@ -287,7 +335,7 @@ def _check_source(program: str, bundle: Bundle, source: Source, user: pwd.struct
 
 
 def _ask_repository(
-    program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd, *command: str
+    program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd, *command: str, level: str = "error"
 ) -> _Result:
     """Run pgBackRest with the new file in a private copy of the include directory."""
     path = location(bundle.plan.cluster)
@@ -298,18 +346,21 @@ def _ask_repository(
                 (private / other).symlink_to(path.parent / other)
         text = render(bundle, repository, private / "ca.pem")
         _hand_over(private, {path.name: text, "ca.pem": bundle.secrets.get("backup-s3-ca.pem", "")}, user)
-        stanza = f"--stanza={bundle.plan.cluster}"
-        return _run_as(user, program, f"--config-include-path={private}", stanza, *_QUIET, *command)
+        options = (f"--stanza={bundle.plan.cluster}", *_QUIET, f"--log-level-stderr={level}")
+        return _run_as(user, program, f"--config-include-path={private}", *options, *command)
 
 
-def _listing_problem(program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd) -> str:
+def _listing_problem(program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd, number: int) -> str:
     """List the repository, which proves the address, the CA and the key, and that no other file sets its options."""
-    done = _ask_repository(program, bundle, repository, user, "repo-ls")
+    done = _ask_repository(program, bundle, repository, user, f"--repo={number}", "repo-ls")
     if done is not None and done.returncode == 0:
         return ""
     # Only the first line is shown, because the others quote the request and the response, which has the key's ID.
     reason = f"no answer in {_CHECK_SECONDS} s" if done is None else done.stderr.strip().partition("\n")[0]
+    name, place = repository.location, "the options of patronictl setup set-repository"
+    if number != 1:
+        name, place = f"repo{number}", f"{_pgbackrest_options.FILE} in the setup directory"
     return (
-        f"pgBackRest cannot read the repository {repository.location}: {reason.rstrip(':.')}. Correct the network, "
-        "pgBackRest's other files or the options of patronictl setup set-repository"
+        f"pgBackRest cannot read the repository {name}: {reason.rstrip(':.')}. Correct the network, "
+        f"pgBackRest's other files or {place}"
     )

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from ....domain.python310 import UTC
-from .. import _locale_names, _output, certificates, clients, hba, record, revisions
+from .. import _locale_names, _output, _pgbackrest_options, certificates, clients, hba, record, revisions
 from ..bundle import Bundle, SecretName, encode, format_for, generated_secrets, witness_secrets
 from ..bundle import repository_secrets as needed_by_repository
 from ..changes import Changes, entries, is_generated, read_text
@@ -150,13 +150,14 @@ def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
 
 def check_unused(directory: Path) -> None:
     """Check that a directory without a plan may become a setup directory."""
-    if set(entries(directory)) - {validation.FILE, _gitignore.FILE} and not _is_unfinished(directory):
+    prepared = {validation.FILE, _gitignore.FILE, _pgbackrest_options.FILE}
+    if set(entries(directory)) - prepared and not _is_unfinished(directory):
         raise SetupError(f"{directory} is not empty. Name a new directory with --directory")
 
 
 def _is_unfinished(directory: Path) -> bool:
     """Return True if the directory has only what an interrupted `create` writes before the plan."""
-    files = (_CA_KEY, _CA, _gitignore.FILE, validation.FILE)
+    files = (_CA_KEY, _CA, _gitignore.FILE, _pgbackrest_options.FILE, validation.FILE)
     temporary = tuple(f".{name}." for name in (*files, _PLAN))
     others = [name for name in entries(directory) if name not in files and not name.startswith(temporary)]
     return others == ["members", "secrets"]
@@ -390,6 +391,9 @@ def publish(
         changes, directory / "secrets", plan, {**(given or {}), **(repository_secrets or {})}
     )
     secrets |= _settings(changes, directory, plan, settings)
+    secrets |= _pgbackrest_options.publish(
+        changes, directory, plan, (repository_secrets or given or {}).get("pgbackrest")
+    )
     pairs = {
         m.name: _certificate(changes, directory, plan, m, days, ca, ca_key, renewal=renewal) for m in plan.machines
     }

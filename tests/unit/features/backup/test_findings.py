@@ -209,3 +209,19 @@ def test_a_candidate_tries_the_repository_once_it_has_a_backup(
     checks = readiness.checks(settings, lambda: 15, replace(node_status(cluster=cluster, tags=tags), name=name))
     found = [(each.id, each.degrades) for check in checks for each in check.run().findings]
     assert found == [("standby_repository", True)] * count
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ({}, None),
+        ({"failure": Failure(at=NOW, message="it is full")}, "repo2 has failed: it is full"),
+        ({"last": replace(LAST, stopped=NOW - 72 * HOUR)}, "repo2 is behind, because its last usable backup is 3 days"),
+        ({"gap": GAP}, "repo2 is behind, because it lacks the WAL segment 00000002"),
+        ({"last": None}, "repo2 is behind, because it has no usable backup"),
+    ],
+)
+def test_a_further_repository_that_fails_or_is_behind_is_named(change: dict[str, object], problem: str | None) -> None:
+    second = replace(GOOD, repository=2, archiving=None, **change)
+    messages = [each.message for each in seen(with_report(replace(GOOD, further=(second,)))).problems]
+    assert [message[: len(problem or "")] for message in messages] == ([problem] if problem else [])

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from patroni_clone.features.setup.apply import command as apply_command
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import SetupError
 from tests.support.programs import needed
@@ -223,3 +224,62 @@ def test_a_copy_may_have_a_single_member() -> None:
     assert "cannot commit in a strict mode" in run(*create, "--replication", "quorum-strict", code=1).output
     run(*create)
     assert len(install_files().plan.members) == 1
+
+
+def write_options(second: Path, more: str = "") -> None:
+    text = f"# off site\n[global]\nrepo2-path={second}\nrepo2-cipher-type=aes-256-cbc\nrepo2-cipher-pass={PASSPHRASE}\n"
+    (DIRECTORY / "pgbackrest.conf").write_text(text + more)
+
+
+def test_the_operators_options_reach_present_and_later_members_as_a_secret(tmp_path: Path) -> None:
+    run(*CREATE, "--repository", "/backup", "--witness", "w=192.0.2.20")
+    before, path = install_files(), pgbackrest_file.location("batman")
+    write_options(tmp_path, "compress-type=lz4\n[global:archive-push]\nprocess-max=5\n")
+    bundles = {member.name: each for member, each in apply_command._read_bundles(DIRECTORY, repair=True).items()}
+    assert [name for name, each in bundles.items() if "pgbackrest" in each.secrets] == ["db1", "db2", "db3"]
+    assert bundles["db1"].plan.serial == before.plan.serial + 1
+    before = install_files(before=before)
+    assert (pgbackrest_option("compress-type"), pgbackrest_option("process-max", "archive-push")) == ("lz4", "5")
+    assert "[global" not in path.read_text()
+    assert PASSPHRASE not in run("add-member", "db4=192.0.2.14").output
+    assert PASSPHRASE in read("db4").secrets["pgbackrest"]
+    installed = [each for top in ("etc", "pgbackrest") for each in Path(top).rglob("*") if each.is_file()]
+    assert {stat.S_IMODE(each.stat().st_mode) for each in installed if PASSPHRASE in each.read_text()} == {0o600}
+
+    (DIRECTORY / "pgbackrest.conf").unlink()
+    apply_command._read_bundles(DIRECTORY, repair=True)
+    install_files(before=before)
+    assert "repo2" not in path.read_text()
+    assert pgbackrest_option("compress-type") == "zst"
+    [kept] = DIRECTORY.glob("secrets/pgbackrest*")
+    assert PASSPHRASE in kept.read_text()
+
+
+@pytest.mark.parametrize("line", [PASSPHRASE, "[robin]", "repo2-s3-key="])
+def test_a_malformed_line_of_the_operators_options_is_named_but_not_quoted(tmp_path: Path, line: str) -> None:
+    run(*CREATE, "--repository", "/backup")
+    write_options(tmp_path, line)
+    output = run("renew", code=1).output
+    assert "pgbackrest.conf, line 6" in output
+    assert line not in output
+
+
+@pytest.mark.parametrize(
+    ("more", "message"),
+    [
+        ("repo2-retention-ful=2", "invalid option 'repo2-retention-ful'"),
+        ("repo1-retention-full=2", "'repo1-retention-full' cannot be set multiple times"),
+        ("repo3-path=/missing", "The repository /missing is not a directory"),
+    ],
+)
+def test_options_that_would_stop_archiving_or_be_ignored_are_refused(tmp_path: Path, more: str, message: str) -> None:
+    needed("pgbackrest")
+    run(*CREATE, "--repository", str(tmp_path))
+    (second := tmp_path / "second").mkdir()
+    write_options(second)
+    run("renew")
+    pgbackrest_file.check(read("db1"), None, USER)
+    write_options(second, more)
+    run("renew")
+    with pytest.raises(SetupError, match=message):
+        pgbackrest_file.check(read("db1"), None, USER)
