@@ -115,6 +115,13 @@ _BACKUP = (
         "this one. This cluster never writes to that stanza", "local", single_line=True),
     Key("backup.source_config", "text", None, "path of pgBackRest's configuration file for `backup.source_stanza`. "
         "The default is `backup.config`", "local", single_line=True),
+    Key("backup.server", "address", None, "`host:port` of `pgbackrest server` on this member. If it is set on the "
+        "primary and on a streaming standby, that standby supplies the files of a backup", "local"),
+    Key("backup.server_cacert", "text", None, "file with the CA that verifies the other members' `backup.server`",
+        "local", single_line=True),
+    Key("backup.server_cert", "text", None, "file with the client certificate for those servers", "local",
+        single_line=True),
+    Key("backup.server_key", "text", None, "file with the key of that certificate", "local", single_line=True),
     Key("backups_expected", "boolean", False, "make `patronictl status` warn if backups are not enabled. Has no "
         "effect in a standby cluster", "dynamic"),
 )  # fmt: skip

@@ -17,7 +17,7 @@ from ...postgresql.server.runtime import ServerRuntime
 from ...reports import Check
 from ...rest.feature import RestFeature
 from ...rules.model import Observation
-from . import readiness, rest, standbys
+from . import _from_standby, readiness, rest, standbys
 from .context import Context, logger
 from .findings import contribution
 from .metrics import metrics
@@ -63,6 +63,7 @@ class Backups:
     def _member_fields(self, obs: Observation) -> dict[str, Any]:
         report = self._scheduler.report()
         fields = {FIELD: to_builtins(report)} if report else {}
+        fields |= _from_standby.member_fields(self._context)
         if obs.cluster.restore is not None and self._context.settings().enabled:
             fields |= standbys.member_fields(obs.cluster, self._context.server.settings.name, report)
         return fields

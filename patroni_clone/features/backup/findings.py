@@ -10,7 +10,7 @@ from ...domain.diagnosis import CheckResult, Contribution, Effect, Topic
 from ...domain.dynamic import Dynamic
 from ...domain.restoring import Restore, RestorePhase
 from ...domain.values import mapping_at, parse_bool
-from .report import Report, leader_report
+from .report import SERVER_FIELD, Report, leader_report
 from .settings import Settings, read_settings
 from .target import format_time
 
@@ -79,7 +79,7 @@ _CHECKSUM_ERRORS = Topic(BACKUP).warning(
     Effect.BACKUPS,
     "the last backup has pages with checksum errors ({label})",
     "Files of the primary are corrupt, and pgbackrest --stanza={stanza} --set={label} info lists them. Check its "
-    "disk, switch over to a standby whose copy is intact, and take a full backup",
+    "disk, switch over to a standby whose copy is intact, and take a full backup{standby}",
     "backup",
 )
 _ARCHIVE_GAP = Topic(ARCHIVE).warning(
@@ -254,7 +254,9 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
     elif last is not None and now - last.stopped > age_limit(shared_settings(cluster)):
         yield _OLD_BACKUP(duration=_duration(now - last.stopped), remedy=remedy)
     if last is not None and last.checksum_errors:
-        yield _CHECKSUM_ERRORS(label=last.label, stanza=report.stanza)
+        served = any(SERVER_FIELD in member.data for member in cluster.members)
+        standby = ". If patronictl events shows that a standby has supplied the files, reinitialize that one instead"
+        yield _CHECKSUM_ERRORS(label=last.label, stanza=report.stanza, standby=standby if served else "")
     for each in report.further:
         if problem := _further_problem(each, now, age_limit(shared_settings(cluster))):
             yield _FURTHER_REPOSITORY(number=each.repository, problem=problem)

@@ -198,17 +198,21 @@ class PgBackRest:
         abort: Callable[[], str] = lambda: "",
         *,
         expire: bool = True,
+        standby: Sequence[str] = (),
     ) -> None:
         """Back up the local primary, and `expire` old backups. `conn` has the libpq parameters of a superuser.
 
-        There is no time limit. `abort` is polled, and returns why the backup must be stopped, or ''."""
-        options = [f"--type={kind}", "--start-fast", "--no-backup-standby", f"--pg1-path={data_dir}"]
+        There is no time limit. `abort` is polled, and returns why the backup must be stopped, or ''. `standby` has
+        the options with which pgBackRest reaches the standby that supplies the files."""
+        source = ["--backup-standby", *standby] if standby else ["--no-backup-standby"]
+        options = [f"--type={kind}", "--start-fast", *source, f"--pg1-path={data_dir}"]
         options += [f"--annotation={'='.join(ANNOTATION)}", *([] if expire else ["--no-expire-auto"])]
         names = {CLUSTER: self.settings.scope, REPLACES: self.settings.replaces}
         options += [f"--annotation={key}={value}" for key, value in names.items() if value]
         # Without a socket path, libpq takes the host from PGHOST, so pgBackRest connects exactly as the daemon does.
-        options += ["--reset-pg1-socket-path", f"--pg1-port={conn['port']}", f"--pg1-database={conn['dbname']}"]
-        options += [f"--pg1-user={conn['user']}"] if conn.get("user") else []
+        for pg in ("pg1", "pg2") if standby else ("pg1",):
+            options += [f"--reset-{pg}-socket-path", f"--{pg}-port={conn['port']}", f"--{pg}-database={conn['dbname']}"]
+            options += [f"--{pg}-user={conn['user']}"] if conn.get("user") else []
         env = {variable: str(conn[name]) for name, variable in _LIBPQ_VARIABLES.items() if conn.get(name)}
         with secret_environment(conn) as secrets:
             self._copy("backup", options, {**env, **secrets}, on_progress, abort)

@@ -8,6 +8,8 @@ from ...domain.cluster import Cluster, Member
 
 FIELD = "backup"
 """The field of the member key. Only the primary has it, and only while backups are enabled."""
+SERVER_FIELD = "backup_server"
+"""The field in which a member describes its `pgbackrest server`, if backups are taken from a standby."""
 DAMAGED_FIELD = "damaged_backups"
 """The field in which any member lists the damaged backups (by label) and WAL segments that it has found."""
 

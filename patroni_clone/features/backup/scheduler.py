@@ -21,7 +21,7 @@ from ...loop.log import logged
 from ...postgresql.server import timelines
 from ...system.backoff import Backoff
 from ...system.threads import try_start_thread
-from . import coverage, ownership, schedule
+from . import _from_standby, coverage, ownership, schedule
 from .archiving import ArchiveWatch, StandbyPermission
 from .context import Context, logger
 from .messages import BackupRequest, Job, Status
@@ -306,19 +306,22 @@ class Scheduler:
                 require_backups(tool, self._context.major_version())
             raise
 
-    def _reported(self, kind: BackupType, why: str, back_up: Callable[[], LastBackup], place: str = "") -> LastBackup:
+    def _reported(
+        self, kind: BackupType, why: str, back_up: Callable[[], tuple[LastBackup, str]], place: str = ""
+    ) -> LastBackup:
         """Take a backup, and record its beginning and its end for `patronictl events`."""
         state, name = self._context.state, self._context.server.settings.name
         incident = Incident("backup", secrets.token_hex(8), f"{name} is taking {_NAMES[kind]} backup{place}.", why=why)
         logger.info("Starting %s backup%s. %s", _NAMES[kind], place, why)
         state.report(incident)
         try:
-            backup = back_up()
+            backup, source = back_up()
         except Exception as error:
             what = f"{name} has failed to take {_NAMES[kind]} backup{place}."
             state.report(replace(incident, status=FAILED, what=what, why=f"{error}."))
             raise
         what = f"{name} has taken {_NAMES[backup.type]} backup{place}, {backup.label} ({format_size(backup.size)})."
+        what += source
         what += " It contains pages with checksum errors." if backup.checksum_errors else ""
         logger.log(logging.WARNING if backup.checksum_errors else logging.INFO, "%s", what)
         state.report(replace(incident, status=DONE, what=what))
@@ -406,7 +409,8 @@ class Scheduler:
                 "member. To create the stanza, run patronictl backup enable"
             )
 
-    def _back_up(self, term: _Term, tool: PgBackRest, before: Repository, kind: BackupType) -> LastBackup:
+    def _back_up(self, term: _Term, tool: PgBackRest, before: Repository, kind: BackupType) -> tuple[LastBackup, str]:
+        """Take a backup. Return it with a sentence about the member that has supplied its files."""
         server, running = self._context.server, Running(type=kind, started=int(time.time()))
 
         def on_progress(percent: int) -> None:
@@ -430,14 +434,19 @@ class Scheduler:
                     raise
         expire = schedule.may_expire(term.settings, self._context.state.view.restore, time.time())
         expire = expire and schedule.expiry_is_safe(term.settings, before, kind)
+
+        def run(standby: Sequence[str]) -> None:
+            data_dir, conn = server.settings.data_dir, server.long_conn_kwargs()
+            tool.backup(kind, data_dir, conn, on_progress, abort, expire=expire, standby=standby)
+
         with self._explaining(tool):
-            tool.backup(kind, server.settings.data_dir, server.long_conn_kwargs(), on_progress, abort, expire=expire)
+            source = _from_standby.back_up(tool.settings, self._context.state.view, run, abort)
         term.retry = None
         usable, plan = self._assess(term, tool.info())
         if not usable or usable[-1] in before.backups or plan.required:
             raise BackupError("pgBackRest has reported success, but the repository has no new usable backup")
         self._succeed(term, plan.due_at)
-        return _summary(usable[-1])
+        return _summary(usable[-1]), source
 
     def _succeed(self, term: _Term, due_at: int) -> None:
         term.backoff.reset()

@@ -47,6 +47,10 @@ class Settings(Struct, frozen=True, kw_only=True):
     """The number of the repository that is read and gets the backup, or 0 for pgBackRest's first one."""
     further: tuple[int, ...] = ()
     """The numbers of the other repositories that get scheduled backups."""
+    server: tuple[str, int] | None = None
+    """The host and the port of this member's `pgbackrest server`, if backups are taken from a standby."""
+    server_files: tuple[str, ...] = ("", "", "")
+    """The CA, the certificate and the key with which this member connects to the others."""
 
     @property
     def needs_permission(self) -> bool:
@@ -78,11 +82,14 @@ def read_settings(scope: str, local: Mapping[str, Any], dynamic: Mapping[str, An
 
     at = parse_time_of_day(section.get("at") or value("at"))
     mistake = "backup.at must be a time such as 02:00, so the default applies. Correct it with patronictl edit-config"
+    address = re.fullmatch(r"(.+):([0-9]{1,5})", str(own.get("server")))
     listed = section.get("repositories")
     numbers = sorted({n for n in listed if type(n) is int and n > 0}) if isinstance(listed, list | tuple) else []
     return Settings(
         repository=min(numbers, default=0),
         further=tuple(numbers[1:]),
+        server=(address[1].strip("[]"), int(address[2])) if address else None,
+        server_files=tuple(str(own.get(f"server_{kind}") or "") for kind in ("cacert", "cert", "key")),
         enabled=is_enabled(dynamic),
         stanza=value("stanza") or scope,
         every=value("every"),

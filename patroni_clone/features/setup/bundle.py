@@ -59,6 +59,8 @@ def format_for(plan: Plan) -> Literal[1, 2, 3]:
     They would otherwise ignore what they do not know, and for example run initdb instead of copying the source."""
     if any(plan.etcd_peer_host(each) != each.host for each in (*plan.etcd_servers, *plan.former_members)):
         return 3
+    if plan.repository and plan.repository.standby_port:
+        return 3
     return 2 if plan.follow or plan.witness or plan.other_site or plan.pooler else 1
 
 

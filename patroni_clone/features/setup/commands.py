@@ -126,6 +126,16 @@ _describes_repository = combined(
         shell_complete=complete_file,
         help="Verify the S3 server with this CA certificate.",
     ),
+    click.option(
+        "--backup-from",
+        type=click.Choice(("primary", "standby")),
+        help="Choose which member supplies the files of a backup (default: primary).",
+    ),
+    click.option(
+        "--backup-port",
+        type=click.IntRange(1, 65535),
+        help="With --backup-from standby, pgBackRest listens on this port (default: 8432).",
+    ),
 )
 _option_no_keepalived = click.option(
     "--no-keepalived", is_flag=True, help="Leave the virtual IP address to another program, such as vip-manager."

@@ -192,6 +192,9 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
             config["bootstrap"]["dcs"]["standby_cluster"] = _standby_cluster(plan.pending_follow, layout)
     if plan.source is not None:
         config["backup"] = {"source_stanza": plan.source.stanza, "source_config": str(layout.source_file)}
+    if plan.repository and (port := plan.repository.standby_port):
+        files = {"server_cacert": str(layout.ca), "server_cert": str(layout.certificate), "server_key": str(layout.key)}
+        config.setdefault("backup", {}).update(server=join_host_port(member.ip, port), **files)
     config.setdefault("bootstrap", {})["founding_members"] = {each.name: plan.api_url(each) for each in plan.members}
     config["postgresql"]["dcs_on_members"] = _dcs_on_members(plan)
     if removed := sorted({former.name for former in plan.former_members if plan.machine(former.name) is None}):

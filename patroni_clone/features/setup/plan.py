@@ -72,6 +72,8 @@ class Repository(Struct, frozen=True):
     uri_style: Literal["path", "host"] = "path"
     own_ca: bool = False
     """The S3 server's certificate is verified with a given CA instead of the system's."""
+    standby_port: int = 0
+    """The port of `pgbackrest server` on each member if backups are taken from a standby, and otherwise 0."""
 
     @property
     def location(self) -> str:
@@ -320,7 +322,13 @@ VOTER = Unit(
     runs_on=lambda plan, member: plan.dcs == "raft" and plan.is_witness(member),
     ports=lambda plan, _: _raft_port(plan),
 )
-UNITS = (DAEMON, ETCD, PGBOUNCER, KEEPALIVED, VOTER)
+BACKUP_SERVER = Unit(
+    name="pgbackrest-patroni",
+    start_order=2,
+    runs_on=lambda plan, member: bool(plan.repository and plan.repository.standby_port) and not plan.is_witness(member),
+    ports=lambda plan, _: {"--backup-port": plan.repository.standby_port} if plan.repository else {},
+)
+UNITS = (DAEMON, ETCD, PGBOUNCER, KEEPALIVED, VOTER, BACKUP_SERVER)
 """All units, in the order in which they are stopped. The daemon needs the others while it shuts down."""
 
 

@@ -17,7 +17,8 @@ from .changes import read_text
 from .plan import Repository, SetupError, Source, check_repository, parse_host
 
 _S3_OPTIONS = ("s3_endpoint", "s3_region", "s3_uri_style", "s3_key_file", "s3_cacert")
-_OPTIONS = ("keep_days", "passphrase_file", *_S3_OPTIONS)
+_OPTIONS = ("keep_days", "passphrase_file", "backup_from", "backup_port", *_S3_OPTIONS)
+_BACKUP_PORT = 8432
 _FILES: Mapping[str, SecretName] = {
     "s3_key_file": "backup-s3-key",
     "s3_cacert": "backup-s3-ca.pem",
@@ -44,8 +45,12 @@ def from_options(options: Mapping[str, Any], stored: Repository | None = None) -
     if result.bucket and not result.host and not (options.get("s3_endpoint") and options.get("s3_key_file")):
         raise SetupError("An S3 repository needs --s3-endpoint https://HOST and --s3-key-file FILE")
     host, port = _parse_endpoint(options["s3_endpoint"]) if options.get("s3_endpoint") else (result.host, result.port)
+    from_standby = options["backup_from"] == "standby" if options.get("backup_from") else bool(result.standby_port)
+    if options.get("backup_port") and not from_standby:
+        raise SetupError("--backup-port needs --backup-from standby")
     result = replace(
         result,
+        standby_port=(options.get("backup_port") or result.standby_port or _BACKUP_PORT) if from_standby else 0,
         keep_days=options.get("keep_days") or result.keep_days,
         encrypted=bool(options.get("passphrase_file")) or result.encrypted,
         host=host,

@@ -16,6 +16,7 @@ from ..record import Record
 from . import trust
 from .job import Job
 from .services import witness
+from .services._backup_server import BackupServer
 from .services.base import Service
 from .services.daemon import Daemon
 from .services.etcd import Etcd
@@ -23,7 +24,7 @@ from .services.keepalived import Keepalived
 from .services.pooler import PgBouncer
 
 # These are in the order of the checks. etcd comes last, because `apply` goes on if a machine only needs other members.
-_MEMBER: tuple[type[Service], ...] = (Daemon, Keepalived, PgBouncer, Etcd)
+_MEMBER: tuple[type[Service], ...] = (Daemon, Keepalived, PgBouncer, BackupServer, Etcd)
 _WITNESS: tuple[type[Service], ...] = (witness.Witness, Etcd)
 
 

@@ -283,3 +283,20 @@ def test_options_that_would_stop_archiving_or_be_ignored_are_refused(tmp_path: P
     run("renew")
     with pytest.raises(SetupError, match=message):
         pgbackrest_file.check(read("db1"), None, USER)
+
+
+def test_backups_from_a_standby_are_a_choice_that_admits_only_the_present_members() -> None:
+    run(*CREATE, "--repository", "/backup", "--witness", "w=192.0.2.20")
+    before, server = install_files(), Path("etc/pgbackrest-server.conf")
+    assert not server.exists()
+    assert "--backup-from standby" in run("set-repository", "/backup", "--backup-port", "9000", code=1).output
+    run("set-repository", "/backup", "--backup-from", "standby")
+    run("set-repository", "/backup", "--keep-days", "3")
+    run("remove-member", "db3")
+    install_files(before=before)
+    assert read("db1").format == 3
+    assert [line for line in server.read_text().split() if "auth" in line] == [
+        "tls-server-auth=db1=batman",
+        "tls-server-auth=db2=batman",
+    ]
+    assert yaml.safe_load(Path("etc/patroni.yml").read_text())["backup"]["server"] == "192.0.2.11:8432"

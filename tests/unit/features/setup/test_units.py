@@ -7,6 +7,7 @@ from msgspec.structs import astuple
 
 from patroni_clone.features.setup.installing.checks import HOMES, WITNESS_HOME
 from patroni_clone.features.setup.plan import DAEMON, UNITS, Pooler, Ports
+from patroni_clone.features.setup.repository import _BACKUP_PORT
 from tests.support.book import shell_blocks
 
 
@@ -18,4 +19,5 @@ def test_uninstalling_covers_every_unit_and_data_directory() -> None:
 
 def test_the_firewall_table_has_every_port() -> None:
     page = (Path(__file__).parents[4] / "docs/security.md").read_text()
-    assert set(map(int, re.findall(r"^\| (\d+),", page, re.MULTILINE))) == {*astuple(Ports()), Pooler().port}
+    ports = {*astuple(Ports()), Pooler().port, _BACKUP_PORT}
+    assert set(map(int, re.findall(r"^\| (\d+),", page, re.MULTILINE))) == ports
