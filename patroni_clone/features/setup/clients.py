@@ -13,7 +13,7 @@ from ...domain.timing import Timing
 from ...postgresql.configuration.conninfo import public_conninfo
 from . import _output
 from .changes import GENERATED
-from .configuration import SUPERUSER
+from .configuration import SUPERUSER, Layout
 from .plan import Plan
 
 _HAPROXY = """\
@@ -159,14 +159,22 @@ def password_file(secret: str, superuser: str = SUPERUSER) -> str:
     return f"*:*:*:{superuser}:{password}\n"
 
 
-def show_connection(plan: Plan, ca: Path, passfile: Path) -> None:
+def show_member_connection(plan: Plan, layout: Layout) -> None:
+    """Add the step that connects from a member's machine to the primary."""
+    company_root = str(layout.server_cas) if layout.company_certificate else ""
+    show_connection(plan, layout.ca, layout.secret("pgpass"), company_root)
+
+
+def show_connection(plan: Plan, ca: Path, passfile: Path, company_root: str = "") -> None:
     """Add the step that connects to whichever member is the primary."""
-    ways = ", through the virtual IP address or without it" if plan.virtual_ip else ""
-    _output.add_step("connect", f"Connect to the primary{ways}:", *psql_commands(plan, ca, passfile))
+    ways = ", through the virtual IP address or without it" if plan.virtual_ip and not company_root else ""
+    _output.add_step("connect", f"Connect to the primary{ways}:", *psql_commands(plan, ca, passfile, company_root))
 
 
-def psql_commands(plan: Plan, ca: Path, passfile: Path) -> list[str]:
-    """Return the commands that connect to the primary, beginning with that for the virtual IP address."""
+def psql_commands(plan: Plan, ca: Path, passfile: Path, company_root: str = "") -> list[str]:
+    """Return the commands that connect to the primary, beginning with that for the virtual IP address.
+
+    `company_root` verifies the operator's own certificate, which need not be valid for that address."""
     parameters = {
         "host": ",".join(member.host for member in plan.members),
         "port": plan.ports.postgresql,
@@ -174,15 +182,15 @@ def psql_commands(plan: Plan, ca: Path, passfile: Path) -> list[str]:
         "user": plan.roles.superuser,
         "passfile": str(passfile),
         "sslmode": "verify-full",
-        "sslrootcert": str(ca),
+        "sslrootcert": company_root or str(ca),
         "target_session_attrs": "read-write",
         **client_timeouts.libpq(_timing(plan)),
     }
-    hosts = [*([plan.virtual_ip.address] if plan.virtual_ip else []), parameters["host"]]
+    hosts = [*([plan.virtual_ip.address] if plan.virtual_ip and not company_root else []), parameters["host"]]
     return [f"psql {shlex.quote(public_conninfo({**parameters, 'host': host}))}" for host in hosts]
 
 
-def show_pooler(plan: Plan, ca: Path) -> None:
+def show_pooler(plan: Plan, ca: Path, company_root: str = "") -> None:
     """Add the step with which applications reach the pooler, if the plan has one."""
     if plan.pooler is None:
         return
@@ -190,16 +198,19 @@ def show_pooler(plan: Plan, ca: Path) -> None:
         "host": ",".join(member.host for member in plan.members),
         "port": plan.pooler.port,
         "sslmode": "verify-full",
-        "sslrootcert": str(ca),
+        "sslrootcert": company_root or str(ca),
         **client_timeouts.libpq(_timing(plan)),
         "connect_timeout": 10,  # A login waits during a switchover.
     }
+    # The operator's certificate is not valid for localhost, so the client verifies a name and connects to an address.
+    proxy = {"host": plan.members[0].host, "hostaddr": "127.0.0.1"} if company_root else {"host": "localhost"}
     _output.add_step(
         "connect",
         "To use the pooler, run HAProxy with haproxy.cfg on the application's machine, and connect to the first "
         "address. The second needs no HAProxy, but its logins are slow or fail while the first member has a fault.",
-        public_conninfo({**parameters, "host": "localhost", "port": _POOLED_PORT}),
+        public_conninfo({**parameters, **proxy, "port": _POOLED_PORT}),
         public_conninfo(parameters),
+        note="In the first address, host must be a name that all members' certificates have." if company_root else "",
     )
     if plan.follow and plan.follow.md5:
         _output.say(

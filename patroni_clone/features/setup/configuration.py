@@ -51,6 +51,11 @@ class Layout(Struct, frozen=True):
     """The parameters that `sizing` has chosen for this machine."""
     dcs_dir: str = ""
     """The `data_dir` that a member had as a witness, in which the files of its DCS server stay."""
+    company_certificate: str = ""
+    company_key: str = ""
+    """The operator's files, which PostgreSQL and the pooler present instead of `certificate` and `key`."""
+    company_cas: tuple[str, ...] | None = None
+    """The operator's root CAs in PEM format, or None if the member has never had any."""
 
     def name_of(self, unit: Unit) -> str:
         return f"{unit.name}@{self.instance}.service" if self.instance else f"{unit.name}.service"
@@ -133,6 +138,15 @@ class Layout(Struct, frozen=True):
     def sites_ca(self) -> Path:
         """The CAs of both sites, which verify only PostgreSQL servers. etcd must not admit the other site."""
         return self.ca.with_name("sites-ca.pem")
+
+    @property
+    def server_cas(self) -> Path:
+        """The CAs of both sites and `company_cas`. Once in use, the file stays, so that no standby has to reconnect."""
+        return self.ca.with_name("server-cas.pem")
+
+    def verifying(self, usual: Path) -> Path:
+        """Return the file that verifies PostgreSQL servers, which is `usual` unless the operator has named CAs."""
+        return usual if self.company_cas is None else self.server_cas
 
     def secret(self, name: str) -> Path:
         return Path(self.config_dir, "secrets", name)
@@ -314,7 +328,10 @@ def existing_etcd(plan: Plan, directory: Path, secrets: Collection[str]) -> dict
 
 def _postgresql(plan: Plan, member: Member, layout: Layout) -> dict[str, Any]:
     """The daemon uses the Unix socket, so that an expired certificate cannot lock it out of its own server."""
-    tls = {"sslmode": "verify-full", "sslrootcert": str(layout.sites_ca if plan.other_site else layout.ca)}
+    tls = {
+        "sslmode": "verify-full",
+        "sslrootcert": str(layout.verifying(layout.sites_ca if plan.other_site else layout.ca)),
+    }
     port = plan.ports.postgresql
     return {
         "listen": f"*:{port}" if plan.listen_on_all else f"127.0.0.1,{join_host_port(member.ip, port)}",
@@ -333,8 +350,8 @@ def _postgresql(plan: Plan, member: Member, layout: Layout) -> dict[str, Any]:
             "unix_socket_directories": layout.socket_dir,
             "password_encryption": "scram-sha-256",
             "ssl": "on",
-            "ssl_cert_file": str(layout.certificate),
-            "ssl_key_file": str(layout.key),
+            "ssl_cert_file": layout.company_certificate or str(layout.certificate),
+            "ssl_key_file": layout.company_key or str(layout.key),
         },
         "pg_hba": _pg_hba(plan, layout),
     }

@@ -17,6 +17,7 @@ from ....cli.progress import notice_on_interrupt
 from .. import _locale_names, _output, _pgbackrest_options, bundle, certificates, clients
 from ..bundle import Bundle
 from ..configuration import step_label
+from ..installing import _company
 from ..plan import Member, Plan, SetupError
 from ..planning import _gitignore, follow, rollout
 from ..planning.directory import DEFAULT_DAYS, publish, require_plan
@@ -71,6 +72,7 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
         raise SetupError("--skip names all members, so nothing can be installed")
     if options.new_cluster and options.skip:
         raise SetupError("--new-cluster must check that all machines are empty. Omit --skip")
+    validation.check_other_site(directory, plan)
     login = login.or_remembered(directory)
     with _locked(directory), notice_on_interrupt(_INTERRUPTED):
         current = _Round(directory, login, options, outcome, first=True)
@@ -84,6 +86,11 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
         _gitignore.write(directory)
         current.carry_out()
         source = current.plan.pending_follow
+        for _ in range(2):  # A change of the certificate has up to two further steps.
+            if current.certificate_step != current.last_certificate_step:
+                current = _Round(directory, login, options, outcome, first=False)
+                current.check()
+                current.carry_out()
         while step_label(current.plan):
             current.write_next_step()
             current = _Round(directory, login, options, outcome, first=False)
@@ -158,6 +165,9 @@ class _Round:
         self._details: dict[Member, list[str]] = {}
         """The output of each machine's dry run."""
         self._awaits_restore = False
+        # A skipped member may still present a certificate of a previous CA.
+        self.last_certificate_step: _company.Step = "switch" if options.skip else "forget"
+        self.certificate_step: _company.Step = self.last_certificate_step
 
     def _change_plan(self, plan: Plan) -> None:
         """Check the machines with another plan, which `carry_out` then writes to the directory."""
@@ -178,6 +188,7 @@ class _Round:
             skip=options.skip,
             restart_etcd=options.restart_etcd and self._first,
             force=options.force,
+            certificate_step=self.certificate_step,
             lists_steps=True,
         )
 
@@ -195,6 +206,9 @@ class _Round:
         self._check_founders()
         self._adopt_locale()
         self._refuse(order.obstacles(reports))
+        self.certificate_step = _company.earliest(
+            self.certificate_step, *(r.certificate_step for r in reports.values())
+        )
         departing = order.departing(self.plan, (report.installed for report in reports.values()))
         skipped = Report(error="Omit --skip, or stop and disable its services yourself")
         self._former = {m: skipped if m.name in self._options.skip else self._ask(m, "check-former") for m in departing}
@@ -384,4 +398,5 @@ class _Round:
         if is_paused:
             _output.say("Warning: the cluster is still paused, so it has no automatic failover. See: patronictl status")
         if not self._awaits_restore and not all(report.installed for report in self._reports.values()):
-            clients.show_connection(self.plan, self._directory / "ca.pem", self._directory / "secrets" / "pgpass")
+            ca, root = self._directory / "ca.pem", validation.company_root(self._directory)
+            clients.show_connection(self.plan, ca, self._directory / "secrets" / "pgpass", root)

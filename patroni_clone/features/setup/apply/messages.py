@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from .._output import NextStep
 from ..bundle import Bundle
+from ..installing import _company
 from ..plan import Plan
 
 Step = Literal["check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension"]
@@ -32,6 +33,7 @@ class Request(Struct, frozen=True, kw_only=True):
     skip: tuple[str, ...] = ()
     restart_etcd: bool = False
     force: bool = False
+    certificate_step: _company.Step = "forget"
     lists_steps: bool = False
     """The command prints `Report.next_steps`, which earlier releases ignore."""
 
@@ -66,5 +68,7 @@ class Report(Struct, frozen=True, kw_only=True):
     """The machine is the witness, and stays one. It is `ready` if it votes."""
     has_buffercache: bool = False
     """The member has become ready, and has the library of pg_buffercache. `leader` is then filled in too."""
+    certificate_step: _company.Step = "forget"
+    """The member's next step towards the certificate of the settings."""
     locale: str = ""
     """The system locale of an empty machine."""

@@ -58,7 +58,7 @@ def recover(
     add_member = _output.setup_command("add-member NAME=ADDRESS", directory)
     _output.add_step("afterwards", "The cluster has no standby. Add two members:", add_member)
     _steps.update_clients(directory, "Remove the lost machines from")
-    clients.show_connection(own.plan, layout.ca, layout.secret("pgpass"))
+    clients.show_member_connection(own.plan, layout)
 
 
 def _plan_recovery(stored: Plan, record: Record, *, confirm: bool) -> Plan:

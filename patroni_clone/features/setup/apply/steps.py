@@ -25,7 +25,7 @@ from .. import _output, bundle
 from ..bundle import Bundle
 from ..changes import Changes, read_text
 from ..host import _locales, machine, running, service
-from ..installing import _buffercache, checks, install, installer, pgbackrest_file, trust
+from ..installing import _buffercache, _company, checks, install, installer, pgbackrest_file, trust
 from ..installing.etcd_servers import EtcdServers
 from ..installing.services import daemon, witness
 from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, SetupError
@@ -151,6 +151,7 @@ def _run_install(request: Request, before: Record | None, warnings: list[str], *
         force=request.force,
         restart_etcd=request.restart_etcd,
         settle=False,
+        certificate_step=request.certificate_step,
         warn=warnings.append,
     )
 
@@ -195,6 +196,7 @@ def _describe(request: Request, record: Record) -> Report:
         ),
         warnings=tuple(warnings),
         begun=_has_begun(request, record),
+        certificate_step=_company.next_step(_bundle(request), layout),
     )
 
 

@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from ....cli import daemons
 from ....config.passwords import resolved
 from ....dcs import DcsError
 from ....domain.timing import Deadline
+from ....domain.values import lookup
 from ....reports import file_expiry_time, server_expiry_time
 from .. import _output, probes
 from ..changes import read_text
@@ -136,20 +138,20 @@ def reload(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
     A signal works even if the previous certificate has expired.
     """
     signal_reload(layout)
-    expiry = file_expiry_time(str(layout.certificate))
+    own = str(lookup(running.read_config(layout), "postgresql.parameters.ssl_cert_file"))
 
-    def is_current(port: int) -> bool:
+    def is_current(port: int, path: str) -> bool:
         try:
-            return server_expiry_time(member.ip, port, postgresql=port == plan.ports.postgresql) == expiry
+            served = server_expiry_time(member.ip, port, postgresql=port == plan.ports.postgresql)
+            return served == file_expiry_time(path)
         except ConnectionRefusedError:
             return True  # It reads the file when it starts.
         except (OSError, ValueError):
             return False
 
-    if not wait_for(lambda: is_current(plan.ports.rest) and is_current(plan.ports.postgresql), seconds):
-        raise SetupError(
-            f"The daemon was signalled to reload, but {layout.certificate} is not in use. {_log_hint(layout)}"
-        )
+    for port, path in ((plan.ports.rest, str(layout.certificate)), (plan.ports.postgresql, own)):
+        if os.path.isabs(path) and os.path.exists(path) and not wait_for(partial(is_current, port, path), seconds):
+            raise SetupError(f"The daemon was signalled to reload, but {path} is not in use. {_log_hint(layout)}")
     click.echo("Reloaded the daemon.")
 
 

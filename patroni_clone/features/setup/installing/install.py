@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import click
+from msgspec.structs import replace
 
 from ..bundle import Bundle
 from ..host import machine
 from ..sites import link
-from . import checks, installer
+from . import _company, checks, installer
 from .job import Job
 
 
@@ -27,6 +28,7 @@ def install(
     force: bool = False,
     restart_etcd: bool = False,
     settle: bool = True,
+    certificate_step: _company.Step = "switch",
     warn: Callable[[str], None] = lambda text: click.echo(f"Warning: {text}."),
 ) -> bool:
     """Install a bundle, and return True if that changes a file. Without `settle`, the caller waits for the member.
@@ -36,6 +38,7 @@ def install(
     if new_cluster:
         link.check_new_cluster(bundle.plan)
     before, record = checks.check_machine(bundle, config_dir, data_dir, bin_dir, user, force=force)
+    record = replace(record, layout=_company.after_step(bundle, record.layout, certificate_step))
     job = Job(
         bundle,
         before,

@@ -12,7 +12,7 @@ from ....postgresql.copies.source_inventory import Login, query
 from ....postgresql.server.connection import QueryError
 from .. import probes
 from ..plan import SetupError
-from . import requirements, settings, trial
+from . import _company, requirements, settings, trial
 from .job import Job
 
 _CLONED_SETTINGS = """
@@ -34,9 +34,9 @@ def check(job: Job, warn: Callable[[str], None]) -> None:
     member = [*leaders, *roles][0]
     try:
         with NamedTemporaryFile("w") as ca:
-            ca.write(bundle.ca)
+            ca.write(_company.server_cas(bundle, job.record.layout))
             ca.flush()
-            link = {"host": member.ip, "port": plan.ports.postgresql, "sslmode": "verify-full", "sslrootcert": ca.name}
+            link = {**_company.verified_link(member, ca.name), "port": plan.ports.postgresql}
             role = {"dbname": "postgres", "user": plan.roles.superuser, "password": bundle.secrets["superuser"].strip()}
             missing = _compare(job, link | role, trial.dynamic_config(job), warn)
     except (SetupError, QueryError, OSError) as error:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pwd
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
 
 import click
 import psycopg2
-from msgspec.structs import asdict, astuple, replace
+from msgspec.structs import asdict, astuple
 from psycopg2.extensions import encrypt_password
 
 from ....domain.values import lookup
@@ -20,11 +20,12 @@ from ....postgresql.server.connection import SAFE_OPTIONS
 from .. import probes
 from ..bundle import Bundle
 from ..changes import Action, read_text
-from ..configuration import ROLES
+from ..configuration import ROLES, Layout
 from ..host import machine
 from ..plan import Member, NeedsOtherMembers, Plan, SetupError
 from ..pooler import files
 from ..record import Record, parse_config
+from ._company import server_cas, verified_link
 
 _UNCHANGED = "No password was changed"
 _NEW_USERS = "convert_from(decode(current_setting('setup.pooler_users'), 'hex'), 'UTF8')"
@@ -40,7 +41,7 @@ def check_sources(before: Record) -> None:
             raise SetupError(f"Set {key}.password_file in {path} to {generated} again. {_UNCHANGED}")
 
 
-def plan_change(bundle: Bundle, before: Record, user: pwd.struct_passwd) -> Action:
+def plan_change(bundle: Bundle, before: Record, user: pwd.struct_passwd, layout: Layout | None = None) -> Action:
     """Return the change of all roles on the primary. Every member makes it, so their order is irrelevant."""
     statuses = probes.statuses(bundle.plan, bundle.ca)
     primaries = [member for member, status in statuses.items() if status.role == "primary" and status.has_wal]
@@ -51,7 +52,7 @@ def plan_change(bundle: Bundle, before: Record, user: pwd.struct_passwd) -> Acti
 
     def on_primary(verb: str, work: Callable[[Any, str], None]) -> None:
         with NamedTemporaryFile("w") as ca:  # A member that was down may not trust the present CA yet.
-            ca.write(bundle.ca)
+            ca.write(server_cas(bundle, layout or before.layout))
             ca.flush()
             with closing(_connect(bundle, before, primaries[0], user, ca.name)) as connection:
                 work(connection, ca.name)
@@ -75,7 +76,8 @@ def warn_of_outdated_passwords(record: Record, ca: str) -> None:
     primaries = [member for member, status in probes.statuses(plan, ca).items() if status.role == "primary"]
     for purpose, role in asdict(plan.roles).items() if primaries else ():
         try:
-            _log_in(plan, role, read_text(layout.secret(purpose)) or "", _tls(primaries[0], str(layout.ca))).close()
+            link = verified_link(primaries[0], str(layout.verifying(layout.ca)))
+            _log_in(plan, role, read_text(layout.secret(purpose)) or "", link).close()
         except psycopg2.Error as error:
             click.echo(
                 f"Warning: {role} cannot log in with the password that {record.name} has: "
@@ -87,10 +89,6 @@ def warn_of_outdated_passwords(record: Record, ca: str) -> None:
 
 def _first_line(secret: str) -> str:
     return secret.partition("\n")[0].rstrip("\r")
-
-
-def _tls(member: Member, ca_file: str) -> dict[str, str]:
-    return {"host": member.ip, "sslmode": "verify-full", "sslrootcert": ca_file}
 
 
 def _log_in(plan: Plan, role: str, secret: str, address: dict[str, Any], options: str = SAFE_OPTIONS) -> Any:
@@ -105,7 +103,7 @@ def _connect(
 ) -> Any:
     """Log in with the previous or the new password. On the primary's machine, peer authentication needs neither."""
     layout, local = before.layout, primary.name == bundle.name
-    address = {"host": layout.socket_dir} if local else _tls(primary, ca_file)
+    address = {"host": layout.socket_dir} if local else verified_link(primary, ca_file)
     failure = ""
     for secret in (read_text(layout.secret("superuser")) or "", bundle.secrets["superuser"]):
         try:
@@ -126,22 +124,26 @@ def _update_pooler(bundle: Bundle, before: Record, member: Member, user: pwd.str
         return
     line = files.users(bundle.plan.roles.superuser, bundle.secrets["superuser"]).rstrip("\n")
     options = f"{SAFE_OPTIONS} -c setup.pooler_users={line.encode().hex()}"
+    login: dict[str, Any] = {**verified_link(member, ca_file), "port": pooler.port, "dbname": "pgbouncer"}
+    login |= {"user": bundle.plan.roles.superuser, "connect_timeout": 10}
+    with suppress(psycopg2.Error):
+        psycopg2.connect(**login, password=_first_line(bundle.secrets["superuser"])).close()
+        return  # The pooler already has the new password.
     try:
-        with closing(_connect(bundle, before, member, user, ca_file, options)) as connection:
-            cursor = connection.cursor()
-            cursor.execute("SHOW ssl_key_file")  # Each member may have another configuration directory.
-            layout = replace(before.layout, config_dir=str(Path(cursor.fetchone()[0]).parent.parent))
-            path = str(layout.secret("pgbouncer"))
-            # This fails for a missing file, which COPY would create readable for all.
-            cursor.execute(f"SELECT pg_read_file(%s) = {_NEW_USERS} || chr(10)", (path,))
-            if cursor.fetchone()[0]:
-                return
-            cursor.execute(f"COPY (SELECT {_NEW_USERS}) TO %s CSV DELIMITER %s QUOTE %s", (path, "\1", "\2"))
-        login: dict[str, Any] = {**_tls(member, ca_file), "port": pooler.port, "user": bundle.plan.roles.superuser}
         previous = _first_line(read_text(before.layout.secret("superuser")) or "")
-        with closing(psycopg2.connect(**login, dbname="pgbouncer", password=previous, connect_timeout=10)) as console:
+        with closing(psycopg2.connect(**login, password=previous)) as console:
             console.autocommit = True
-            console.cursor().execute("RELOAD")
+            admin = console.cursor()
+            admin.execute("SHOW CONFIG")  # Each member may have another configuration directory.
+            path = {row[0]: row[1] for row in admin.fetchall()}["auth_file"]
+            if Path(path or "").parts[-2:] != before.layout.secret("pgbouncer").parts[-2:]:
+                raise SetupError("The auth_file is the operator's own")
+            with closing(_connect(bundle, before, member, user, ca_file, options)) as connection:
+                cursor = connection.cursor()
+                # This fails for a missing file, which COPY would create readable for all.
+                cursor.execute("SELECT pg_stat_file(%s)", (path,))
+                cursor.execute(f"COPY (SELECT {_NEW_USERS}) TO %s CSV DELIMITER %s QUOTE %s", (path, "\1", "\2"))
+            admin.execute("RELOAD")
     except (psycopg2.Error, SetupError):
         click.echo(f"Warning: the pooler of {member.name} may refuse logins until that member has its bundle.")
 

@@ -16,17 +16,21 @@ from ..changes import read_text
 from ..host import running, service
 from ..plan import SetupError
 from ..record import Record, parse_config
-from ..settings import merging, validation
+from ..settings import _certificate, merging, validation
 from . import founding
+
+
+def _shared(text: str, source: str) -> dict[str, Any]:
+    return merging.without_empty(_certificate.without_files(validation.parse(text, source).data))
 
 
 def _installed(record: Record) -> dict[str, Any]:
     path = record.layout.secret("settings")
-    return validation.parse(read_text(path) or "", str(path)).data
+    return _shared(read_text(path) or "", str(path))
 
 
 def _wanted(bundle: Bundle) -> dict[str, Any]:
-    return validation.parse(bundle.secrets.get("settings", "")).data
+    return _shared(bundle.secrets.get("settings", ""), validation.FILE)
 
 
 def new_config(bundle: Bundle, record: Record) -> dict[str, Any]:

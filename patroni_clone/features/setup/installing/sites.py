@@ -22,21 +22,23 @@ from ..host import running
 from ..plan import SITE_SLOT, OtherSite, SetupError
 from ..record import Record
 from ..sites.link import SHARED_SECRETS
-from . import pgbackrest_file, requirements
+from . import _company, pgbackrest_file, requirements
 
 _LOGIN_SECONDS = 10.0
 _SLOT = {"type": "physical", "cluster_type": "primary"}
 
 
 @contextmanager
-def _logged_in(bundle: Bundle, site: OtherSite, *, own_site: bool) -> Iterator[Mapping[str, Any]]:
+def _logged_in(
+    bundle: Bundle, layout: Layout | None, site: OtherSite, *, own_site: bool
+) -> Iterator[Mapping[str, Any]]:
     """Yield the superuser's login to the first server that accepts all roles. Raises QueryError if there is none.
 
     Without `own_site`, only the other site's primary counts."""
     plan, failures = bundle.plan, []
     servers = [(member, plan.ports.postgresql) for member in plan.members if own_site]
     with NamedTemporaryFile("w") as ca:
-        ca.write(bundle.ca + site.ca)
+        ca.write(_company.server_cas(bundle, layout))
         ca.flush()
         options = {"dbname": "postgres", "sslmode": "verify-full", "sslrootcert": ca.name}
         for member, port in (*servers, *((member, site.port) for member in site.members)):
@@ -69,7 +71,10 @@ def check_first_copy(
         raise SetupError(f"The repository has backups of {plan.cluster}, so a new second site needs another name")
     programs = Path(layout.bin_dir.replace(versions.MARK, str(plan.version)))
     try:
-        with _logged_in(bundle, site, own_site=False) as login, requirements.empty_server(programs, user) as local:
+        with (
+            _logged_in(bundle, layout, site, own_site=False) as login,
+            requirements.empty_server(programs, user) as local,
+        ):
             problems = [
                 *requirements.storage_problems(login, Path(layout.data_dir), user),
                 *requirements.missing_software(login, local, dict(plan.pending_follow.parameters)),
@@ -88,7 +93,7 @@ def _has_primary(bundle: Bundle) -> bool:
     return any(status.role == "primary" for status in probes.statuses(bundle.plan, bundle.ca).values())
 
 
-def receives_passwords(bundle: Bundle) -> bool:
+def receives_passwords(bundle: Bundle, layout: Layout | None = None) -> bool:
     """Return True if the roles get their passwords from the other site. Raises SetupError unless they have them.
 
     A standby site never changes the roles, because that would lock the primary site's members out."""
@@ -96,7 +101,7 @@ def receives_passwords(bundle: Bundle) -> bool:
     if site is None or _has_primary(bundle):
         return False
     try:
-        with _logged_in(bundle, site, own_site=True):
+        with _logged_in(bundle, layout, site, own_site=True):
             return True
     except QueryError as error:
         raise SetupError(

@@ -136,16 +136,20 @@ def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
         _output.add_step("afterwards", "Fill the copy:", "patronictl restore --to latest")
     elif plan.repository and not plan.pending_follow and not (stored and stored.repository == plan.repository):
         _output.add_step("afterwards", "Check the backup repository:", "patronictl backup enable")
+    root = validation.company_root(directory)
     if stored is None:
         _output.add_step(
             "connect",
-            "Give applications ca.pem from the setup directory. For those that take only a host name, it also has "
+            f"Give applications {root}. For those that take only a host name, the setup directory has haproxy.cfg, and "
+            "pg_service.conf with the timeouts."
+            if root
+            else "Give applications ca.pem from the setup directory. For those that take only a host name, it also has "
             "haproxy.cfg, and pg_service.conf with the timeouts.",
         )
-    psql = clients.psql_commands(plan, directory / _CA, directory / "secrets" / "pgpass")[0]
+    psql = clients.psql_commands(plan, directory / _CA, directory / "secrets" / "pgpass", root)[0]
     _output.add_step("connect", "Connect to the primary:", psql)
     if stored is None or stored.pooler != plan.pooler:
-        clients.show_pooler(plan, directory / _CA)
+        clients.show_pooler(plan, directory / _CA, root)
 
 
 def check_unused(directory: Path) -> None:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from .. import _output, clients
 from ..plan import Pooler
+from ..settings.validation import company_root
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
 
@@ -21,13 +22,14 @@ def set_pooler(directory: Path, port: int | None, pool_size: int | None, *, dry_
     if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         return
     show_next_steps(directory, plan)
+    root = company_root(directory)
     if stored.pooler is None:
-        direct = clients.psql_commands(plan, directory / "ca.pem", directory / "secrets" / "pgpass")
+        direct = clients.psql_commands(plan, directory / "ca.pem", directory / "secrets" / "pgpass", root)
         _output.add_step("connect", "Connect directly unless an application needs the pooler:", *direct)
-        clients.show_pooler(plan, directory / "ca.pem")
+        clients.show_pooler(plan, directory / "ca.pem", root)
     elif port not in (None, before.port):
         _output.say("Warning: the installation restarts PgBouncer, which disconnects its clients.")
-        clients.show_pooler(plan, directory / "ca.pem")
+        clients.show_pooler(plan, directory / "ca.pem", root)
 
 
 def remove_pooler(directory: Path, *, dry_run: bool) -> None:

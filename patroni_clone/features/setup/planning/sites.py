@@ -60,7 +60,10 @@ def create(
     setup_directory.create(directory, plan, files, **options)
     if not options["dry_run"]:
         own, other = (shlex.quote(str(each / link.CTL_FILE)) for each in (directory, first_directory))
-        _output.add_step("connect", f"Give {directory / link.BOTH_CAS} to applications that connect to either site.")
+        roots = dict.fromkeys(
+            validation.company_root(d) or str(directory / link.BOTH_CAS) for d in (directory, first_directory)
+        )
+        _output.add_step("connect", f"Give {' and '.join(roots)} to applications that connect to either site.")
         _output.add_step(
             "connect",
             f"{plan.cluster} is read-only. Whenever it should take over the writes, run:",

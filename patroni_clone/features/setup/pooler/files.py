@@ -48,11 +48,11 @@ listen_port = {pooler.port}
 unix_socket_dir = {layout.pooler_dir}
 
 client_tls_sslmode = require
-client_tls_cert_file = {layout.certificate}
-client_tls_key_file = {layout.key}
+client_tls_cert_file = {certificate}
+client_tls_key_file = {key}
 client_tls_ca_file = {layout.ca}
 server_tls_sslmode = verify-full
-server_tls_ca_file = {layout.ca}
+server_tls_ca_file = {server_cas}
 
 auth_type = hba
 auth_hba_file = {layout.pooler_dir}/hba.conf
@@ -93,7 +93,7 @@ Wants=network-online.target
 # The daemon holds the clients while it shuts down, so it stops first.
 Before={layout.unit}
 RequiresMountsFor={layout.data_dir}
-
+{reload}
 [Service]
 User={layout.os_user}
 ExecStartPre=/bin/mkdir -p -m 700 {layout.pooler_dir}
@@ -115,6 +115,9 @@ WantedBy=multi-user.target
 def configuration(plan: Plan, member: Member, layout: Layout, superuser: str) -> str:
     return _CONFIG.format(
         layout=layout,
+        certificate=layout.company_certificate or layout.certificate,
+        key=layout.company_key or layout.key,
+        server_cas=layout.verifying(layout.ca),
         member=member,
         pooler=plan.pooler,
         superuser=superuser,
@@ -133,4 +136,5 @@ def users(superuser: str, secret: str) -> str:
 
 
 def unit(layout: Layout, program: str) -> str:
-    return _UNIT.format(layout=layout, program=program)
+    reload = f"# A renewed certificate needs only a reload of the daemon.\nReloadPropagatedFrom={layout.unit}\n"
+    return _UNIT.format(layout=layout, program=program, reload=reload if layout.company_certificate else "")

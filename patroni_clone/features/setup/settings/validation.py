@@ -22,6 +22,7 @@ from ....system.addresses import is_address
 from .. import configuration
 from ..changes import entries
 from ..plan import Plan, SetupError
+from . import _certificate
 from .merging import combine, leaves, without_empty
 
 FILE = "settings.yml"
@@ -84,12 +85,34 @@ def read(directory: Path, plan: Plan) -> str:
     if not document.data:
         return ""
     generated = configuration.daemon(plan, plan.members[0], _ANY_MACHINE, ())
-    _refuse(_reserved_keys(document.data, generated), document)
+    _refuse(_reserved_keys(_certificate.without_files(document.data), generated), document)
+    _refuse(_certificate.findings(document.data), document)
     config = patched(generated, document.data)  # The rules of pg_hba keep their numbers, which locate them in the file.
     found = [*file_findings(document), *content.findings(config), *_unknown_methods(config)]
     ineffective = {finding.path for finding in unused_keys(config)}
     _refuse((f for f in found if f.level == "error" or f.refused or f.path in ineffective), document)
     return text
+
+
+def company_root(directory: Path) -> str:
+    """Return the root CA's file if the members present the operator's certificate, and otherwise an empty string."""
+    given = _own_files(directory)
+    return given.roots[0] if given.certificate and given.roots else ""
+
+
+def _own_files(directory: Path) -> _certificate.Files:
+    return _certificate.files(parse(file_text(directory / FILE), str(directory / FILE)).data)
+
+
+def check_other_site(directory: Path, plan: Plan) -> None:
+    """Refuse a certificate that one of two sites could not verify, if both setup directories are here."""
+    other = (directory / plan.other_site.directory).resolve() if plan.other_site else None
+    for server, client in ((directory, other), (other, directory)) if other and other.is_dir() else ():
+        if company_root(server) and not _own_files(client).roots:
+            raise SetupError(
+                f"The replication between the sites would fail, because {server / FILE} names a certificate, but "
+                f"{client / FILE} has no sslrootcert. Add its root CA there, and apply that directory first"
+            )
 
 
 def check_machine(text: str, generated: Mapping[str, Any], plan: Plan) -> list[str]:

@@ -17,6 +17,7 @@ from ...host.running import is_primary
 from ...plan import DAEMON, Plan, SetupError
 from ...record import Record, parse_config
 from .. import (
+    _company,
     _wal_volume,
     etcd_move,
     founding,
@@ -58,6 +59,8 @@ class Daemon(Service):
             changes.file(layout.followed_ca, bundle.plan.follow.ca, 0o644, job.shared)
         if bundle.plan.other_site:
             changes.file(layout.sites_ca, bundle.ca + bundle.plan.other_site.ca, 0o644, job.shared)
+        if layout.company_cas is not None:
+            changes.file(layout.server_cas, _company.server_cas(bundle, layout), 0o644, job.shared)
         pgbackrest_file.write(changes, bundle, before, layout, job.own)
         _write_config(changes, bundle, before, job.record, job.shared)
         if "settings" in bundle.secrets:
@@ -77,6 +80,7 @@ class Daemon(Service):
     def check(self) -> None:
         job, layout = self._job, self._job.record.layout
         _wal_volume.check(job)
+        _company.check(job.bundle, job.user)
         if job.before is None:
             witness.check_voter_restart(layout, job.warn, force=job.force)
             if job.check_source:
@@ -94,8 +98,8 @@ class Daemon(Service):
         job, layout = self._job, self._job.record.layout
         if job.before is not None and job.new_passwords:
             roles.check_sources(job.before)
-            if not sites.receives_passwords(job.bundle):
-                yield roles.plan_change(job.bundle, job.before, job.user)
+            if not sites.receives_passwords(job.bundle, layout):
+                yield roles.plan_change(job.bundle, job.before, job.user, layout)
         if job.recovered:
             yield supersede.plan_stop(job.bundle, layout, job.timeout, survivor=job.survivor)
         elif job.new_dcs:
@@ -234,4 +238,4 @@ def update_dcs(record: Record, etcd: EtcdServers, timeout: float) -> None:
 def _show_usage(plan: Plan, layout: Layout) -> None:
     if layout.instance:
         _output.add_step("connect", "This machine has several clusters. To check this one, run:", f"{layout.ctl} list")
-    clients.show_connection(plan, layout.ca, layout.secret("pgpass"))
+    clients.show_member_connection(plan, layout)
