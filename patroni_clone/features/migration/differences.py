@@ -119,6 +119,11 @@ def _awaits_replay(facts: Facts) -> str:
     return _because(facts.dynamic.switchover_replay_wait, "switchover_replay_wait is set")
 
 
+def _has_waldir(facts: Facts) -> str:
+    is_set = "waldir" in str(facts.setting("postgresql.basebackup"))  # The options are a mapping or a list.
+    return _because_of_file(facts, is_set, "postgresql.basebackup sets waldir")
+
+
 def _restores(facts: Facts) -> str:
     sections = ("postgresql.recovery_conf", "postgresql.parameters", "standby_cluster")
     commands = (facts.setting(f"{section}.restore_command") for section in sections)
@@ -286,6 +291,10 @@ DIFFERENCES = (
         "While the cluster is paused, a failover is refused if the old primary runs without its daemon.",
     ),
     Difference(
+        "a failover names a member that has diverged",
+        "While the primary runs, a failover to a member that has diverged from an earlier timeline is refused.",
+    ),
+    Difference(
         "collation versions",
         "A standby whose collation versions differ from the recorded ones is the last choice.",
         _several_standbys,
@@ -321,6 +330,7 @@ DIFFERENCES = (
         "space.",
         _always,
     ),
+    Difference("sets `waldir`", "Every replica method puts the WAL into the waldir of pg_basebackup.", _has_waldir),
     Difference("pauses WAL replay", "WAL replay that an operator has paused stays paused.", _version(14)),
     Difference(
         "has diverged and is not rewound", "GET /replica returns 503 on a standby that has diverged.", _standbys
