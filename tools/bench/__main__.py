@@ -79,13 +79,14 @@ def parse_arguments() -> argparse.Namespace:
     parse, names = (_parse_large_row, _LARGE_EVENTS) if large else (parse_row, (*WITHOUT_FAULT, *STEADY, *EVENTS))
     add("rows", nargs="*", type=parse, metavar="EVENT[:MODE,...]", help=f"{', '.join(names)}; {', '.join(MODES)}")
     add("--rounds", type=int, default=5, help="rounds of each row (default 5)")
+    add("--alternate", action="store_true", help="change the program after each round, which gets a new cluster")
     add("--database", type=some_of("idle", "busy"), default="idle,busy", help="idle, busy or both (default)")
     add("--scale", type=int, default=50, help="pgbench scale of the busy database (default 50)")
     add("--load", type=float, default=120, help="seconds of load before a switchover or crash (default 120)")
     add("--wal", type=int, default=0, metavar="MB", help="continue each load until it has written this much WAL")
     add("--short-load", type=float, help="seconds of load before the other events (default: as --load)")
     add("--seconds", type=float, default=60, help="duration of a harmless fault or a measurement (default 60)")
-    add("--settle", type=float, default=90, help="seconds of load before application measures (default 90)")
+    add("--settle", type=float, default=90, help="seconds of load before a new cluster is measured (default 90)")
     add("--extra-databases", type=int, default=0, metavar="N", help="further databases for application (default 0)")
     add("--extra-tables", type=int, default=0, metavar="N", help="empty tables in all of them together (default 0)")
     add("--limit", type=float, default=120, help="seconds after which an outage is recorded as inf (default 120)")
@@ -173,13 +174,22 @@ def plan(options: argparse.Namespace, program: str) -> list[dict[str, Any]]:
     return rounds
 
 
-def run_program(options: argparse.Namespace, program: str) -> bool:
-    """Run all rounds on one cluster, and return True if all went well.
+def turns(options: argparse.Namespace) -> list[tuple[str, list[dict[str, Any]]]]:
+    """Return the programs in the order in which they run, each with the rounds of one cluster."""
+    plans = [(program, plan(options, program)) for program in options.programs]
+    if not options.alternate:
+        return plans
+    numbers = range(1, options.rounds + 1)
+    return [(program, [each for each in rounds if each["round"] == n]) for n in numbers for program, rounds in plans]
+
+
+def run_program(options: argparse.Namespace, program: str, rounds: list[dict[str, Any]]) -> bool:
+    """Run the rounds on one cluster, and return True if all went well.
 
     The cluster is replaced after a failed round, and if a round needs other data."""
     passed, cluster, content = True, None, (0, 0, False)
     with ExitStack() as cleanup:
-        for result in plan(options, program):
+        for result in rounds:
             begun = time.monotonic()
             compares, steady = result["event"] in COMPARISONS, result["event"] in STEADY
             scale = options.scale if compares or steady or "busy" in options.database else 0
@@ -217,7 +227,7 @@ def main() -> int:
     if options.work:
         create_switch(options.work)
         with programs_in(str(options.bin_dir or bin_dir())):
-            return sum(not run_program(options, program) for program in options.programs) and 1
+            return sum(not run_program(options, *turn) for turn in turns(options)) and 1
     status = 0
     if not options.tables:
         options.results.parent.mkdir(parents=True, exist_ok=True)

@@ -22,6 +22,7 @@ from .rounds import Figures
 
 _WRITES = ("-nN", "-c4")
 _RATE = "-R200"
+_MARGIN_SECONDS = 3
 _EQUAL_TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 4}  # Patroni accepts no shorter ttl.
 _SESSIONS = """SELECT pid FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND application_name <> 'pgbench' AND pid <> pg_backend_pid()"""
@@ -67,7 +68,8 @@ def _cpu_seconds(machine: Machine, link: Any) -> tuple[float, float]:
     return daemon, sessions
 
 
-def _cpu_time(members: dict[str, Machine], seconds: float) -> Figures:
+def _cpu_time(members: dict[str, Machine], seconds: float) -> tuple[Figures, float, float]:
+    """Also return the times of day between which the measurement itself did nothing."""
     figures = {}
     with ExitStack() as stack:
         links = {}
@@ -75,47 +77,67 @@ def _cpu_time(members: dict[str, Machine], seconds: float) -> Figures:
             links[role] = stack.enter_context(closing(psycopg2.connect(host=machine.address, user="postgres")))
             links[role].autocommit = True
         before = {role: (time.monotonic(), *_cpu_seconds(machine, links[role])) for role, machine in members.items()}
+        begun = time.time()
         time.sleep(seconds)
+        ended = time.time()
         for role, machine in members.items():
             after = time.monotonic(), *_cpu_seconds(machine, links[role])
             elapsed, daemon, sessions = (new - old for new, old in zip(after, before[role], strict=True))
             figures[f"CPU time of the {role}'s daemon and its children, ms/s"] = daemon * 1000 / elapsed
             figures[f"CPU time of the {role}'s daemon's sessions, ms/s"] = sessions * 1000 / elapsed
+    return figures, begun, ended
+
+
+def _settle(cluster: Cluster, primary: Machine) -> None:
+    """Let the daemons of a new cluster finish their first probes under the load."""
+    if not cluster.has_settled and (seconds := round(cluster.options.settle)):
+        run(*pgbench(primary, *_WRITES, _RATE, "-T", seconds))
+    cluster.has_settled = True
+
+
+def _at_fixed_rate(cluster: Cluster, primary: Machine) -> Figures:
+    """Measure the CPU time and the latency. pgbench runs for longer, because its sessions must not end meanwhile."""
+    _settle(cluster, primary)
+    members, seconds = {"primary": primary, "standby": cluster.others(primary)[0]}, cluster.options.seconds
+    with tempfile.TemporaryDirectory() as directory:
+        log = "-l", f"--log-prefix={directory}/log"
+        command = pgbench(primary, *_WRITES, _RATE, "-T", round(seconds) + _MARGIN_SECONDS, *log)
+        with background(*command, stdout=subprocess.DEVNULL) as load:
+            writers = "SELECT count(*) = 4 FROM pg_stat_activity WHERE application_name = 'pgbench'"
+            wait(lambda: sql(primary, writers), "the sessions of pgbench", 60)
+            figures, begun, ended = _cpu_time(members, seconds)
+            if load.poll() is not None or load.wait(60):
+                raise RuntimeError("pgbench has failed, or has exited during the measurement")
+        rows = [line.split() for file in Path(directory).iterdir() for line in file.read_text().splitlines()]
+    ms = sorted(int(row[2]) / 1000 for row in rows if begun < int(row[4]) + int(row[5]) / 1e6 < ended)
+    figures["median latency, ms"] = ms[len(ms) // 2]
+    figures["99th percentile of the latency, ms"] = ms[len(ms) * 99 // 100]
     return figures
 
 
-def _latencies(primary: Machine, seconds: int) -> Figures:
-    with tempfile.TemporaryDirectory() as directory:
-        run(*pgbench(primary, *_WRITES, _RATE, "-T", seconds, "-l", f"--log-prefix={directory}/log"))
-        lines = [line for file in Path(directory).iterdir() for line in file.read_text().splitlines()]
-    ms = sorted(int(line.split()[2]) / 1000 for line in lines)
-    return {"median latency, ms": ms[len(ms) // 2], "99th percentile of the latency, ms": ms[len(ms) * 99 // 100]}
+def _cpu(cluster: Cluster, primary: Machine) -> Figures:
+    with _without_autovacuum(primary):
+        return _at_fixed_rate(cluster, primary)
 
 
 def application(cluster: Cluster, primary: Machine) -> Figures:
-    """Measure the CPU time, the latency and the throughput in turn, so that no measurement disturbs another."""
-    options, seconds = cluster.options, max(1, round(cluster.options.seconds))
+    """Measure at a fixed rate, and then the throughput."""
     with _without_autovacuum(primary):
-        with background(*pgbench(primary, *_WRITES, _RATE, "-T", 86400), stdout=subprocess.DEVNULL) as load:
-            writers = "SELECT count(*) = 4 FROM pg_stat_activity WHERE application_name = 'pgbench'"
-            wait(lambda: sql(primary, writers), "the sessions of pgbench", 60)
-            time.sleep(options.settle)
-            figures = _cpu_time({"primary": primary, "standby": cluster.others(primary)[0]}, seconds)
-            if load.poll() is not None:
-                raise RuntimeError("pgbench has exited during the measurement")
-        figures |= _latencies(primary, seconds)
-        output = run(*pgbench(primary, *_WRITES, "-j2", "-T", seconds))
+        figures = _at_fixed_rate(cluster, primary)
+        output = run(*pgbench(primary, *_WRITES, "-j2", "-T", max(1, round(cluster.options.seconds))))
     return {**figures, "commits per second": float(re.findall(r"tps = ([\d.]+)", output)[-1])}
 
 
 def _with_equal_timers(cluster: Cluster, primary: Machine) -> Figures:
     rest(primary, "/config", "PATCH", _EQUAL_TIMERS)
     cluster.failover_time, cluster.timers = 0, _EQUAL_TIMERS  # The next round sets its own timers again.
-    cluster.await_cycle(primary)
-    return application(cluster, primary)
+    for _ in range(3):  # The standbys have applied the timers by then.
+        cluster.await_cycle(primary)
+    return _cpu(cluster, primary)
 
 
 STEADY: dict[str, Callable[[Cluster, Machine], Figures]] = {
     "application": application,
+    "application-cpu": _cpu,
     "application-equal-timers": _with_equal_timers,
 }
