@@ -1,19 +1,22 @@
-"""The child process that lists the leader's cached ranges once."""
+"""The child process that lists the leader's cached ranges once.
+
+It is started for each list, so it imports neither psutil nor msgspec, which would take as long as the list itself.
+"""
 
 from __future__ import annotations
 
+import json
+import os
 import struct
 import sys
 import time
 from contextlib import closing, suppress
 from typing import Any
 
-import psutil
 import psycopg2
-from msgspec import json
 
 from ._files import PageCache, relation_files
-from ._messages import ListRequest, ListResult
+from ._list_messages import ListRequest, ListResult, from_fields
 from ._ranges import BLOCK_BYTES, Blocks, Segment, encode
 
 # The view materializes about 80 bytes for each buffer. With this work_mem, it writes no temporary file.
@@ -31,7 +34,9 @@ _LIMITS = "SET statement_timeout = '1min'; SET lock_timeout = '1s'; SET enable_s
 
 def main() -> None:
     if line := sys.stdin.buffer.readline():
-        sys.stdout.buffer.write(json.encode(list_cache(json.decode(line, type=ListRequest))) + b"\n")
+        result = list_cache(from_fields(ListRequest, json.loads(line)))
+        sys.stdout.write(json.dumps(result._asdict()) + "\n")
+        sys.stdout.flush()  # The daemon kills this process when it has the result, which saves the interpreter's exit.
 
 
 def list_cache(request: ListRequest) -> ListResult:
@@ -59,8 +64,9 @@ def list_cache(request: ListRequest) -> ListResult:
 
 
 def _cpu_seconds(pid: int) -> float:
-    with suppress(psutil.Error):
-        return float(sum(psutil.Process(pid).cpu_times()[:2]))
+    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
+        user_and_system = file.read().rpartition(b")")[2].split()[11:13]
+        return sum(map(int, user_and_system)) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
 

@@ -10,26 +10,13 @@ from typing import Any
 
 from msgspec import Struct, ValidationError, convert
 
+from ._list_messages import ListRequest as ListRequest
+from ._list_messages import ListResult as ListResult
+
 FIELD = "warm_cache"
 """The field of `GET /patroni` that contains the `Progress`."""
 IDLE_FACTOR = 125
 """A round is followed by a pause of at least this multiple of its CPU time, which limits the cost at any size."""
-
-
-class ListRequest(Struct, frozen=True):
-    """The input of the lister. `login` may contain a password."""
-
-    data_dir: str
-    login: dict[str, Any]
-
-
-class ListResult(Struct, frozen=True):
-    """The output of the lister. `problem` is why the list is incomplete."""
-
-    document: str = ""
-    cpu_seconds: float = 0.0
-    problem: str = ""
-    lacks_extension: bool = False
 
 
 class ReadRequest(Struct, frozen=True):

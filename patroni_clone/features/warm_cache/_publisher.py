@@ -12,6 +12,7 @@ from ...postgresql.server.connection import SAFE_OPTIONS, known_keywords
 from ...postgresql.server.runtime import ServerRuntime
 from ...system.threads import Thread, try_start_thread
 from ._child import Child, ChildError
+from ._list_messages import from_fields
 from ._messages import IDLE_FACTOR, ListRequest, ListResult, Progress
 
 
@@ -36,8 +37,9 @@ class Publisher:
         with logged, closing(self.child):
             login = known_keywords(libpq_version(), self._runtime.conn_kwargs())
             login |= {"options": f"{SAFE_OPTIONS} {login['options']}", "application_name": "Patroni"}
+            request = ListRequest(self._runtime.settings.data_dir, login)
             try:
-                result = self.child.ask(ListRequest(self._runtime.settings.data_dir, login), ListResult)
+                result = from_fields(ListResult, self.child.ask(request._asdict(), dict))
                 self._latest = f'"{time.time_ns()}"', result.document.encode()
             except ChildError as error:
                 result = ListResult(problem=str(error))

@@ -10,11 +10,10 @@ from __future__ import annotations
 import re
 import struct
 import zlib
+from binascii import b2a_base64
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import Annotated, NamedTuple
-
-from msgspec import DecodeError, Meta, Struct, json
+from typing import NamedTuple, TypedDict
 
 BLOCK_BYTES = 8192
 MAX_DOCUMENT_BYTES = 2_000_000
@@ -45,8 +44,8 @@ class CacheList(NamedTuple):
     step: int = 1
 
 
-class _Document(Struct):
-    step: Annotated[int, Meta(ge=1, le=_MAX_STEP)]
+class _Document(TypedDict):
+    step: int
     ranges: bytes
 
 
@@ -92,7 +91,8 @@ def encode(buffered: Blocks, cached: Blocks) -> str:
                 length = (sampled.bit_length() + 7) // 8
                 records += _HEADER.pack(is_buffered, *segment, length) + sampled.to_bytes(length, "little")
         if len(records) <= _MAX_UNPACKED_BYTES:
-            document = json.encode(_Document(step, zlib.compress(records, 4)))
+            ranges = b2a_base64(zlib.compress(records, 4), newline=False)
+            document = b'{"step":%d,"ranges":"%s"}' % (step, ranges)
             if len(document) <= MAX_DOCUMENT_BYTES:
                 return document.decode()
         if step < _MAX_STEP and len(records) > len(entries) * (_HEADER.size + 4):
@@ -103,14 +103,18 @@ def encode(buffered: Blocks, cached: Blocks) -> str:
 
 def decode(text: str) -> CacheList:
     """Read a document. Raises ValueError if it is malformed or too large."""
+    from msgspec import DecodeError, json  # The lister only encodes, and would import it for each list.
+
     if len(text) > MAX_DOCUMENT_BYTES:
         raise ValueError(f"it is larger than {MAX_DOCUMENT_BYTES} bytes")
     try:
         document, stream = json.decode(text, type=_Document), zlib.decompressobj()
-        records = stream.decompress(document.ranges, _MAX_UNPACKED_BYTES + 1)
+        if not 1 <= document["step"] <= _MAX_STEP:
+            raise ValueError(f"its step is not between 1 and {_MAX_STEP}")
+        records = stream.decompress(document["ranges"], _MAX_UNPACKED_BYTES + 1)
         if not stream.eof:
             raise ValueError("its ranges are truncated or too many")
-        result, end = CacheList({}, {}, document.step), 0
+        result, end = CacheList({}, {}, document["step"]), 0
         while end < len(records):
             is_buffered, *segment, length = _HEADER.unpack_from(records, end)
             end += _HEADER.size + length
