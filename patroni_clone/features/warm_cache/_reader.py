@@ -14,7 +14,6 @@ from msgspec import json
 
 from ...system._memory import cache_memory
 from ._budget import Budget, choose, read_by_sessions
-from ._evictions import Evictions
 from ._files import Descriptor, PageCache, relation_files
 from ._messages import IDLE_FACTOR, Progress, ReadRequest
 from ._ranges import BLOCK_BYTES, Blocks, CacheList, Segment, below, count, decode, runs, stretched
@@ -34,12 +33,9 @@ def main() -> None:
 
 
 class Reader:
-    """A round compares the list with the cache. The following steps read what is missing.
+    """A round compares the list with the cache. The following steps read what is missing."""
 
-    Once all listed blocks are cached, the rounds are skipped until there is a new list or a sign of an eviction."""
-
-    def __init__(self, evictions: Evictions | None = None) -> None:
-        self._evictions = evictions or Evictions()
+    def __init__(self) -> None:
         self._document, self._list = "", CacheList({}, {})
         self._budget = Budget()
         self._pending: deque[tuple[Segment, str, int]] = deque()
@@ -56,9 +52,7 @@ class Reader:
         self._document = request.document or self._document
         begun = time.process_time()
         if time.monotonic() >= self._next_round:
-            may_have_lost_pages = self._evictions.check()
-            if may_have_lost_pages or self._document or self._problem or self._cached < self._listed:
-                self._begin_round(request)
+            self._begin_round(request)
             self._next_round = time.monotonic() + max(_ROUND_SECONDS, (time.process_time() - begun) * IDLE_FACTOR)
         elif self._pending and not request.paused:
             self._read(request.rate)

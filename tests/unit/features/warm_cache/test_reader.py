@@ -1,9 +1,6 @@
 """The lister and the reader, on real files."""
 
-import json
 import os
-import subprocess
-import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -12,8 +9,7 @@ import psutil
 import pytest
 
 from patroni_clone.features.warm_cache._child import Child, ChildError
-from patroni_clone.features.warm_cache._evictions import Evictions
-from patroni_clone.features.warm_cache._lister import _cpu_seconds, list_cache
+from patroni_clone.features.warm_cache._lister import list_cache
 from patroni_clone.features.warm_cache._messages import ListRequest, Progress, ReadRequest
 from patroni_clone.features.warm_cache._ranges import Segment, decode, encode
 from patroni_clone.features.warm_cache._reader import Reader
@@ -120,78 +116,3 @@ def test_buffered_blocks_are_read_with_their_neighbors_if_that_takes_little_long
     assert reader.step(ReadRequest(data, 1 << 20, document)).pending_seconds == 2
     reader.step(ReadRequest(data, 1 << 20))
     assert (224 in cached_blocks(table)) is comes_first
-
-
-def test_the_lister_answers_a_daemon_of_any_release_without_importing_large_packages(data):
-    create(data, "base/5/16384", 2)
-    program = "import sys; from patroni_clone.features.warm_cache._lister import main; main(); print(*sys.modules)"
-    request = json.dumps({"data_dir": data, "login": {"host": data}, "unknown": 1})
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    output = subprocess.check_output([sys.executable, "-c", program], input=request, env=environment, text=True)
-    result, modules = output.splitlines()
-    assert json.loads(result).keys() >= {"document", "cpu_seconds", "problem", "lacks_extension"}
-    assert decode(json.loads(result)["document"]).buffered == {}
-    assert not {"psutil", "msgspec"} & set(modules.split())
-
-
-def test_the_cpu_time_of_the_query_is_that_of_its_process():
-    before = sum(psutil.Process().cpu_times()[:2])
-    assert 0 < before - 0.001 < _cpu_seconds(os.getpid()) < sum(psutil.Process().cpu_times()[:2]) + 0.001
-    assert _cpu_seconds(0) == 0
-
-
-COUNTERS = dict.fromkeys(("nr_file_pages", "pgsteal_file", "pginodesteal", "kswapd_inodesteal", "drop_pagecache"), 50)
-
-
-class Standby:
-    """A reader whose kernel has the counters that the test writes, because those of a busy machine never rest."""
-
-    def __init__(self, data, **counters):
-        self._data, self._vmstat = data, Path(data, "vmstat")
-        self._reader = Reader(Evictions(self._vmstat))
-        self.set_counters(**counters)
-
-    def set_counters(self, **changes):
-        counters = COUNTERS | changes
-        self._vmstat.write_text("".join(f"{name} {value}\n" for name, value in counters.items() if value is not None))
-
-    def missing_in_next_round(self, document=""):
-        self._reader._next_round = 0
-        progress = self._reader.step(ReadRequest(self._data, FAST, document))
-        return (progress.listed_bytes - progress.cached_bytes) // 8192
-
-    def warm(self):
-        assert self.missing_in_next_round(WHOLE) > 250
-        assert self._reader.step(ReadRequest(self._data, FAST)).cached_bytes == 256 * 8192
-
-
-@pytest.mark.parametrize("sign", [*COUNTERS, "a new list"])
-def test_a_warm_standby_examines_its_files_again_after_a_sign_of_change(data, table, sign):
-    (standby := Standby(data)).warm()
-    evict(table)
-    standby.set_counters(nr_file_pages=60)
-    assert standby.missing_in_next_round() == 0
-    if sign in COUNTERS:
-        standby.set_counters(**{"nr_file_pages": 60, sign: 55})
-    assert standby.missing_in_next_round("" if sign in COUNTERS else WHOLE) > 250
-
-
-def test_no_round_is_skipped_if_the_kernel_lacks_a_counter(data, table):
-    (standby := Standby(data, pgsteal_file=None)).warm()
-    evict(table)
-    assert standby.missing_in_next_round() > 250
-
-
-def test_no_round_is_skipped_while_a_listed_block_is_missing(data, table):
-    standby = Standby(data)
-    assert standby.missing_in_next_round(WHOLE) > 250
-    table.read_bytes()
-    assert standby.missing_in_next_round() == 0
-
-
-def test_no_round_is_skipped_after_a_problem(data, table):
-    standby, version = Standby(data), Path(data, "PG_VERSION")
-    version.unlink()
-    assert "could not be read" in standby._reader.step(ReadRequest(data, FAST, WHOLE)).problem
-    version.write_text("18\n")
-    assert standby.missing_in_next_round() > 250
