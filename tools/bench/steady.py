@@ -129,11 +129,15 @@ def application(cluster: Cluster, primary: Machine) -> Figures:
 
 
 def _with_equal_timers(cluster: Cluster, primary: Machine) -> Figures:
-    rest(primary, "/config", "PATCH", _EQUAL_TIMERS)
+    """Give both programs the same work. The warm cache is turned off meanwhile, because Patroni has none."""
+    warm_cache = rest(primary, "/config").json().get("warm_cache")
+    rest(primary, "/config", "PATCH", {**_EQUAL_TIMERS, "warm_cache": None})
     cluster.failover_time, cluster.timers = 0, _EQUAL_TIMERS  # The next round sets its own timers again.
     for _ in range(3):  # The standbys have applied the timers by then.
         cluster.await_cycle(primary)
-    return _cpu(cluster, primary)
+    figures = _cpu(cluster, primary)
+    rest(primary, "/config", "PATCH", {"warm_cache": warm_cache})
+    return figures
 
 
 STEADY: dict[str, Callable[[Cluster, Machine], Figures]] = {
