@@ -59,6 +59,18 @@ def read_or_empty(path: str | Path) -> str:
         return ""
 
 
+def read_start(path: str, size: int) -> bytes:
+    """Return at most `size` bytes of a file, or none if it cannot be read. This is cheap enough for every cycle."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            return os.read(descriptor, size)
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return b""
+
+
 def memory_file(name: str) -> int:
     """Return the descriptor of an anonymous file in memory, which needs no disk space. Raises OSError."""
     if hasattr(os, "memfd_create"):

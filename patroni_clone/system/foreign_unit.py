@@ -6,8 +6,9 @@ import os
 import re
 from pathlib import Path
 
-from .files import read_or_empty
+from .files import read_start
 
+_LONGEST_FILE = 16384  # bytes
 _UNIT = re.compile(r"/(postgresql[^/\n]*\.service)$", re.MULTILINE)
 
 
@@ -25,5 +26,5 @@ def remark(postmaster_pid: int, root: str = "/") -> str:
 
 
 def _unit_of(process: str, root: str) -> str:
-    found = _UNIT.search(read_or_empty(Path(root, "proc", process, "cgroup")))
+    found = _UNIT.search(read_start(f"{root}/proc/{process}/cgroup", _LONGEST_FILE).decode(errors="replace"))
     return found[1] if found else ""

@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from ...domain.timing import milliseconds
 from ...system import pidfd
+from ...system.files import read_start
 from ...system.threads import start_thread
 from .. import spawn as _spawn_program
 from .commands import kill_all, kill_tree, missing_program, run_short
@@ -29,6 +30,7 @@ logger = logging.getLogger(__name__)
 _SPAWN_SECONDS = 10.0  # the helper takes 30 ms, unless memory is short or a disk hangs
 _START_TIME_TOLERANCE = 3.0  # seconds between the start of the process and the time that it writes into its pid file
 _KILL_SECONDS = 10.0
+_LONGEST_FILE = 8192  # bytes: a pid file has two paths, one address and a few numbers
 _BACKEND_SECONDS = 5.0  # a killed process exits immediately, unless it waits for a disk
 _BACKEND = re.compile(r"postgres: (?!(.*: )?logger( process)?\s*$)")
 """Matches the title of a postmaster's child, except for the logging collector, which exits last to save the others'
@@ -50,11 +52,10 @@ class PidFile(Struct, frozen=True):
 
 def read_pid_file(data_dir: str) -> PidFile | None:
     """Return the content of the pid file, or None if it does not exist or has no valid pid."""
+    lines = read_start(os.path.join(data_dir, "postmaster.pid"), _LONGEST_FILE).decode(errors="replace").split("\n")
     try:
-        with open(os.path.join(data_dir, "postmaster.pid"), encoding="utf-8", errors="replace") as stream:
-            lines = stream.read().split("\n")
         pid = int(lines[0])
-    except (OSError, ValueError, IndexError):
+    except ValueError:
         return None
     lines += [""] * (8 - len(lines))
     started = float(lines[2]) if lines[2].strip().isdigit() else None
