@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from ...domain.model import LocalCommitter
-from ...system.threads import try_start_thread
+from ...system.worker_pool import WorkerPool
 from ..server.connection import QueryError
 from ..server.runtime import ServerRuntime
 
@@ -56,6 +56,7 @@ class CommitSettings:
     def __init__(self, runtime: ServerRuntime) -> None:
         self._runtime = runtime
         self._reading = threading.Lock()
+        self._pool = WorkerPool("commit settings", 1, limit=1, rare=True)
         self._due = 0.0
         self.local_committers: tuple[LocalCommitter, ...] = ()
 
@@ -65,7 +66,7 @@ class CommitSettings:
             self.local_committers, self._due = (), 0.0
         elif time.monotonic() >= self._due and not self._reading.locked():
             self._due = time.monotonic() + _INTERVAL_SECONDS
-            try_start_thread("rest session", self._read)
+            self._pool.submit(self._read)
 
     def _read(self) -> None:
         with self._reading:
