@@ -90,10 +90,13 @@ class _Setting(Generic[T]):
         self._key = key
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self._key = self._key or name
+        self._key, self._name = self._key or name, name
 
     def __get__(self, settings: PgSettings, owner: type | None = None) -> T:
-        return cast(T, self if settings is None else settings._value(self._key))
+        if settings is None:
+            return cast(T, self)
+        value = settings.__dict__[self._name] = settings._value(self._key)  # as in `computed_once`
+        return cast(T, value)
 
 
 @dataclass(frozen=True)
