@@ -122,6 +122,7 @@ class Postgresql:
         self._installed = InstalledVersion(lambda: self.settings.program("postgres"), settings.limits)
         self._last, self._control = ServerSnapshot(), ControlData()
         self._complaints: set[str] = set()
+        self._options: tuple[PgSettings, ServerOptions] | None = None
         self.restart_refusal = ""
         self.published_url: str | None = None
         """The last result of `conn_url`. A new daemon sets it from the member key of its predecessor."""
@@ -196,7 +197,10 @@ class Postgresql:
         return self.runtime.state, self.runtime.role
 
     def options(self) -> ServerOptions:
-        return _options(self.settings)
+        settings, known = self.settings, self._options
+        if known is None or known[0] is not settings:
+            known = self._options = settings, _options(settings)
+        return known[1]
 
     def control_data(self) -> ControlData:
         return self._monitor.control_data()
@@ -463,7 +467,7 @@ class Postgresql:
 
     def rewind_support(self) -> RewindSupport:
         """Decide from the last pg_control that could be read."""
-        control = self.control_data()
+        control = self._monitor.control_settings() if self._last.receiving else self.control_data()
         self._control = control if control.labels else self._control
         return self._rewinder().support(self._control)
 

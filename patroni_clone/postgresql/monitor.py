@@ -77,6 +77,7 @@ class _ControlFile(NamedTuple):
     modified_ns: int
     inode: int
     content: ControlData
+    settings_stamp: bytes
 
 
 class _Directory(NamedTuple):
@@ -592,9 +593,16 @@ class Monitor:
         known = self._control
         if known and known.modified_ns == found.st_mtime_ns and known.inode == found.st_ino:
             return known.content
+        stamp = controldata.settings_stamp(self.runtime.settings.data_dir)  # first, so it is never newer than `control`
         control = controldata.read_control_data(self.runtime.settings)
-        self._control = _ControlFile(found.st_mtime_ns, found.st_ino, control) if control.labels else None
+        self._control = _ControlFile(found.st_mtime_ns, found.st_ino, control, stamp) if control.labels else None
         return control
+
+    def control_settings(self) -> ControlData:
+        """Like `control_data`, for a caller that needs only the settings. The minimum recovery point may be old."""
+        known = self._control
+        stamp = b"" if self.runtime.disk_silent() else controldata.settings_stamp(self.runtime.settings.data_dir)
+        return known.content if known and stamp and stamp == known.settings_stamp else self.control_data()
 
 
 def _without_false_position(snapshot: ServerSnapshot, found: cut_off.CutOff | None) -> ServerSnapshot:

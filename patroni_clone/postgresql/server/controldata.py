@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from ...domain.model import ControlData, DataDir, Role, ShutdownLsns
 from ...domain.values import format_lsn, parse_lsn
+from ...system.files import read_start
 from .commands import Completed, child_environment, missing_program, run_short
 from .cut_off import segment_name
 from .last_commit import commit_end
@@ -34,6 +35,11 @@ _STATES = (
     "in production",
 )
 _SMALLEST_FILE = 256  # bytes: more than the structure in any version, less than the file
+_CHECKPOINT = slice(32, 40)  # the location of the latest checkpoint or restartpoint
+# In every version, floatFormat has this value. The primary's parameters precede it, and the checksum version follows.
+_FLOAT_FORMAT = struct.pack("=d", 1234567.0)
+_BEFORE_FLOAT, _AFTER_FLOAT = 40, 56  # bytes
+_LARGEST_STRUCTURE = 512  # bytes: PG_CONTROL_MAX_SAFE_SIZE
 # XLogRecord (src/include/access/xlogrecord.h) since 9.5: length, transaction, previous record, info, resource manager
 _RECORD = struct.Struct("=IIQBB")
 _XLOG_RECORDS = {0x00: "CHECKPOINT_SHUTDOWN", 0x40: "SWITCH"}
@@ -60,6 +66,17 @@ def read_head(data_dir: str, name: str = "pg_control") -> ControlHead:
     if not 900 <= version < 10000 or not 0 <= state < len(_STATES):
         return ControlHead()
     return ControlHead(str(identifier), _STATES[state])
+
+
+def settings_stamp(data_dir: str) -> bytes:
+    """Return the bytes of pg_control with its identity, state, checkpoint and settings, or none if they are not found.
+
+    They leave out the minimum recovery point, which a busy standby advances every few seconds."""
+    content = read_start(os.path.join(data_dir, "global", "pg_control"), _LARGEST_STRUCTURE)
+    if content.count(_FLOAT_FORMAT) != 1:
+        return b""
+    at = content.index(_FLOAT_FORMAT)
+    return content[: _HEAD.size] + content[_CHECKPOINT] + content[at - _BEFORE_FLOAT : at + _AFTER_FLOAT]
 
 
 def major_version(data_dir: str) -> int:
