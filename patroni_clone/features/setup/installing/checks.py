@@ -17,6 +17,7 @@ from ..configuration import Layout
 from ..host import _locales, machine, sizing
 from ..plan import SetupError
 from ..record import Record, all_records, check_other_clusters, directory_of, read_record
+from ..settings import _own_rules, validation
 from . import _wal_directory, pgbackrest_file
 
 _SYSTEM_SOCKETS = "/var/run/postgresql"
@@ -66,6 +67,7 @@ def check_machine(
         before = None
     else:
         _check_update(before, record, data_dir, bin_dir, force=force)
+        _check_rule_order(before, bundle, force=force)
         if before.plan.dcs != plan.dcs:
             check_other_clusters(top, plan, bundle.member, "move-to-etcd")
     if not record.is_witness and plan.locale and (before is None or before.plan.locale != plan.locale):
@@ -167,6 +169,16 @@ def _check_new(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, as_witne
     machine.check_ports(bundle.plan, bundle.member, own_ports)
     if bundle.plan.dcs == "etcd":
         machine.read_existing_etcd(bundle.plan, bundle.secrets)
+
+
+def _check_rule_order(before: Record, bundle: Bundle, *, force: bool) -> None:
+    """Refuse a bundle that would exempt the members from the operator's rules again. Release 1.6.0 writes such."""
+    settings = validation.parse(bundle.secrets.get("settings", "")).data
+    if before.plan.own_rules_first and not force and _own_rules.are_bypassed(settings, bundle.plan):
+        raise SetupError(
+            f"The bundle would exempt the members' machines from pg_hba in {validation.FILE}, because an earlier "
+            "release has written the setup directory. With this release, run: patronictl setup enforce-hba"
+        )
 
 
 def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: str | None, *, force: bool) -> None:

@@ -16,7 +16,7 @@ from ..changes import read_text
 from ..host import running, service
 from ..plan import SetupError
 from ..record import Record, parse_config
-from ..settings import _certificate, merging, validation
+from ..settings import _certificate, _own_rules, merging, validation
 from . import founding
 
 
@@ -55,6 +55,9 @@ def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapp
     config = configuration.merge(current, previous_config(before, current), planned)
     if before.member.founder and not record.member.founder:  # The operator's keys would still allow a bootstrap.
         config = {**config, "bootstrap": planned["bootstrap"]}
+    if same_order != record.plan and record.plan.own_rules_first and lookup(_wanted(bundle), "postgresql.pg_hba"):
+        rules = lookup(config, "postgresql.pg_hba")
+        config, planned = (_own_rules.with_narrowed_rules(each, rules, record.plan) for each in (config, planned))
     return merging.update(config, planned, new_config(bundle, record)) or {}
 
 

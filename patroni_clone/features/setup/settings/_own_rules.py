@@ -26,7 +26,19 @@ class _Rule(NamedTuple):
 
     @property
     def is_for_all_roles(self) -> bool:
-        return "all" in re.split(r",\s*", self.users)
+        return "all" in _names(self.users)
+
+    @property
+    def is_loopback(self) -> bool:
+        with suppress(ValueError):
+            return ip_network(self.address, strict=False).is_loopback
+        return self.address == "localhost"
+
+    def covers_network_of(self, other: _Rule) -> bool:
+        with suppress(ValueError):
+            own, inner = (ip_network(rule.address, strict=False) for rule in (self, other))
+            return own.overlaps(inner) and own.prefixlen <= inner.prefixlen
+        return self.address == other.address
 
     def may_match_a_member(self, plan: Plan) -> bool:
         with suppress(ValueError):  # Only the server can resolve a name or a keyword.
@@ -53,25 +65,69 @@ def ahead_of_general_rules(own: Sequence[Any], plan: Plan) -> list[Any]:
 
 
 def _with_pooler(own: Sequence[Any], plan: Plan) -> list[Any]:
-    """Keep a rule for all roles from refusing the pooler the roles that an earlier rule admits with a password.
+    """Keep a rule from refusing the pooler the roles that an earlier rule admits with a password.
 
-    The server sees the pooler's clients under the members' addresses. A rule that admits all roles overrides only a
-    `reject`, because it would otherwise exempt every role from a method such as LDAP."""
+    The server sees the pooler's clients under the members' addresses."""
     result: list[Any] = []
-    admitting: list[_Rule] = []
+    earlier: list[_Rule] = []
     for line in own:
-        rule = _parse(line)
-        if rule and rule.by_password and rule.databases != "replication":
-            admitting.append(rule)
-        elif rule and not rule.by_password and rule.is_for_all_roles and rule.may_match_a_member(plan):
-            result += [
-                f"hostssl {each.databases} {each.users} {address} scram-sha-256"
-                for each in admitting
-                if rule.method == "reject" or not each.is_for_all_roles
-                for address in configuration.member_addresses(plan)
-            ]
+        if rule := _parse(line):
+            if not rule.by_password and rule.may_match_a_member(plan):
+                # The comment keeps these rules distinct from the general ones, which a merge would leave in place.
+                result += [
+                    f"hostssl {databases} {each.users} {address} {method} # for the pooler"
+                    for each, method in _repeated_before(rule, earlier)
+                    if (databases := _common_databases(each, rule))
+                    for address in configuration.member_addresses(plan)
+                ]
+            earlier.append(rule)
         result.append(line)
     return result
+
+
+def _repeated_before(refusal: _Rule, earlier: Sequence[_Rule]) -> list[tuple[_Rule, str]]:
+    """Return the rules that must precede `refusal` for the members' addresses, each with its method there.
+
+    A rule that admits all roles overrides only a `reject`, because it would otherwise exempt every role from a method
+    such as LDAP. The exceptions that precede a password rule for its network remain exceptions."""
+
+    def is_overridden_by(rule: _Rule) -> bool:
+        if refusal.method == "reject":
+            return refusal.is_for_all_roles or set(_names(rule.users)) <= set(_names(refusal.users))
+        return refusal.is_for_all_roles and not rule.is_for_all_roles
+
+    # The pooler does not listen on the loopback interface.
+    admitting = [rule for rule in earlier if rule.by_password and not rule.is_loopback and is_overridden_by(rule)]
+    exceptions = [
+        rule
+        for number, rule in enumerate(earlier)
+        if refusal.method == "reject" and not rule.by_password
+        if any(rule.covers_network_of(later) for later in earlier[number:] if later in admitting)
+    ]
+    return [*((rule, "reject") for rule in exceptions), *((rule, "scram-sha-256") for rule in admitting)]
+
+
+def _common_databases(first: _Rule, second: _Rule) -> str:
+    """Return the field for the databases that both rules name. The pooler makes no replication connections."""
+    one, other = _names(first.databases), _names(second.databases)
+    names = other if "all" in one else one if "all" in other else [name for name in one if name in other]
+    return ",".join(name for name in names if name != "replication")
+
+
+def _names(field: str) -> list[str]:
+    return re.findall(r'(?:"[^"]*"|[^\s,"])+', field)
+
+
+def with_narrowed_rules(config: Mapping[str, Any], installed: Any, plan: Plan) -> dict[str, Any]:
+    """Return `config` with rules for the cluster's own roles in place of the `installed` ones for all roles.
+
+    The new order moves the rules for all roles behind the settings. A member's own rule must not move with them."""
+    rules = lookup(config, "postgresql.pg_hba")
+    if not (isinstance(rules, list) and isinstance(installed, list)):
+        return dict(config)
+    pairs = zip(configuration.member_rules(plan), configuration.rules_for_own_roles(plan), strict=True)
+    narrowed = {general: own for general, own in pairs if general in installed}
+    return {**config, "postgresql": {**config["postgresql"], "pg_hba": [narrowed.get(str(r), r) for r in rules]}}
 
 
 def are_bypassed(settings: Mapping[str, Any], plan: Plan) -> bool:

@@ -9,12 +9,14 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from patroni_clone.features.setup.plan import OtherSite, Plan, Pooler, Roles
+from patroni_clone.features.setup.installing import checks
+from patroni_clone.features.setup.plan import OtherSite, Plan, Pooler, Roles, SetupError
 from patroni_clone.features.setup.settings import _own_rules, merging
 from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
 
 LDAP = "hostssl all +staff 192.0.2.0/24 ldap ldapserver=ldap.test ldapprefix=uid="
 SHOP, EVERYBODY = "hostssl shop shop 10.1.0.0/16 scram-sha-256", "hostssl all all 10.2.0.0/16 scram-sha-256"
+OFFICE_LDAP, REJECT = "hostssl all +staff 10.2.0.0/16 ldap ldapserver=ldap.test", "host all all all reject"
 FROM_DB2 = "hostssl all all 192.0.2.12/32 scram-sha-256"
 PLAN = Plan("batman", V4[:1], own_rules_first=True)
 CONFIG = Path("etc/patroni.yml")
@@ -64,17 +66,14 @@ def test_only_the_clusters_roles_come_first_also_from_the_other_site() -> None:
 )
 def test_the_pooler_keeps_the_roles_that_have_a_password_rule(last: str, admitted: list[str]) -> None:
     added = network_rules_before(last, [SHOP, EVERYBODY], replace(PLAN, pooler=Pooler()))[4:]
-    assert added == [f"hostssl {each} 192.0.2.1/32 scram-sha-256" for each in admitted]
+    assert added == [f"hostssl {each} 192.0.2.1/32 scram-sha-256 # for the pooler" for each in admitted]
     assert network_rules_before(last, [SHOP, EVERYBODY], PLAN)[4:] == []
 
 
 @pytest.mark.usefixtures("directory")
 @pytest.mark.parametrize("edited", [False, True])
 def test_an_existing_cluster_changes_its_order_only_on_request(edited: bool) -> None:
-    plan = json.loads((DIRECTORY / "plan.json").read_text())
-    del plan["own_rules_first"]
-    (DIRECTORY / "plan.json").write_text(json.dumps(plan))
-    run("renew")
+    as_written_by_1_6()
     record = install_files()
     if edited:
         CONFIG.write_text(CONFIG.read_text().replace(f"- {LDAP}\n", f"- {LDAP}\n  - {SHOP}\n"))
@@ -115,3 +114,78 @@ def test_a_release_that_would_misread_the_settings_refuses_the_bundle(
     (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": section}))
     run("continue")
     assert read("db1").format == expected
+
+
+def added_for_pooler(*own: str) -> list[str]:
+    """Return the rules that a pooler adds ahead of the last rule, without their type and address."""
+    rules = network_rules_before(own[-1], list(own[:-1]), replace(PLAN, pooler=Pooler()))[2:]
+    return [" ".join(rule.split()[n] for n in (1, 2, 4)) for rule in rules if rule not in own]
+
+
+@pytest.mark.parametrize(
+    ("own", "expected"),
+    [
+        (["host all all 127.0.0.1/32 md5", "host all all ::1/128 md5", "host all all localhost md5", REJECT], []),
+        ([OFFICE_LDAP, EVERYBODY, REJECT], ["all +staff reject", "all all scram-sha-256"]),
+        (["host hr all 10.0.0.0/8 reject", EVERYBODY, REJECT], ["hr all reject", "all all scram-sha-256"]),
+        (["host all all 10.2.9.0/24 reject", EVERYBODY, REJECT], ["all all scram-sha-256"]),
+        (["host all all 2001:db8::/32 reject", EVERYBODY, REJECT], ["all all scram-sha-256"]),
+        ([EVERYBODY, OFFICE_LDAP, REJECT], ["all all scram-sha-256"]),
+        ([EVERYBODY, "host replication all all reject"], []),
+        ([SHOP, EVERYBODY, "host hr all all reject"], ["hr all scram-sha-256"]),
+        ([SHOP, EVERYBODY, "host all shop,bob all reject"], ["shop shop scram-sha-256"]),
+        ([SHOP, "host all shop all ldap ldapserver=ldap.test"], []),
+        (
+            [OFFICE_LDAP, "host all bob 10.2.0.0/16 md5", "host all bob all reject"],
+            ["all +staff reject", "all bob scram-sha-256"],
+        ),
+    ],
+)
+def test_the_rules_for_the_pooler_admit_only_what_the_operators_rules_admit(
+    own: list[str], expected: list[str]
+) -> None:
+    assert added_for_pooler(*own) == expected
+
+
+def as_written_by_1_6() -> None:
+    plan = json.loads((DIRECTORY / "plan.json").read_text())
+    del plan["own_rules_first"]
+    (DIRECTORY / "plan.json").write_text(json.dumps(plan))
+    run("renew")
+
+
+@pytest.mark.usefixtures("directory")
+def test_a_members_own_rule_stays_ahead_of_the_settings_when_the_order_changes() -> None:
+    as_written_by_1_6()
+    record = install_files()
+    CONFIG.write_text(CONFIG.read_text().replace(f"- {LDAP}\n", f"- {REJECT}\n  - {LDAP}\n"))
+    run("enforce-hba")
+    install_files(before=record)
+    own_roles = "hostssl all postgres,replicator,rewind_user 192.0.2.13/32 scram-sha-256"
+    expected = [own_roles, REJECT, LDAP, FROM_DB2]
+    assert [rule for rule in installed_rules() if rule in expected] == expected
+
+
+@pytest.mark.usefixtures("directory")
+def test_a_member_does_not_return_to_the_former_order_unless_forced() -> None:
+    record = install_files()
+    as_written_by_1_6()
+    with pytest.raises(SetupError, match="setup enforce-hba"):
+        checks._check_rule_order(record, read("db1"), force=False)
+    checks._check_rule_order(record, read("db1"), force=True)
+    checks._check_rule_order(replace(record, plan=read("db1").plan), read("db1"), force=False)
+    run("enforce-hba")
+    checks._check_rule_order(record, read("db1"), force=False)
+
+
+@pytest.mark.usefixtures("directory")
+def test_a_member_with_a_rule_of_its_own_admits_the_pooler_only_while_there_is_one() -> None:
+    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": {"pg_hba": [EVERYBODY, REJECT]}}))
+    run("continue")
+    record = install_files()
+    CONFIG.write_text(CONFIG.read_text().replace(f"- {EVERYBODY}\n", f"- {EVERYBODY}\n  - {SHOP}\n"))
+    for command, admitted in (("set-pooler", True), ("remove-pooler", False)):
+        run(command)
+        record = install_files(before=record)
+        rules = installed_rules()
+        assert any(rule.startswith(FROM_DB2) for rule in rules[: rules.index(REJECT)]) == admitted
