@@ -68,6 +68,14 @@ def _awaits_commits(facts: Facts) -> str:
     return _standbys(facts) if facts.dynamic.primary_return_timeout != 0 else ""
 
 
+def _fails_over_at_once(facts: Facts) -> str:
+    return _because(_standbys(facts) and facts.dynamic.primary_start_timeout == 0, "primary_start_timeout is 0")
+
+
+def _awaits_recovery(facts: Facts) -> str:
+    return "" if _synchronous(facts) or facts.dynamic.primary_start_timeout == 0 else _standbys(facts)
+
+
 def _synchronous(facts: Facts) -> str:
     return _because(facts.dynamic.synchronous_mode != "off", "a synchronous mode is on")
 
@@ -264,6 +272,16 @@ DIFFERENCES = (
         "all servers have restarted",
         "A promotion waits for a limited time for a member that may have more WAL.",
         _standbys,
+    ),
+    Difference(
+        "finds its own leader lock",
+        "A starting daemon that still holds the leader lock starts a cleanly stopped server instead of failing over.",
+        _fails_over_at_once,
+    ),
+    Difference(
+        "resumed after its primary has crashed",
+        "After a pause, a standby waits for a limited time for the crash recovery of the former primary.",
+        _awaits_recovery,
     ),
     Difference(
         "empty or older than what a member has seen",

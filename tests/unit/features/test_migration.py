@@ -139,6 +139,8 @@ def test_the_remedy_for_a_file_that_describes_no_member_names_the_variables() ->
         ("holds the leader lock but cannot write", facts(), facts({"unable_primary": {"mode": "off"}})),
         ("daemon is killed or frozen", facts(), facts(config={"watchdog": {"mode": False}})),
         ("lacks some of the primary's commits", facts(), facts({"primary_return_timeout": 0})),
+        ("finds its own leader lock", facts({"primary_start_timeout": 0}), facts()),
+        ("resumed after its primary has crashed", facts(), facts(STRICT)),
         ("synchronous standby stops answering", facts(STRICT), facts()),
         ("still streams from the former primary", facts({"synchronous_mode": "quorum"}), facts(STRICT)),
         ("does not list that standby", facts({"failsafe_mode": True}), facts()),
