@@ -34,6 +34,20 @@ def test_the_standby_waits_for_the_recovery_of_the_primary(fault):
     assert until_led(world, 90) is primary
 
 
+def test_a_primary_whose_recovery_fails_is_not_promoted():
+    """A server that cannot write its checkpoint still starts as a standby, and has the most WAL."""
+    world, primary, standby = resumed_after(reboot)
+
+    def fail():
+        primary.server.data.control = "shutting down"
+        attempts.append(primary.name)
+        return False
+
+    attempts, primary.server.crash_recovery = [], fail
+    assert until_led(world, 15) is standby
+    assert attempts
+
+
 def test_a_primary_whose_machine_is_down_is_not_awaited():
     world, _, standby = resumed_after(lambda node: node.power_off())
     assert until_led(world, 15) is standby

@@ -143,7 +143,19 @@ def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[
             recovery_memory.CRASH_RECOVERY_TRIED,
             Begin(CRASH_RECOVERY, RecoverCrash()),
         )
+    if _recovery_failed_after_pause(obs, state):
+        # The server might still start as a standby and win the election. Counting two failures delays that start.
+        text = "Crash recovery has failed, so the data may be damaged. The standbys need not wait for this member"
+        failed = SetState(PgState.START_FAILED), recovery_memory.start_failed(2)
+        return done("failed to start postgres", *failed, reasons=(Reason(Code.START, text, warning=True),))
     return _start_as_standby(obs, timeout, leads)
+
+
+def _recovery_failed_after_pause(obs: Observation, state: str) -> bool:
+    """Return True if the standbys may be waiting for a crash recovery that has failed; see `missing_peers`."""
+    memory = obs.memory.recovery
+    unfinished = memory.crash_recovery_done and state in ("in crash recovery", "shutting down")
+    return unfinished and obs.memory.election.free_after_pause and not memory.failed_starts
 
 
 def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> Decision:
