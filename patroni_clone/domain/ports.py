@@ -323,7 +323,9 @@ class Server(Protocol):
         ...
 
     def archive_complete_segments(self) -> None:
-        """Long. Archive what a killed primary has left for its archiver, because a standby would not do so."""
+        """Long. Archive what a killed primary has left for its archiver, because a standby would remove it.
+
+        What the archive refuses is saved beside the data directory."""
         ...
 
     def archive_shutdown_checkpoint(self) -> bool:

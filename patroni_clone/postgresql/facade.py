@@ -428,6 +428,8 @@ class Postgresql:
 
     def archive_complete_segments(self) -> None:
         archive.archive_ready_segments(self.settings, self.runtime.commands)
+        if not self.runtime.commands.cancelled and (problem := archive.keep_unarchived(self.settings)):
+            logger.error("%s. The archive may have a gap. Fix archive_command, and then take a new backup", problem)
 
     def archive_shutdown_checkpoint(self) -> bool:
         if self.runtime.commands.cancelled:

@@ -384,7 +384,7 @@ DIFFERENCES = (
     Difference(
         "left WAL unarchived",
         "WAL that the former primary has left unarchived is archived after a failover. If that fails, the daemon "
-        "tries to save it before a rewind.",
+        "tries to save it before that member rejoins.",
         _archives,
     ),
     Difference("connection is dead", "A dead replication connection is replaced before PostgreSQL's timeouts expire."),

@@ -18,7 +18,7 @@ from .sidecar_notes import Note, noted_place
 _WITHOUT_EXPIRY = {
     ".before-recovery-*": "it may have commits that were lost when the cluster was recovered",
     ".failed": "a bootstrap, a clone or its removal has failed",
-    ".unarchived": "this WAL had not been archived when the member was rewound",
+    ".unarchived": "this WAL had not been archived when the member became a standby",
     ".upgrade-logs-*": "it has the logs of a failed pg_upgrade",
 }
 

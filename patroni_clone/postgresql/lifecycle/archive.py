@@ -296,7 +296,7 @@ def _missing_bytes(directory: str, path: str, segments: list[str]) -> int:
 
 
 def keep_unarchived(settings: PgSettings, reserve: int = 0) -> str:
-    """Copy the unarchived segments to `<data_dir>.unarchived`, because pg_rewind removes them.
+    """Copy the unarchived segments to `<data_dir>.unarchived`, because pg_rewind and a standby remove them.
 
     Return an error message, or ''. The copies must leave `reserve` bytes free, and are removed after an error. If they
     filled the disk, neither a rewind nor the server could start.
@@ -330,7 +330,7 @@ def keep_unarchived(settings: PgSettings, reserve: int = 0) -> str:
             f"saved in {location}: {error.strerror or error}"
         )
     logger.warning(
-        "archive_command has not archived %d WAL segments (%s ...), which pg_rewind would remove. They were saved in "
+        "archive_command has not archived %d WAL segments (%s ...), which a standby does not keep. They were saved in "
         "%s. Copy them to the archive when it works again, then remove that directory",
         *(len(segments), segments[0], location),
     )
