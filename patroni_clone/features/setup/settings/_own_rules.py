@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
 from ....domain.values import lookup
@@ -50,8 +50,9 @@ class _Rule(NamedTuple):
 def _parse(line: object) -> _Rule | None:
     """Return the fields of a rule that can match a TLS connection."""
     words = fields(str(line))
-    if len(words) > 5 and is_ip(words[3]):
-        words[3:5] = ["/".join(words[3:5])]
+    if len(words) > 5 and is_ip(words[3]) and is_ip(words[4]):
+        mask = ip_address(words[4])  # Python reads an IPv6 mask only as a length.
+        words[3:5] = [f"{words[3]}/{mask if mask.version == 4 else int(mask).bit_count()}"]
     if len(words) < 5 or words[0] not in ("host", "hostssl", "hostnogssenc"):
         return None
     return _Rule(words[1], words[2], words[3], words[4], by_password=words[4] in _PASSWORD_METHODS and len(words) == 5)
@@ -75,8 +76,8 @@ def _with_pooler(own: Sequence[Any], plan: Plan) -> list[Any]:
             if not rule.by_password and rule.may_match_a_member(plan):
                 # The comment keeps these rules distinct from the general ones, which a merge would leave in place.
                 result += [
-                    f"hostssl {databases} {each.users} {address} {method} # for the pooler"
-                    for each, method in _repeated_before(rule, earlier)
+                    f"hostssl {databases} {each.users} {address} {each.method} # for the pooler"
+                    for each in _repeated_before(rule, earlier)
                     if (databases := _common_databases(each, rule))
                     for address in configuration.member_addresses(plan)
                 ]
@@ -85,26 +86,28 @@ def _with_pooler(own: Sequence[Any], plan: Plan) -> list[Any]:
     return result
 
 
-def _repeated_before(refusal: _Rule, earlier: Sequence[_Rule]) -> list[tuple[_Rule, str]]:
-    """Return the rules that must precede `refusal` for the members' addresses, each with its method there.
+def _repeated_before(refusal: _Rule, earlier: Sequence[_Rule]) -> list[_Rule]:
+    """Return the rules that must precede `refusal` for the members' addresses, in the operator's order.
+
+    The exceptions that precede a password rule for its network remain exceptions."""
+    copies: list[_Rule] = []
+    for rule in reversed(earlier):
+        if not rule.by_password:
+            if any(later.by_password and rule.covers_network_of(later) for later in copies):
+                copies.insert(0, rule._replace(method="reject"))
+        elif not rule.is_loopback and (users := _exempted_roles(rule, refusal)):  # No pooler is on loopback.
+            copies.insert(0, rule._replace(users=users, method="scram-sha-256"))
+    return copies
+
+
+def _exempted_roles(rule: _Rule, refusal: _Rule) -> str:
+    """Return the field for the roles that the password rule `rule` exempts from `refusal`.
 
     A rule that admits all roles overrides only a `reject`, because it would otherwise exempt every role from a method
-    such as LDAP. The exceptions that precede a password rule for its network remain exceptions."""
-
-    def is_overridden_by(rule: _Rule) -> bool:
-        if refusal.method == "reject":
-            return refusal.is_for_all_roles or set(_names(rule.users)) <= set(_names(refusal.users))
-        return refusal.is_for_all_roles and not rule.is_for_all_roles
-
-    # The pooler does not listen on the loopback interface.
-    admitting = [rule for rule in earlier if rule.by_password and not rule.is_loopback and is_overridden_by(rule)]
-    exceptions = [
-        rule
-        for number, rule in enumerate(earlier)
-        if refusal.method == "reject" and not rule.by_password
-        if any(rule.covers_network_of(later) for later in earlier[number:] if later in admitting)
-    ]
-    return [*((rule, "reject") for rule in exceptions), *((rule, "scram-sha-256") for rule in admitting)]
+    such as LDAP."""
+    if refusal.method != "reject":
+        return rule.users if refusal.is_for_all_roles and not rule.is_for_all_roles else ""
+    return ",".join(name for name in _names(rule.users) if refusal.is_for_all_roles or name in _names(refusal.users))
 
 
 def _common_databases(first: _Rule, second: _Rule) -> str:

@@ -135,6 +135,20 @@ def added_for_pooler(*own: str) -> list[str]:
         ([SHOP, EVERYBODY, "host hr all all reject"], ["hr all scram-sha-256"]),
         ([SHOP, EVERYBODY, "host all shop,bob all reject"], ["shop shop scram-sha-256"]),
         ([SHOP, "host all shop all ldap ldapserver=ldap.test"], []),
+        (["host all all ::1 ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff trust", REJECT], []),
+        (
+            ["host hr all 2001:db8:: ffff:ffff:: reject", "host all all 2001:db8::/48 md5", REJECT],
+            ["hr all reject", "all all scram-sha-256"],
+        ),
+        (
+            ["host hr all 10.1.0.0/16 reject", "host all shop 10.1.0.0/16 md5", "hostssl all all all cert"],
+            ["hr all reject", "all shop scram-sha-256"],
+        ),
+        (
+            [SHOP, "host shop all 10.0.0.0/8 reject", EVERYBODY, REJECT],
+            ["shop shop scram-sha-256", "shop all reject", "all all scram-sha-256"],
+        ),
+        (["host all shop,bob 10.1.0.0/16 md5", "host all bob,eve all reject"], ["all bob scram-sha-256"]),
         (
             [OFFICE_LDAP, "host all bob 10.2.0.0/16 md5", "host all bob all reject"],
             ["all +staff reject", "all bob scram-sha-256"],
