@@ -11,8 +11,9 @@ import pytest
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.postgresql.server.controldata import settings_stamp
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, programs_in, standby
-from tests.support.versions import BINARIES, chosen
+from tests.support.versions import BINARIES, OLDER, chosen
 
+PROGRAMS = {**BINARIES, **OLDER}
 MINIMUM = "SELECT min_recovery_end_lsn FROM pg_control_recovery()"
 
 
@@ -22,10 +23,10 @@ def write_and_replay(leader: Member, member: Member, table: str) -> None:
     eventually(lambda: (seen := member.server.observe()).receiving and seen.replay_lsn >= position)
 
 
-@pytest.mark.parametrize("version", chosen())
+@pytest.mark.parametrize("version", chosen(*BINARIES, "12", "13", "14"))  # pg_checksums can disable from 12 on
 def test_rewind_support_follows_the_settings_and_not_the_recovery_point(tmp_path: Path, version: str) -> None:
     runs, tool = tmp_path / "runs", tmp_path / "pg_controldata"
-    with programs_in(BINARIES[version]), primary(member_config(tmp_path), NO_SLOTS, start=False) as leader:
+    with programs_in(PROGRAMS[version]), primary(member_config(tmp_path), NO_SLOTS, start=False) as leader:
         tool.write_text(f'#!/bin/sh\necho run >> {runs}\nexec {os.path.join(bin_dir(), "pg_controldata")} "$@"\n')
         tool.chmod(0o755)
         data_dir = leader.settings.data_dir
