@@ -37,9 +37,10 @@ def test_machine_failure_is_measured_at_every_client(tmp_path: Path) -> None:
 
 def test_alternating_rounds_measure_an_application_on_new_clusters(tmp_path: Path) -> None:
     events = "application", "application-equal-timers"
-    results, _ = bench(tmp_path, *events, "--alternate", "--rounds=2", "--settle=1", "--seconds=2")
+    results, _ = bench(tmp_path, *events, "--alternate", "--rounds=2", "--settle=6", "--seconds=2")
     assert [(each["round"], each["event"]) for each in results] == [(n, name) for n in (1, 2) for name in events]
     assert results[0]["logs"] == results[1]["logs"] != results[2]["logs"]
+    assert results[1]["took"] >= 6 + 2 + 3  # The new timers have made the daemons repeat all their probes.
     for figures in (each["figures"] for each in results):
         assert figures["CPU time of the primary's daemon and its children, ms/s"] > 0
         assert 0 < figures["median latency, ms"] <= figures["99th percentile of the latency, ms"]

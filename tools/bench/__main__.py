@@ -86,7 +86,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--wal", type=int, default=0, metavar="MB", help="continue each load until it has written this much WAL")
     add("--short-load", type=float, help="seconds of load before the other events (default: as --load)")
     add("--seconds", type=float, default=60, help="duration of a harmless fault or a measurement (default 60)")
-    add("--settle", type=float, default=90, help="seconds of load before a new cluster is measured (default 90)")
+    add("--settle", type=float, default=90, help="seconds of load before each application round (default 90)")
     add("--extra-databases", type=int, default=0, metavar="N", help="further databases for application (default 0)")
     add("--extra-tables", type=int, default=0, metavar="N", help="empty tables in all of them together (default 0)")
     add("--limit", type=float, default=120, help="seconds after which an outage is recorded as inf (default 120)")

@@ -95,7 +95,7 @@ class Cluster(BridgedCluster):
             for machine in self.members:
                 machine.launcher = [*machine.launcher, *foreign_launcher(self.daemon[0])]
         self.mode, self.failover_time, self.timers = "async", 0, BOOTSTRAP_TIMERS
-        self.parameters, self.has_settled = PARAMETERS, False
+        self.parameters = PARAMETERS
 
     def bootstrap(self, scale: int, files: int = 0) -> None:
         """Start the members. The standbys are cloned after pgbench has created its tables, which is quicker."""

@@ -89,10 +89,9 @@ def _cpu_time(members: dict[str, Machine], seconds: float) -> tuple[Figures, flo
 
 
 def _settle(cluster: Cluster, primary: Machine) -> None:
-    """Let the daemons of a new cluster finish their first probes under the load."""
-    if not cluster.has_settled and (seconds := round(cluster.options.settle)):
+    """Let the probes that follow a start or a change of the configuration finish under the load."""
+    if seconds := round(cluster.options.settle):
         run(*pgbench(primary, *_WRITES, _RATE, "-T", seconds))
-    cluster.has_settled = True
 
 
 def _at_fixed_rate(cluster: Cluster, primary: Machine) -> Figures:
