@@ -303,6 +303,7 @@ def _release(procedure: StepDown, state: LoopState, task: CriticalTask, status: 
     _record_step_down(state, procedure.why, status.optime if status else 0)
     wait_for_leader(state)
     if procedure.way == "read-only":
+        state.parts.server.archive_complete_segments()  # A failing archive may have filled the disk.
         return start_after_demotion(StartAfterDemotion(), state, task)
     return True  # the loop starts it as soon as its disk responds
 

@@ -190,6 +190,19 @@ def test_a_leader_that_stays_because_no_other_member_gets_the_lock_reports_no_st
     assert first.server.alive
 
 
+def test_a_leader_with_a_full_disk_archives_its_wal_before_it_follows(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failing archive often fills the disk, and a standby removes the segments that wait for the archiver."""
+    world = World(1)
+    leader = led(world, watchdog=True)
+    server, alive = leader.server, list[bool]()
+    monkeypatch.setattr(server, "archive_complete_segments", lambda: alive.append(server.alive))
+    leader.disk.becomes("full")
+    server.crash()
+    assert until_led(world, 120, but=leader) is not None
+    world.run(30.0)
+    assert alive == [False]
+
+
 @pytest.mark.seeds(4)
 def test_a_switchover_loses_nothing_when_the_leader_has_crashed_on_a_full_disk(seed: int) -> None:
     """The operator requests a switchover while the server is starting."""
