@@ -167,6 +167,8 @@ def upgrade(run: Run) -> Iterator[None]:
 
 def upgrade_with_copy(run: Run) -> Iterator[None]:
     """The condition begins after the upgrade, when one standby has the data twice. A new table needs that space."""
+    # Otherwise the copy would consist mostly of WAL and the ballast file, whose sizes depend on timing.
+    run.cluster.sql(run.primary, "CREATE TABLE copied AS SELECT generate_series(1, 1600000)")
     list(upgrade(run))
     run.cluster.settle()
 
