@@ -303,8 +303,6 @@ class ServerSnapshot(Struct, frozen=True):
     """`recovery_min_apply_delay` is set."""
     replay_rate: int = 0
     """The bytes per second that the standby replayed when it last had a backlog; 0 if unknown."""
-    archiving_pending: bool = False
-    """This primary has crashed recently, and has WAL segments that wait for the archiver."""
 
     @property
     def recovery_seconds(self) -> float | None:

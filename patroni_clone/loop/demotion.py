@@ -71,7 +71,8 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
             return True
         if not (crashed and _is_replaceable(state)):
             return _cancel_switchover(state, task)
-    return switchover.follow(task)
+    # A server that has just crashed may have had no archiver, and a failing archive may have filled the disk.
+    return switchover.follow(task, archive=procedure.for_good)
 
 
 def _name_candidate(state: LoopState, request: Failover, candidate: str) -> Failover:

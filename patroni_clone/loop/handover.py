@@ -343,13 +343,17 @@ class HandOver:
             return False
         return self._policy.resume == "always" or held_by_pause(self._state)
 
-    def follow(self, task: CriticalTask) -> bool:
-        """Release the lock if that has not happened yet, and start the server as a standby of the next leader."""
+    def follow(self, task: CriticalTask, *, archive: bool = False) -> bool:
+        """Release the lock if that has not happened yet, and start the server as a standby of the next leader.
+
+        With `archive`, the WAL that the archiver has left is archived first, because a standby would remove it."""
         state = self._state
         self._parts.server.set_role(Role.DEMOTED)
         if not state.lease.released:
             state.lease.release(state.stopped_at(self.lsns) if self.lsns else None)
         wait_for_leader(state)
+        if archive:
+            self._parts.server.archive_complete_segments()
         return start_after_demotion(StartAfterDemotion(), state, task)
 
 

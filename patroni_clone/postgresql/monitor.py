@@ -155,8 +155,6 @@ class Monitor:
             snapshot = replace(snapshot, control=self.control_data())  # It shows whether this is a crash recovery.
         if snapshot.control is not None and snapshot.role is Role.PRIMARY and not self.runtime.disk_silent():
             snapshot = crashed_primary.examine(snapshot, self.runtime.settings)
-        if snapshot.role is Role.PRIMARY and crashed_primary.archiving_pending(self.runtime):
-            snapshot = replace(snapshot, archiving_pending=True)
         if not self._acting:
             self._warn_if_down(snapshot)
         if self._acting or not snapshot.postmaster_alive:

@@ -468,7 +468,8 @@ class GracefulDemote(Procedure, frozen=True):
 
     * `may_lose`: release the lock even if no candidate has all WAL, as a failover may. Otherwise the server is started
       as the primary again in that case.
-    * `for_good`: do not start the server again if it crashes during the shutdown.
+    * `for_good`: the server has a fault. Do not start it again if it crashes during the shutdown, and archive its
+      remaining WAL before it follows.
     """
 
     candidate: str | None

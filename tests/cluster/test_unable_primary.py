@@ -164,23 +164,49 @@ def test_a_logger_that_hangs_and_then_a_statement_that_crashes_each_leader() -> 
             assert third is not first, "it gave way a short time ago"
 
 
-def test_a_crashing_primary_of_two_strict_members_steps_down_only_after_archiving(tmp_path: Path) -> None:
-    """The successor's commits would wait for this member, which archives its WAL before it rejoins."""
-    command = f"until [ -e {tmp_path}/open ]; do sleep 0.1; done; touch {tmp_path}/%f"
-    archiving = {"archive_mode": "on", "archive_command": command}
-    settings = {"unable_primary": {"crashes": 1}, "postgresql": {"parameters": archiving}}
+def archiving_with(command: str) -> dict[str, Any]:
+    """Return settings with this archive_command, under which one crash makes the primary unhealthy."""
+    parameters = {"archive_mode": "on", "archive_command": command}
+    return {"unable_primary": {"crashes": 1}, "postgresql": {"parameters": parameters}}
+
+
+def test_a_crashing_primary_of_two_strict_members_stays_until_a_switchover(tmp_path: Path) -> None:
+    """The successor's commits would wait for this member, whose shutdown would wait for the archive."""
+    hang = tmp_path / "hang"
+    settings = archiving_with(f"while [ -e {hang} ]; do sleep 0.1; done")
     with setup_cluster(etcd=True, plain=True, count=2, replication="quorum-strict", dynamic=settings) as cluster:
         first = cluster.bootstrap()
         with cluster.writing() as writer:
-            segment = cluster.value(first, "SELECT pg_walfile_name(pg_switch_wal())")
-            cluster.wait((first.data_dir / f"pg_wal/archive_status/{segment}.ready").exists, 60, "a backlog")
+            cluster.wait(lambda: not any(first.data_dir.glob("pg_wal/archive_status/*.ready")), 60, "no backlog")
+            hang.touch()
             crash(cluster, first)
-            text = "commits would wait until this member has archived its WAL"
+            text = "commits would wait until this member has rejoined"
             cluster.wait(lambda: text in cluster.stored(f"members/{first.name}").value, 30, text)
             cluster.until_written(writer)
-            assert cluster.leader() is first
-            (tmp_path / "open").touch()
+            assert cluster.settle() is first
+            hang.unlink()
+            cluster.ctl("switchover", "--force")
             taken_over(cluster, writer, first)
+
+
+def test_a_clean_step_down_leaves_no_gap_in_the_archive(tmp_path: Path) -> None:
+    """After a crash, PostgreSQL may have no archiver for 10 seconds. Here the command fails while the server runs."""
+    broken = tmp_path / "broken"
+    settings = archiving_with(f"! {{ test -e {broken} && test -e postmaster.pid; }} && touch {tmp_path}/%f")
+    settings["unable_primary"]["mode"] = "watch"
+    with setup_cluster(etcd=True, plain=True, replication="quorum-strict", dynamic=settings) as cluster:
+        first = cluster.bootstrap()
+        with cluster.writing() as writer:
+            crash(cluster, first)
+            cluster.until_logged(first, "cannot serve")
+            cluster.until_written(writer)
+            assert cluster.settle() is first
+            broken.touch()
+            segment = cluster.value(first, "SELECT pg_walfile_name(pg_current_wal_lsn())")
+            cluster.ctl("edit-config", "--force", "-s", "unable_primary.mode=on")
+            taken_over(cluster, writer, first)
+        cluster.settle()
+        assert "Demoting self (graceful)" in first.log_text()
         assert (tmp_path / segment).exists()
 
 

@@ -229,8 +229,8 @@ def _check_successor(obs: Observation, health: Health, method: str) -> Verdict:
     No member qualifies while the server may still recover and a failover could lose a replication slot."""
     if _may_recover(obs, health) and (slots := slot_copies.at_risk(obs, candidates(obs))):
         return Verdict(False, (Reason(Code.ABLE, f"a failover could lose the replication slot {slots[0]}"),))
-    if health.trouble is Fault.CRASHES and _commits_would_wait_for_archive(obs):
-        return Verdict(False, (Reason(Code.ABLE, "commits would wait until this member has archived its WAL"),))
+    if health.trouble is Fault.CRASHES and _commits_would_wait_for_rejoin(obs):
+        return Verdict(False, (Reason(Code.ABLE, "commits would wait until this member has rejoined"),))
     check = partial(
         check_candidates,
         obs,
@@ -247,13 +247,14 @@ def _check_successor(obs: Observation, health: Health, method: str) -> Verdict:
     return caught_up if caught_up.ok else verdict
 
 
-def _commits_would_wait_for_archive(obs: Observation) -> bool:
-    """Return True if the successor would need this member as its synchronous standby, and this member has WAL to
-    archive before it can rejoin."""
+def _commits_would_wait_for_rejoin(obs: Observation) -> bool:
+    """Return True if the successor would need this member as its synchronous standby.
+
+    This member archives its WAL before it rejoins, which can take much longer than a crash recovery."""
     strict = obs.dynamic.synchronous_mode != "off" and obs.dynamic.synchronous_mode_strict
     others = (member for member in obs.cluster.members if member.name != obs.name and member.running)
     standbys = sum(not (member.tags.nosync or member.tags.nostream) for member in others)
-    return strict and standbys == 1 and obs.server.archiving_pending
+    return strict and standbys == 1
 
 
 def _may_recover(obs: Observation, health: Health) -> bool:
