@@ -309,7 +309,7 @@ def blamed_for_recent_crashes(world: World, text: str) -> bool:
     dynamic = settings(world)
     since = world.kernel.now - dynamic.unable_within - report_lag(world) - 2 * world.ttl
     return any(
-        f"{name} cannot write: {CRASH_LOOP}" in text
+        any(f"{name} {verb} write: {CRASH_LOOP}" in text for verb in ("cannot", "may be unable to"))
         and sum(at > since for at in node.disk.crashed_at) >= dynamic.unable_crashes
         for name, node in world.nodes.items()
     )

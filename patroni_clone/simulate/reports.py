@@ -236,7 +236,6 @@ class Auditor:
             true = not works or self._confirmation_lags() or excuses.state_lags(world, now - changed)
             if (leader := leader_of(world)) is not None and leader.dcs is not None:
                 true = true or excuses.slow_dcs_lags(world, now - changed, prompt=leader.dcs.prompt)
-            true = true or excuses.blamed_for_recent_crashes(world, report.reason)
             self._count("cannot write", "" if true else f"false alarm: commits return, but: {report.reason}")
 
     def _check_incidents(self, node: Node, obs: Observation, decision: Decision) -> None:

@@ -184,6 +184,9 @@ def test_a_crashing_primary_of_two_strict_members_stays_until_a_switchover(tmp_p
             cluster.wait(lambda: text in cluster.stored(f"members/{first.name}").value, 30, text)
             cluster.until_written(writer)
             assert cluster.settle() is first
+            report = cluster.ctl("explain", member=first)
+            assert "Clients cannot write" not in report
+            assert "the server crashes again and again" in report
             hang.unlink()
             cluster.ctl("switchover", "--force")
             taken_over(cluster, writer, first)

@@ -454,8 +454,11 @@ def _faults(facts: MemberFacts, leader: str | None) -> Iterator[CheckResult]:
         yield _START_FAILED(name, error=cause)
         return
     if fault := facts.reported.fault:
-        remedy = ""
-        if fault.no_room and name == leader:
+        remedy, finding = "", _UNABLE if fault.unable else _DOUBTFUL
+        if fault.why == CRASH_LOOP and name == leader and facts.reported.state == "running":
+            finding = _DOUBTFUL  # It accepts writes between the crashes.
+            remedy = f"{_READ_LOGS}. If its machine is at fault, run: patronictl switchover CLUSTER"
+        elif fault.no_room and name == leader:
             remedy = (
                 f"{_FREE_SPACE}. If that takes time, switch over to a standby that has space. Repairing a failed "
                 "archive frees no space until the server is a primary again, so also move eight unarchived segments to "
@@ -465,7 +468,7 @@ def _faults(facts: MemberFacts, leader: str | None) -> Iterator[CheckResult]:
             remedy = _DISK_REMEDY
         elif fault.probe in DISKS:
             remedy = f"Check its disk. {_FAULT_REMEDY}"
-        yield (_UNABLE if fault.unable else _DOUBTFUL)(name, fault=fault.why, remedy=remedy)
+        yield finding(name, fault=fault.why, remedy=remedy)
     crashes, stepped_down = facts.member.data.get("crashes"), facts.member.data.get("gave_way")
     if isinstance(crashes, list) and crashes:
         yield _CRASHES(name, times="once" if len(crashes) == 1 else f"{len(crashes)} times")
