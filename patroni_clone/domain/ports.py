@@ -322,10 +322,10 @@ class Server(Protocol):
         """Return True if this server, as a primary, archives its WAL with an archive_command."""
         ...
 
-    def archive_complete_segments(self) -> None:
-        """Long. Archive what a killed primary has left for its archiver, because a standby would remove it.
+    def archive_complete_segments(self, *, only_save: bool = False) -> None:
+        """Long. Archive what a stopped primary has left for its archiver, because a standby would remove it.
 
-        What the archive refuses is saved beside the data directory."""
+        What the archive refuses is saved beside the data directory. With `only_save`, the archive is not tried."""
         ...
 
     def archive_shutdown_checkpoint(self) -> bool:

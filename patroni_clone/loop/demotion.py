@@ -27,6 +27,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     lock even then. Return False if the server was left running because the DCS refuses writes."""
     policy = replace(handover.SWITCHOVER, resume="if paused") if procedure.may_lose else handover.SWITCHOVER
     request = original = candidates.requested(state.view)
+    fault = state.memory.faults.health.trouble if procedure.for_good else None
     switchover = handover.HandOver(
         state,
         policy,
@@ -71,8 +72,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
             return True
         if not (crashed and _is_replaceable(state)):
             return _cancel_switchover(state, task)
-    # A server that has just crashed may have had no archiver, and a failing archive may have filled the disk.
-    return switchover.follow(task, archive=procedure.for_good)
+    return switchover.follow(task, fault=fault)
 
 
 def _name_candidate(state: LoopState, request: Failover, candidate: str) -> Failover:

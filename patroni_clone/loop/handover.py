@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import Status
+from ..domain.health import Fault
 from ..domain.model import PgState, Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..domain.replay import CHECKPOINT_SECONDS, ReplayRefusal
@@ -343,17 +344,18 @@ class HandOver:
             return False
         return self._policy.resume == "always" or held_by_pause(self._state)
 
-    def follow(self, task: CriticalTask, *, archive: bool = False) -> bool:
+    def follow(self, task: CriticalTask, *, fault: Fault | None = None) -> bool:
         """Release the lock if that has not happened yet, and start the server as a standby of the next leader.
 
-        With `archive`, the WAL that the archiver has left is archived first, because a standby would remove it."""
+        After a `fault`, unarchived WAL is saved first, because a standby would remove it. Archiving is tried again only
+        after crashes, when the server may have had no archiver. Otherwise that would only delay the rejoin."""
         state = self._state
         self._parts.server.set_role(Role.DEMOTED)
         if not state.lease.released:
             state.lease.release(state.stopped_at(self.lsns) if self.lsns else None)
         wait_for_leader(state)
-        if archive:
-            self._parts.server.archive_complete_segments()
+        if fault is not None:
+            self._parts.server.archive_complete_segments(only_save=fault is not Fault.CRASHES)
         return start_after_demotion(StartAfterDemotion(), state, task)
 
 

@@ -426,8 +426,9 @@ class Postgresql:
     def archives_wal(self) -> bool:
         return archive.archives_wal(self.settings)
 
-    def archive_complete_segments(self) -> None:
-        archive.archive_ready_segments(self.settings, self.runtime.commands)
+    def archive_complete_segments(self, *, only_save: bool = False) -> None:
+        if not only_save:
+            archive.archive_ready_segments(self.settings, self.runtime.commands)
         if not self.runtime.commands.cancelled and (problem := archive.keep_unarchived(self.settings)):
             logger.error("%s. The archive may have a gap. Fix archive_command, and then take a new backup", problem)
 

@@ -468,8 +468,7 @@ class GracefulDemote(Procedure, frozen=True):
 
     * `may_lose`: release the lock even if no candidate has all WAL, as a failover may. Otherwise the server is started
       as the primary again in that case.
-    * `for_good`: the server has a fault. Do not start it again if it crashes during the shutdown, and archive its
-      remaining WAL before it follows.
+    * `for_good`: do not start the server again if it crashes during the shutdown.
     """
 
     candidate: str | None

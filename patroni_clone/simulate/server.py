@@ -180,7 +180,7 @@ class SimServer(SimProcess):
     def archives_wal(self) -> bool:
         return False
 
-    def archive_complete_segments(self) -> None:
+    def archive_complete_segments(self, *, only_save: bool = False) -> None:
         pass
 
     def archive_shutdown_checkpoint(self) -> bool:

@@ -220,14 +220,18 @@ def test_a_rewind_saves_unarchived_wal_if_it_fits_and_proceeds_in_any_case(
         assert one.query("SELECT n FROM t") == [(1,)]
 
 
-def test_a_primary_that_rejoins_without_a_rewind_saves_its_unarchived_wal(tmp_path: Path) -> None:
+@pytest.mark.parametrize("only_save", [False, True])
+def test_a_primary_that_rejoins_without_a_rewind_saves_its_unarchived_wal(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, only_save: bool
+) -> None:
     """Its first restartpoint as a standby would remove that WAL."""
     parameters = {"archive_mode": "on", "archive_command": "false"}
     with primary(member_config(tmp_path, parameters=parameters), NO_SLOTS) as one:
         one.query("CREATE TABLE unarchived ()")
         [(segment,)] = one.query("SELECT pg_walfile_name(pg_switch_wal())")
         one.server.stop(StopMode.IMMEDIATE)
-        one.server.archive_complete_segments()
+        one.server.archive_complete_segments(only_save=only_save)
+        assert ("archive_command failed" in caplog.text) is not only_save
         saved = Path(f"{one.settings.data_dir}.unarchived", segment)
         assert saved.read_bytes() == Path(one.settings.wal_dir, segment).read_bytes()
 
