@@ -32,6 +32,7 @@ ELSEWHERE = {
     "/usr/bin/python3 -m venv ": "the same",
     "runuser -u postgres -- /opt/patroni-clone/": "the same, in another directory",
     "pip install '.[": "what scripts/test does",
+    "pip install -e '.[dev]'": "prepares a developer's checkout, which a member does not have",
     "scripts/": "the first of them runs this test",
     "python -m tests.": "measures, or goes on for minutes",
     "python -m tools.": "the same",
