@@ -54,6 +54,10 @@ class Backups:
     def file_of(self, member: Member) -> Path:
         return self.cluster.where / f"{member.name}-pgbackrest" / "pgbackrest.conf"
 
+    @property
+    def version(self) -> str:
+        return subprocess.check_output([self.program, "version"], text=True).split()[1]
+
     def configure(self, member: Member, changes: Mapping[str, object] | None = None) -> None:
         """Write a member's file. The members run on one machine, so each needs its own locks and its own disks."""
         own = self.file_of(member).parent

@@ -67,7 +67,7 @@ def test_a_member_with_a_repository_of_its_own_is_refused(backups: Backups) -> N
 
 
 def test_a_repository_host_is_refused_if_pgbackrest_is_too_old(backups: Backups) -> None:
-    if subprocess.check_output([backups.program, "version"], text=True).split()[1] >= "2.55":
+    if backups.version >= "2.55":
         pytest.skip("this pgBackRest supports a repository host")
     standby = backups.cluster.replicas()[0]
     backups.configure(standby, {"repo1-host": "127.0.0.1", "cmd-ssh": "/bin/false"})

@@ -8,13 +8,16 @@ from tests.support.backup import Backups, backed_up_cluster
 
 pytestmark = pytest.mark.timeout(600)
 
+STOPS_AT_FIRST_ERROR = "2.59"
+"""From this version of pgBackRest on, a failed repository keeps further WAL from the others."""
+
 
 def labels(backups: Backups, number: int) -> list[str]:
     return [backup["label"] for backup in backups.backups() if backup["database"]["repo-key"] == number]
 
 
 @pytest.mark.ci
-def test_enable_prepares_a_second_repository_and_its_failure_leaves_the_first_one_in_use() -> None:
+def test_enable_prepares_a_second_repository_and_the_first_one_outlives_its_failure() -> None:
     with backed_up_cluster(count=1) as backups:
         cluster, leader = backups.cluster, backups.bootstrap()
         (second := cluster.where / "second").mkdir()
@@ -29,10 +32,15 @@ def test_enable_prepares_a_second_repository_and_its_failure_leaves_the_first_on
             cluster.sql(leader, "CREATE TABLE t (); SELECT pg_switch_wal()")
             cluster.wait(lambda: "failure" in backups.report(leader)["further"][0], 120, "the failure of repo2")
             assert "failure" not in backups.report(leader)
-            cluster.ctl("backup", "now", timeout=300)
             assert "repo2 has failed" in backups.refusal("status")
+            if backups.version >= STOPS_AT_FIRST_ERROR:
+                backups.configure(leader, {**options, "archive-timeout": 10})
+                assert "was not archived" in backups.refusal("backup", "now")
+                backups.configure(leader, {"archive-async": "y", "spool-path": cluster.where})
+            cluster.ctl("backup", "now", timeout=300)
         finally:
             second.chmod(0o700)
+        backups.configure(leader, options)
         assert (len(labels(backups, 1)), len(labels(backups, 2))) == (2, 1)
 
 
@@ -54,6 +62,10 @@ def test_the_schedule_includes_a_second_repository_only_after_enable_and_also_wh
         backups.directory.chmod(0)
         try:
             count = len(labels(backups, 2))
-            cluster.wait(lambda: len(labels(backups, 2)) >= count + 2, 300, "backups without the first repository")
+            if backups.version >= STOPS_AT_FIRST_ERROR:
+                cluster.wait(lambda: "failure" in backups.report(leader)["further"][0], 300, "an attempt in repo2")
+                count = len(labels(backups, 2))
+                backups.directory.chmod(0o700)
+            cluster.wait(lambda: len(labels(backups, 2)) >= count + 2, 300, "more backups in the second repository")
         finally:
             backups.directory.chmod(0o700)
