@@ -29,7 +29,8 @@ def test_enable_prepares_a_second_repository_and_the_first_one_outlives_its_fail
         second.chmod(0)
         try:
             assert "repo2: The repository cannot be read" in backups.refusal("backup", "enable")
-            cluster.sql(leader, "CREATE TABLE t (); SELECT pg_switch_wal()")
+            for number in range(8):  # pgBackRest pushes several segments at once, before it notices an error.
+                cluster.sql(leader, f"CREATE TABLE t{number} (); SELECT pg_switch_wal()")
             cluster.wait(lambda: "failure" in backups.report(leader)["further"][0], 120, "the failure of repo2")
             assert "failure" not in backups.report(leader)
             assert "repo2 has failed" in backups.refusal("status")
