@@ -22,6 +22,7 @@ def test_enable_prepares_a_second_repository_and_the_first_one_outlives_its_fail
         cluster, leader = backups.cluster, backups.bootstrap()
         (second := cluster.where / "second").mkdir()
         options = {"repo2-path": second, "repo2-bundle": "y", "archive-async": "y", "spool-path": cluster.where}
+        options["process-max"] = 2
         backups.configure(leader, options)
         assert "repo2" in cluster.ctl("backup", "enable", timeout=300)
         assert (len(labels(backups, 1)), len(labels(backups, 2))) == (1, 1)
