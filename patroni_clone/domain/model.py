@@ -303,6 +303,8 @@ class ServerSnapshot(Struct, frozen=True):
     """`recovery_min_apply_delay` is set."""
     replay_rate: int = 0
     """The bytes per second that the standby replayed when it last had a backlog; 0 if unknown."""
+    archiving: bool = False
+    """`archive_mode` was enabled when the server last answered."""
 
     @property
     def recovery_seconds(self) -> float | None:

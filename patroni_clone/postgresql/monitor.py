@@ -111,6 +111,7 @@ class Monitor:
         self._timeline_start: _TimelineStart | None = None
         self._version = 0
         self._redo_lsn = 0  # from the last observation
+        self._archiving = False  # from the last observation
         self._at_end = _Position()  # the WAL has no complete record after it
         self._replayed = _Position()  # from the last observation
         self._latest_timeline = _Timeline()  # the latest of which the server has had WAL
@@ -198,6 +199,7 @@ class Monitor:
                 self.runtime.set_positions(replace(self.runtime.positions, answered=False))
             return self._handle_query_error(error, deadline)
         self._logged_error, self._version, self._redo_lsn = "", row.server_version, int(row.redo)
+        self._archiving = row.archiving
         self.runtime.set_positions(row.positions())
         self.receiver = Receiver(*row.receiver_conninfo()) if row.in_recovery else None
         self._commit_settings.refresh(synchronous_primary=not row.in_recovery and bool(row.synchronous_standby_names))
@@ -378,6 +380,7 @@ class Monitor:
             progress=runtime.progress,
             unfinished=runtime.unfinished,
             local_committers=self._commit_settings.local_committers,
+            archiving=self._archiving,
         )
 
     def _system_identifier(self, pid: int) -> str:

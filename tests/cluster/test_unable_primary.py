@@ -192,6 +192,15 @@ def test_a_crashing_primary_of_two_strict_members_stays_until_a_switchover(tmp_p
             taken_over(cluster, writer, first)
 
 
+def test_a_crashing_primary_of_two_strict_members_steps_down_without_an_archive() -> None:
+    settings = {"unable_primary": {"crashes": 1}}
+    with setup_cluster(etcd=True, plain=True, count=2, replication="quorum-strict", dynamic=settings) as cluster:
+        first = cluster.bootstrap()
+        with cluster.writing() as writer:
+            crash(cluster, first)
+            taken_over(cluster, writer, first)
+
+
 def test_a_clean_step_down_leaves_no_gap_in_the_archive(tmp_path: Path) -> None:
     """After a crash, PostgreSQL may have no archiver for 10 seconds. Here the command fails while the server runs."""
     broken = tmp_path / "broken"

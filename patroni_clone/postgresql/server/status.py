@@ -158,6 +158,7 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
         "replayed_at": "pg_catalog.pg_last_xact_replay_timestamp()",  # A promoted server keeps the last value.
         "control_timeline": "(SELECT timeline_id FROM pg_catalog.pg_control_checkpoint())",
         "restore_command": restore,
+        "archiving": "pg_catalog.current_setting('archive_mode') <> 'off'",
         "receiver": f"CASE WHEN {recovery} THEN {_receiver(major)} END",
         "synchronous_commit": "pg_catalog.current_setting('synchronous_commit')",
         "synchronous_standby_names": "pg_catalog.current_setting('synchronous_standby_names')",
@@ -208,6 +209,7 @@ class StatusRow(Struct, frozen=True):
     redo: int = 0
     blocked: bool = False
     delayed: bool = False
+    archiving: bool = False
 
     def receiving(self) -> Mapping[str, Any]:
         """Return the row of the running walreceiver, which is empty if there is none."""

@@ -248,13 +248,13 @@ def _check_successor(obs: Observation, health: Health, method: str) -> Verdict:
 
 
 def _commits_would_wait_for_rejoin(obs: Observation) -> bool:
-    """Return True if the successor would need this member as its synchronous standby.
+    """Return True if this member archives WAL, and the successor would need it as its synchronous standby.
 
-    This member archives its WAL before it rejoins, which can take much longer than a crash recovery."""
+    The last WAL is archived before the rejoin, which can take much longer than a crash recovery."""
     strict = obs.dynamic.synchronous_mode != "off" and obs.dynamic.synchronous_mode_strict
     others = (member for member in obs.cluster.members if member.name != obs.name and member.running)
     standbys = sum(not (member.tags.nosync or member.tags.nostream) for member in others)
-    return strict and standbys == 1
+    return strict and standbys == 1 and obs.server.archiving
 
 
 def _may_recover(obs: Observation, health: Health) -> bool:

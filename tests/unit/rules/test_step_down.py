@@ -648,10 +648,15 @@ def test_a_leader_with_a_full_disk_rejects_a_switchover_without_a_successor() ->
     assert not steps(decision, Begin)
 
 
-@pytest.mark.parametrize(("strict", "count", "stays"), [(True, 2, True), (False, 2, False), (True, 3, False)])
-def test_a_crashing_primary_stays_if_commits_would_wait_for_its_rejoin(strict: bool, count: int, stays: bool) -> None:
+@pytest.mark.parametrize(
+    ("strict", "count", "archiving", "stays"),
+    [(True, 2, True, True), (False, 2, True, False), (True, 3, True, False), (True, 2, False, False)],
+)
+def test_a_crashing_primary_stays_if_commits_would_wait_for_its_rejoin(
+    strict: bool, count: int, archiving: bool, stays: bool
+) -> None:
     dynamic = {**ON, "synchronous_mode": True, "synchronous_mode_strict": strict}
-    obs = leader({}, server=down(), dynamic=dynamic)
+    obs = leader({}, server=replace(down(), archiving=archiving), dynamic=dynamic)
     obs = replace(
         obs,
         cluster=replace(obs.cluster, members=obs.cluster.members[:count], sync=SyncState("n1", ("n2",))),
