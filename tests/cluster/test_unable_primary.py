@@ -222,6 +222,26 @@ def test_a_clean_step_down_leaves_no_gap_in_the_archive(tmp_path: Path) -> None:
         assert (tmp_path / segment).exists()
 
 
+def test_a_clean_step_down_for_a_full_disk_saves_the_wal_without_trying_the_archive_again(tmp_path: Path) -> None:
+    """The command always fails, and records whether it was called while the server was down."""
+    retried = tmp_path / "retried"
+    settings = archiving_with(f"test -e postmaster.pid || touch {retried}; false") | SETTINGS
+    with cluster_on_own_disks(450, dynamic=settings, count=2) as (cluster, disks):
+        first = cluster.bootstrap()
+        disk = disks[first.name]
+        disk.inside("ln", "-s", str(tmp_path), f"{first.data_dir}.unarchived")
+        assert first.process
+        cluster.wait(Path(f"/proc/{first.process.pid}/root{first.data_dir}/pgsql_tmp.reserve").exists, 60, "a reserve")
+        with cluster.writing() as writer:
+            segment = cluster.value(first, "SELECT pg_walfile_name(pg_current_wal_lsn())")
+            disk.fill()
+            taken_over(cluster, writer, first)
+        cluster.until_logged(first, "They were saved in")
+        assert "Demoting self (graceful)" in first.log_text()
+        assert (tmp_path / segment).exists()
+        assert not retried.exists()
+
+
 @pytest.mark.skipif(not may_hang(), reason="a disk that hangs needs access to /dev/fuse")
 def test_a_volume_that_hangs() -> None:
     with cluster_on_own_disks(dynamic=SETTINGS) as (cluster, disks):
