@@ -98,7 +98,8 @@ def rewind(cluster: Cluster) -> None:
     cluster.application.await_commits()
     machine.boot()
     machine.wait_for(f"{cluster.psql()} -c 'SELECT status FROM pg_stat_wal_receiver' | grep streaming")
-    assert not cluster.sql(machine, "SELECT to_regclass('diverged')")
+    # The standby restarts once more when it has copied the logical slots.
+    assert not machine.wait_for(f"""{cluster.psql()} -c "SELECT to_regclass('diverged')" """)
     log = machine.journal("-b -u patroni | tac | sed '/^Start.* patroni.service/q'")
     assert "running pg_rewind" in log
     assert "replica has been created" not in log
