@@ -185,7 +185,9 @@ def test_a_crashing_primary_of_two_strict_members_stays_until_a_switchover(tmp_p
             cluster.until_written(writer)
             assert cluster.settle() is first
             report = cluster.ctl("explain", member=first)
-            assert "Clients cannot write" not in report
+            for untrue in ("Clients cannot write", "is unable to serve", "turn its machine off"):
+                assert untrue not in report
+            assert text in report
             assert "the server crashes again and again" in report
             hang.unlink()
             cluster.ctl("switchover", "--force")

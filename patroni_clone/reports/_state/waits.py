@@ -11,6 +11,7 @@ from datetime import datetime
 from msgspec import Struct
 
 from ...domain.cluster import Cluster, Member
+from ...domain.health import CRASH_LOOP
 from ...domain.inspection import Need
 from ...domain.model import PgState, Role
 from ...rules import changes
@@ -118,6 +119,8 @@ def _unhealthy_leader(now: Situation, wall: datetime) -> Wait | None:
     fault = now.status(leader.name).fault if leader else None
     if leader is None or fault is None or not fault.unable:
         return None
+    if fault.why == CRASH_LOOP and now.status(leader.name).state == "running":
+        return None  # It accepts writes between the crashes.
     outlook = str(leader.trouble.get("outlook") or "")
     if fault.no_room:
         return Wait("", f"Free disk space on {leader.name}. Follow {RUNBOOK.format('A disk is full')}")
@@ -125,7 +128,8 @@ def _unhealthy_leader(now: Situation, wall: datetime) -> Wait | None:
         return None
     give_up = " To accept the loss of any commits and replication slots that only it has, turn its machine off."
     return Wait(
-        f"it keeps the leader lock ({outlook})", f"Repair {leader.name}.{give_up * bool(successors(now, wall))}"
+        f"{leader.name} keeps the leader lock ({outlook})",
+        f"Repair {leader.name}.{give_up * bool(successors(now, wall))}",
     )
 
 

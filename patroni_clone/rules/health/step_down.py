@@ -547,7 +547,7 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
         return tuple(full_tablespaces)
     for_seconds = f" for {now - health.since:.0f} s" if health.since is not None else ""
     error = f" ({health.error})" if health.error else ""
-    verb = "is" if health.unable else "may be"
+    verb = "is" if health.unable and health.trouble is not Fault.CRASHES else "may be"
     lines = [*full_tablespaces, f"{status.name} {verb} unable to serve clients: {health.why}{for_seconds}{error}"]
     for probe, tried in status.vitals.tried.items():
         last_success = (

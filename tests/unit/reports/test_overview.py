@@ -459,6 +459,16 @@ def test_a_failed_start_is_reported_by_its_error_and_not_as_a_crash() -> None:
     assert "disk full" in seen(db3=replace(facts, status=status | {"unable": FULL})).reason
 
 
+@pytest.mark.parametrize(("why", "waits"), [(CRASH_LOOP, False), ("the data disk does not answer", True)])
+def test_only_a_primary_that_cannot_write_is_to_be_turned_off(why: str, waits: bool) -> None:
+    fault = {"why": why, "outlook": "a failover could lose the replication slot s"}
+    first, *others = view().members
+    cluster = replace(view(), members=(replace(first, data={**first.data, "unable": fault}), *others))
+    report = seen(cluster, db1=primary(unable=fault), db3=DEAD)
+    assert ("db1 keeps the leader lock" in report.reason) == waits
+    assert ("turn its machine off" in report.advice) == waits
+
+
 @pytest.mark.parametrize(("seconds", "cause"), [(2, "does not stream"), (12, "restore_command for 12 s")])
 def test_a_hung_restore_command_is_the_cause_of_a_detached_standby(seconds: int, cause: str) -> None:
     [problem] = seen(db3=inspected(DETACHED | {"timeline": 7}, restore_command_seconds=seconds)).causes
