@@ -159,6 +159,8 @@ def writes_now(now: Situation) -> Answer:
     if primary is None:
         seen = [member for member in members if member.state not in _UNSEEN]
         hidden = len(seen) < len(members) and (not seen or any(m.replication_state == "streaming" for m in seen))
+        if now.leader is not None and now.leader.state in _UNSEEN:
+            hidden |= len(members) - len(seen) > 1  # Another unseen member may be streaming from the leader.
         return _UNKNOWN if hidden else Answer(False, "no primary is running")
     stops = [r for r in _obstacles(now) if r.consequence is Effect.WRITES_STOP and r.member in (None, primary)]
     # Waiting commits soon use up the connections, so only a fault of the server itself takes precedence.

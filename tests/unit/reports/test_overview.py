@@ -469,6 +469,12 @@ def test_only_a_primary_that_cannot_write_is_to_be_turned_off(why: str, waits: b
     assert ("turn its machine off" in report.advice) == waits
 
 
+def test_writes_are_unknown_while_an_unreachable_leader_may_have_an_unreachable_standby() -> None:
+    assert seen(db1=DEAD, db2=DETACHED, db3=DEAD).writable is None
+    assert seen(NO_LEADER, db1=DEAD, db2=DETACHED, db3=DEAD).writable is False
+    assert seen(db1=DEAD, db2=DETACHED, db3=DETACHED).writable is False
+
+
 @pytest.mark.parametrize(("seconds", "cause"), [(2, "does not stream"), (12, "restore_command for 12 s")])
 def test_a_hung_restore_command_is_the_cause_of_a_detached_standby(seconds: int, cause: str) -> None:
     [problem] = seen(db3=inspected(DETACHED | {"timeline": 7}, restore_command_seconds=seconds)).causes
