@@ -106,7 +106,8 @@ def _note_leader(story: Story, obs: Observation) -> Story:
     primary = obs.server.primary if obs.owner else leader is not None and primary_role(leader.role or "")
     same = story.leader == obs.cluster.leader_name
     requested_at = story.requested_at if same and request == story.request else None
-    if request is not None and request != story.request and primary and leader and leader.state == "running":
+    # A daemon that has just started cannot tell how old the request is.
+    if same and request not in (None, story.request) and primary and leader and leader.state == "running":
         requested_at = obs.now
     return replace(
         story,

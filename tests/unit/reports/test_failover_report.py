@@ -31,6 +31,7 @@ def promote(
     unproven: bool = False,
     dead: bool = False,
     served: float | None = None,
+    restarted: bool = False,
     **keys: Any,
 ) -> tuple[Story, list[Sentence]]:
     """n1 follows n2 at second 0, finds the lock free at 20, and is the primary at 23. n2 last worked at `served`."""
@@ -44,7 +45,7 @@ def promote(
         (23, promoted, "n1", Decision()),
         (23, promoted, "n1", done("leading")),
     )
-    story, told = Story(), []
+    story, told = Story() if restarted else Story(leader="n2"), []
     for second, server, leader, decision in cycles:
         view = cluster(leader, **keys)
         if dead and second:
@@ -63,6 +64,11 @@ def test_a_crash_is_reported_in_four_sentences() -> None:
     assert mentions(outage.text, "timeline 2", "3.0 s", "at most 28.3 s")
     assert mentions(loss.text, "asynchronous")
     assert (cause.warning, loss.warning, story.history_reason) == (True, True, "failover from n2")
+
+
+def test_a_restarted_daemon_does_not_count_the_outage_from_a_request_of_unknown_age() -> None:
+    outage = promote(failover=SWITCHOVER, restarted=True)[1][2].text
+    assert mentions(outage, "Switchover", "How long writes stopped is unknown")
 
 
 FAULTY = tuple(replace(m, data={**m.data, "unable": {"why": "its disk hangs"}}) for m in cluster("n2").members)
