@@ -292,11 +292,11 @@ class Auditor:
         stated, began = incident.outage_seconds, (incident.began - EPOCH).total_seconds()
         if stated is None or excuses.called_incomplete(incident):
             return
-        if excuses.clocks_differed(node, self._clocks_differed, began - _CLIENT_INTERVAL):
+        last_commit = self._ledger[max(0, bisect(self._ledger, began) - 1)]
+        if excuses.clocks_differed(node, self._clocks_differed, min(last_commit, began - _CLIENT_INTERVAL)):
             return
         seen = self._longest_gap(began + _CLIENT_INTERVAL)
         excess = seen - stated - 2 * _CLIENT_INTERVAL
-        last_commit = self._ledger[max(0, bisect(self._ledger, began) - 1)]
         hung = _CLIENT_INTERVAL * sum(last_commit < at <= began for at in self._hung_at)
         true = excess <= 0 or excuses.noticed_in_next_cycle(self._world, incident, excess)
         true = true or excuses.hang_unnoticed(incident, hung, excess)
