@@ -317,6 +317,28 @@ def mix(patch: pytest.MonkeyPatch, tree: Path) -> None:
         return can_lead(world, node) and not (scarce and any(_are_released(world)))
 
     patch.setattr(sequences, "_can_lead", is_preferred)
+    _resume_after_a_release_in_pause(patch)
+
+
+def _resume_after_a_release_in_pause(patch: pytest.MonkeyPatch) -> None:
+    """If its cancelled switchover meets a pause, the released code gives up the leader lock instead of promoting.
+
+    The operator must then resume the cluster, as docs/reference/waits.md says, and a primary must follow."""
+    submit, wait, asked = sequences.submit, sequences._wait_for_primary, dict[World, Any]()
+
+    def note_leader(world: World, *request: Any) -> Any:
+        asked[world] = world.nodes.get(world.store.holder or "")
+        return submit(world, *request)
+
+    def wait_or_resume(world: World, seconds: float) -> SimNode | None:
+        leader, former = wait(world, seconds), asked.pop(world, None)
+        if world.store.holder is None and former and former.released and excuses.settings(world).pause:
+            world.configure(pause=None)
+            return wait(world, seconds)
+        return leader
+
+    patch.setattr(sequences, "submit", note_leader)
+    patch.setattr(sequences, "_wait_for_primary", wait_or_resume)
 
 
 def _are_released(world: World) -> list[bool]:
