@@ -21,7 +21,7 @@ from .._findings.checks import settings_of
 from .._findings.problems import RESTORE_SECONDS
 from .._findings.situation import MISSING, UNREACHABLE, Situation, listed
 from .._findings.threats import waiting_commits
-from .verdict import successors
+from .verdict import as_primary, successors
 
 RUNBOOK = 'the runbook "{}" on the page "Incidents" of the manual.'
 _STARTING = (PgState.STOPPED, PgState.CRASHED, PgState.STARTING, PgState.RESTARTING)
@@ -127,10 +127,10 @@ def _unhealthy_leader(now: Situation, wall: datetime) -> Wait | None:
     if not outlook or outlook.endswith("takes over"):
         return None
     give_up = " To accept the loss of any commits and replication slots that only it has, turn its machine off."
-    return Wait(
-        f"{leader.name} keeps the leader lock ({outlook})",
-        f"Repair {leader.name}.{give_up * bool(successors(now, wall))}",
-    )
+    answers = [as_primary(now, name, [leader.name]) for name in successors(now, wall)]
+    if answers and all(answer.works is False for answer in answers):
+        give_up += f" That alone does not restore writes, because {answers[0].cause}."
+    return Wait(f"{leader.name} keeps the leader lock ({outlook})", f"Repair {leader.name}.{give_up * bool(answers)}")
 
 
 def _blocked_port(now: Situation, primary: str, cluster: str) -> Wait | None:

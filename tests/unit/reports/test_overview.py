@@ -469,6 +469,19 @@ def test_only_a_primary_that_cannot_write_is_to_be_turned_off(why: str, waits: b
     assert ("turn its machine off" in report.advice) == waits
 
 
+@pytest.mark.parametrize(("strict", "count", "warns"), [(True, 2, True), (True, 3, False), (False, 2, False)])
+def test_the_advice_to_turn_off_a_primary_warns_if_commits_would_wait(strict: bool, count: int, warns: bool) -> None:
+    fault = {"why": CRASH_LOOP, "outlook": "no healthier member can be promoted"}
+    config, sync = SYNC | {"synchronous_mode_strict": strict}, SyncState("db1", ("db2",))
+    cluster = view(NAMES[:count], config=config, sync=sync, status=Status(END))
+    first, *others = cluster.members
+    cluster = replace(cluster, members=(replace(first, data={**first.data, "unable": fault}), *others))
+    starting = {"state": "starting", "role": "primary", "unable": fault}
+    advice = seen(cluster, db1=starting, **dict.fromkeys(NAMES[1:count], DETACHED)).advice
+    assert "turn its machine off" in advice
+    assert ("That alone does not restore writes" in advice) == warns
+
+
 def test_writes_are_unknown_while_an_unreachable_leader_may_have_an_unreachable_standby() -> None:
     assert seen(db1=DEAD, db2=DETACHED, db3=DEAD).writable is None
     assert seen(NO_LEADER, db1=DEAD, db2=DETACHED, db3=DEAD).writable is False
