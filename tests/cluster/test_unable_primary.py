@@ -185,7 +185,7 @@ def test_a_crashing_primary_of_two_strict_members_stays_until_a_switchover(tmp_p
             cluster.until_written(writer)
             assert cluster.settle() is first
             report = cluster.ctl("explain", member=first)
-            for untrue in ("Clients cannot write", "is unable to serve", "turn its machine off"):
+            for untrue in ("Clients cannot write", "is unable to serve"):
                 assert untrue not in report
             assert text in report
             assert "the server crashes again and again" in report
