@@ -327,12 +327,13 @@ def _resume_after_a_release_in_pause(patch: pytest.MonkeyPatch) -> None:
     submit, wait, asked = sequences.submit, sequences._wait_for_primary, dict[World, Any]()
 
     def note_leader(world: World, *request: Any) -> Any:
-        asked[world] = world.nodes.get(world.store.holder or "")
+        asked[world] = world.nodes.get(world.store.holder or ""), len(world.timeline)
         return submit(world, *request)
 
     def wait_or_resume(world: World, seconds: float) -> SimNode | None:
-        leader, former = wait(world, seconds), asked.pop(world, None)
-        if world.store.holder is None and former and former.released and excuses.settings(world).pause:
+        leader, (former, since) = wait(world, seconds), asked.pop(world, (None, 0))
+        cancelled = former and any(f"{former.name}: The switchover is given up" in x for x in world.timeline[since:])
+        if world.store.holder is None and cancelled and former.released and excuses.settings(world).pause:
             world.configure(pause=None)
             return wait(world, seconds)
         return leader
