@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from ..domain.cluster import CONFIG, INITIALIZE, STATUS, Cluster, parse_config, parse_status
+from ..domain.cluster import CONFIG, INITIALIZE, STATUS, Cluster, SyncState, parse_config, parse_status
 from ..domain.dynamic import Dynamic
 from ..domain.election_note import parse_election_note
 from ..domain.health import CRASH_LOOP, MAX_LEADER_INTERVAL
@@ -210,9 +210,29 @@ def no_quorum(world: World, node: Node) -> bool:
         return False
     if node.server.replay_stuck:
         return sync.quorum > 0
+    return sync.leader != node.name and len(_other_voters(world, node, sync)) < sync.quorum
+
+
+def _other_voters(world: World, node: Node, sync: SyncState) -> list[Node]:
+    """Return the other members of `/sync` that can report their WAL position."""
     others = [n for n in world.nodes.values() if n is not node and sync.lists(n.name, with_leader=True)]
-    up = [n for n in others if not n.lost and n.server.data is not None and not n.server.replay_stuck]
-    return sync.leader != node.name and len(up) < sync.quorum
+    return [n for n in others if not n.lost and n.server.data is not None and not n.server.replay_stuck]
+
+
+@_admitted("In quorum mode, the standby has diverged")
+def diverged_from_tagged_voter(world: World, node: Node) -> bool:
+    """The standby needs the vote of a tagged member on a later timeline, whose WAL it cannot replay."""
+    sync, own = world.listed(), node.server.data
+    if sync is None or own is None or sync.leader == node.name:
+        return False
+
+    def withholds_vote(voter: Node) -> bool:
+        theirs = voter.server.data
+        diverged = theirs is not None and theirs.timeline > own.timeline and not own.is_prefix_of(theirs)
+        return diverged and nofailover(voter)
+
+    voters = _other_voters(world, node, sync)
+    return len(voters) - sum(map(withholds_vote, voters)) < sync.quorum <= len(voters)
 
 
 @_admitted("A member of `/sync` has [lost WAL]")

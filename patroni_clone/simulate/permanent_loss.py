@@ -91,6 +91,7 @@ def _is_eligible(world: World, node: SimNode) -> bool:
         or excuses.old_timeline(world, node)
         or excuses.not_synchronous(world, node)
         or excuses.no_quorum(world, node)
+        or excuses.diverged_from_tagged_voter(world, node)
         or excuses.witness_was_reset(world)
         or excuses.not_in_failsafe(node)
         or excuses.missed_end_of_primary(world, node)

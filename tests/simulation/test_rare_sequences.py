@@ -21,6 +21,7 @@ from tests.support.simulation.cluster import leader, others, paused, submit, unt
 from tests.support.simulation.failover import TIMERS, cluster, commits
 from tests.support.simulation.faults import record_removals
 from tests.support.simulation.standby_cluster import OUTSIDE, site
+from tests.support.simulation.waits import only_candidate_has_diverged
 
 
 @pytest.fixture(autouse=True)
@@ -239,6 +240,19 @@ def test_a_former_primary_needs_a_reinit_if_a_promotion_by_hand_reuses_its_timel
 
 
 # ------------------------------------------------------------------------------------------ no member may be promoted
+
+
+def test_a_diverged_voter_is_not_promoted_without_the_commits_of_a_tagged_one() -> None:
+    world = only_candidate_has_diverged().world
+    lost = world.nodes[world.listed().leader]
+    lost.lost = True
+    diverged, tagged = sorted(others(world, lost), key=excuses.nofailover)
+    assert until_led(world, 150, but=lost) is None
+    assert (set(tagged.server.data.wal) - set(diverged.server.data.wal)) & set(world.commits.acknowledged)
+    assert excuses.diverged_from_tagged_voter(world, diverged)
+    tagged.config.tags = Tags({})
+    assert not excuses.diverged_from_tagged_voter(world, diverged)
+    assert until_led(world, 60) is tagged
 
 
 def test_no_voter_is_promoted_while_the_former_primary_cannot_finish_its_replay() -> None:

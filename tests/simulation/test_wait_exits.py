@@ -86,6 +86,7 @@ _FAILSAFE = "Failsafe mode is on and `/failsafe`", waits.outside_failsafe, "/fai
 _STRICT = "Commits wait", waits.no_synchronous_standby, "lacks a synchronous standby"
 _HUNG = "The primary hangs", waits.wal_only_on_a_hung_primary, r"does not answer, and n\d keeps the leader lock"
 _FORMER = "A former primary that", waits.paused_with_a_former_primary, "the cluster has continued on timeline"
+_DIVERGED = "In quorum mode, the standby has diverged", waits.only_candidate_has_diverged
 _TAG = "has the tag nofailover", r"To promote (n\d), remove that tag", remove_tag
 _FULL = r"cannot write \(data disk full\)", r"Free disk space on (n\d)", repair_disk
 _TURN_OFF = r"Repair (n\d)\. .* turn its machine off", turn_off
@@ -110,7 +111,9 @@ CASES = (
     Case(*_MORE_WAL, r"Let (n\d) reach the DCS", reconnect),
     Case(*_MORE_WAL, FORCE),
     *_may_lose("`/sync` does not list", waits.outside_sync, "not a synchronous standby"),
-    *_may_lose("In quorum mode", waits.too_few_votes, "too few members of /sync have voted"),
+    *_may_lose("In quorum mode, too few", waits.too_few_votes, "too few members of /sync have voted"),
+    Case(*_DIVERGED, *_TAG),
+    Case(*_DIVERGED, _TAG[0], r"Start (n\d)", start),
     *_may_lose("The [DCS may be outdated]", waits.outdated_dcs, "the DCS may be outdated"),
     *_may_lose("A member of `/sync` has [lost WAL]", waits.lost_wal, "has lost WAL"),
     Case(*_FAILSAFE, r"Start (n\d)", start),

@@ -187,6 +187,21 @@ def too_few_votes():
     return Staged(world)
 
 
+def only_candidate_has_diverged():
+    """The former primary has not been rewound, and only a tagged voter has the commits of its lost successor."""
+    world, former, successor, tagged = _cluster(synchronous_mode="quorum")
+    world.cut({former.name}, store=False)
+    world.commit(former)
+    former.power_off()
+    tagged.config.tags = NOFAILOVER
+    assert world.run_until(lambda: successor.server.writable and successor.server.standbys(), 90.0, step=0.05)
+    successor.cut_from_store()  # It cannot remove the former primary from /sync.
+    world.run(3.0)
+    world.heal()
+    successor.power_off()
+    return Staged(world)
+
+
 def outdated_dcs():
     world, *_, third = _cluster(synchronous_mode=True)
     for node in world.nodes.values():
