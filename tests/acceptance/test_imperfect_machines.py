@@ -221,8 +221,10 @@ def disk_fills_once(run: Run) -> Iterator[None]:
     """The space that the daemon frees remains free, so it may act before any write fails."""
     filler = run.cluster.seen_from_outside(run.cluster.disk(run.victim.name) / "filler")
     free = shutil.disk_usage(filler.parent).free
-    subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=1M", f"count={(free >> 20) + 1}"], capture_output=True)
-    assert filler.stat().st_size > 0.98 * free
+    command = ["dd", "if=/dev/zero", f"of={filler}", "bs=1M", f"count={(free >> 20) + 1}"]
+    dd = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "LC_ALL": "C"})
+    # The file's size proves nothing, because the server takes some of the space while dd runs.
+    assert dd.returncode == 0 or "No space left on device" in dd.stderr, dd.stderr
     yield
     filler.unlink()
 
