@@ -177,10 +177,24 @@ def _election(now: Situation, cluster: str) -> Wait | None:
         start = "Start all other members. "
     if starting := [m.name for m in members if m.state in _STARTING and now.status(m.name).system_identifier]:
         start += f"Wait for PostgreSQL to start on {listed(starting)}. "
+    if vetoes.keys() & {Code.NOFAILOVER, Code.WATCHDOG} and (rivals := _diverged_under_patroni(now, best, standbys)):
+        start += (
+            f"Patroni may promote a diverged standby as soon as {best.name} is eligible, which would lose commits. So "
+            f"first set the tag nofailover on {listed(rivals)}, reload, and wait until patronictl list shows the tag. "
+        )
     for code, (cause, way_out) in _VETOES.items():
         if code in vetoes:
             return Wait(f"{best.name} is not promoted because {cause}", start + _exit(way_out, best.name, cluster))
     return None
+
+
+def _diverged_under_patroni(now: Situation, voter: Member, standbys: list[Member]) -> list[str]:
+    """Return the standbys for which Patroni would count the quorum vote of `voter`, despite its later timeline."""
+    if settings_of(now.cluster).synchronous_mode != "quorum":
+        return []
+    own = now.status(voter.name)
+    others = {member.name: now.status(member.name) for member in standbys if not member.tags.nofailover}
+    return [n for n, s in others.items() if not s.release and s.timeline < own.timeline and s.position >= own.position]
 
 
 def _exit(template: str, name: str, cluster: str) -> str:

@@ -482,6 +482,27 @@ def test_the_advice_to_turn_off_a_primary_warns_if_commits_would_wait(strict: bo
     assert ("That alone does not restore writes" in advice) == warns
 
 
+@pytest.mark.parametrize("veto", ["nofailover", "watchdog"])
+@pytest.mark.parametrize(
+    ("mode", "rival", "warns"),
+    [
+        ("quorum", DETACHED, True),
+        (True, DETACHED, False),
+        ("quorum", DETACHED | {"patroni": {"release": "1.6.0"}}, False),
+        ("quorum", standby(behind=9, replication_state=None), False),
+    ],
+)
+def test_the_advice_to_lift_a_veto_first_bars_a_diverged_standby_of_patroni(veto, mode, rival, warns) -> None:
+    sync = SyncState("db1", NAMES[1:], quorum=1) if mode == "quorum" else SyncState("db1", ("db3",))
+    members = TAGGED[1:] if veto == "nofailover" else NO_LEADER.members
+    cluster = view(config={"synchronous_mode": mode}, leader=None, sync=sync, members=members)
+    limitation = {"tags": {"nofailover": True}} if veto == "nofailover" else {"watchdog_failed": True}
+    vetoed = standby(behind=5, replication_state=None, timeline=2, election_vetoes={veto: "x"}, **limitation)
+    precaution, _, remedy = seen(cluster, db2=rival, db3=vetoed).advice.partition("To promote db3")
+    assert remedy
+    assert ("set the tag nofailover on db2" in precaution) == warns
+
+
 def test_writes_are_unknown_while_an_unreachable_leader_may_have_an_unreachable_standby() -> None:
     assert seen(db1=DEAD, db2=DETACHED, db3=DEAD).writable is None
     assert seen(NO_LEADER, db1=DEAD, db2=DETACHED, db3=DEAD).writable is False
