@@ -29,6 +29,10 @@ _STARTING = (PgState.STOPPED, PgState.CRASHED, PgState.STARTING, PgState.RESTART
 _FORCE = (
     "To accept the loss of the commits that {name} lacks, run: patronictl failover {cluster} --candidate {argument}"
 )
+_BAR_DIVERGED = (
+    "Patroni may promote a diverged standby, which would lose commits. First set the tag nofailover on {names}, reload "
+    "{names}, and wait until patronictl list shows the tag. Keep it there until streaming resumes. "
+)
 _VETOES: dict[str, tuple[str, str]] = {
     Code.NOFAILOVER: (
         "it has the tag nofailover",
@@ -177,11 +181,8 @@ def _election(now: Situation, cluster: str) -> Wait | None:
         start = "Start all other members. "
     if starting := [m.name for m in members if m.state in _STARTING and now.status(m.name).system_identifier]:
         start += f"Wait for PostgreSQL to start on {listed(starting)}. "
-    if vetoes.keys() & {Code.NOFAILOVER, Code.WATCHDOG} and (rivals := _diverged_under_patroni(now, best, standbys)):
-        start += (
-            f"Patroni may promote a diverged standby as soon as {best.name} is eligible, which would lose commits. So "
-            f"first set the tag nofailover on {listed(rivals)}, reload, and wait until patronictl list shows the tag. "
-        )
+    if rivals := _diverged_under_patroni(now, best, standbys):  # Any exit may supply the vote that they lack.
+        start = _BAR_DIVERGED.format(names=listed(rivals)) + start
     for code, (cause, way_out) in _VETOES.items():
         if code in vetoes:
             return Wait(f"{best.name} is not promoted because {cause}", start + _exit(way_out, best.name, cluster))

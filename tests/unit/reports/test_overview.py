@@ -488,19 +488,22 @@ def test_the_advice_to_turn_off_a_primary_warns_if_commits_would_wait(strict: bo
     [
         ("quorum", DETACHED, True),
         (True, DETACHED, False),
+        ("quorum", DETACHED | {"timeline": 2, "watchdog_failed": True, "election_vetoes": {"watchdog": "x"}}, False),
         ("quorum", DETACHED | {"patroni": {"release": "1.6.0"}}, False),
         ("quorum", standby(behind=9, replication_state=None), False),
     ],
 )
-def test_the_advice_to_lift_a_veto_first_bars_a_diverged_standby_of_patroni(veto, mode, rival, warns) -> None:
+def test_the_exit_from_a_wait_first_bars_a_diverged_standby_of_patroni(veto, mode, rival, warns) -> None:
     sync = SyncState("db1", NAMES[1:], quorum=1) if mode == "quorum" else SyncState("db1", ("db3",))
     members = TAGGED[1:] if veto == "nofailover" else NO_LEADER.members
     cluster = view(config={"synchronous_mode": mode}, leader=None, sync=sync, members=members)
     limitation = {"tags": {"nofailover": True}} if veto == "nofailover" else {"watchdog_failed": True}
     vetoed = standby(behind=5, replication_state=None, timeline=2, election_vetoes={veto: "x"}, **limitation)
-    precaution, _, remedy = seen(cluster, db2=rival, db3=vetoed).advice.partition("To promote db3")
+    precaution, _, remedy = seen(cluster, db2=rival, db3=vetoed).advice.partition("Start db1.")
     assert remedy
-    assert ("set the tag nofailover on db2" in precaution) == warns
+    assert re.findall(r"set the tag nofailover on (\w+)", precaution) == ["db2"] * warns
+    barred = replace(members[0], data={**members[0].data, "tags": {"nofailover": True}})
+    assert "Patroni" not in seen(replace(cluster, members=(barred, members[1])), db2=rival, db3=vetoed).advice
 
 
 def test_writes_are_unknown_while_an_unreachable_leader_may_have_an_unreachable_standby() -> None:
