@@ -1,5 +1,5 @@
 # Brings all members in line with a setup directory. Run it on the machine that has that directory:
-#   ansible-playbook apply.yml -e setup_directory=$PWD/patroni-setup -e setup_options='--ssh-user admin --sudo'
+#   ansible-playbook apply.yml -e "setup_directory='$PWD/patroni-setup'" -e "setup_options='--ssh-user admin --sudo'"
 # patronictl reaches the members through SSH itself, because it must update them in a certain order.
 - name: Apply the setup directory
   hosts: localhost
@@ -8,8 +8,8 @@
   tasks:
     - name: Install the pending bundles
       ansible.builtin.command: >-
-        patronictl setup apply --format json --directory {{ setup_directory | quote }}
-        {{ setup_options | default('') }} {{ '--dry-run' if ansible_check_mode else '' }}
+        patronictl setup apply {{ '--dry-run' if ansible_check_mode else '' }} --format json
+        --directory {{ setup_directory | quote }} {{ setup_options | default('') }}
       check_mode: false  # In check mode, the command is a dry run.
       register: setup_apply
       changed_when: setup_apply.stdout.startswith('{') and (setup_apply.stdout | from_json).changed
