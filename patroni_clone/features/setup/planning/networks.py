@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from .. import _output
 from ..plan import parse_clients
+from ..settings import _own_rules, validation
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
 
@@ -38,5 +39,7 @@ def enforce_hba(directory: Path, *, dry_run: bool) -> None:
             "Warning: the rules in settings.yml will also apply to clients on the members' machines, and to those of "
             "a proxy or pooler there. Check that the rules admit them from the members' addresses."
         )
+        for rule in _own_rules.trusting_members(validation.parse(validation.read(directory, plan)).data, plan):
+            _output.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         show_next_steps(directory, plan)

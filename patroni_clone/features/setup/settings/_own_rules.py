@@ -161,6 +161,13 @@ def are_bypassed(settings: Mapping[str, Any], plan: Plan) -> bool:
     return any(rule and not rule.by_password and rule.may_match_a_member(plan) for rule in rules)
 
 
+def trusting_members(settings: Mapping[str, Any], plan: Plan) -> list[str]:
+    """Return the operator's rules that may admit a client on a member's machine without a password."""
+    own = lookup(settings, "postgresql.pg_hba")
+    rules = map(_parse, own if isinstance(own, list) else ())
+    return [rule.text for rule in rules if rule and rule.method == "trust" and rule.may_match_a_member(plan)]
+
+
 def pooler_warnings(settings: Mapping[str, Any], plan: Plan) -> list[str]:
     """Return a warning for each rule that refuses the pooler a login that works with a password on the direct port."""
     own = lookup(settings, "postgresql.pg_hba")

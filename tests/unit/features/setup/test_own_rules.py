@@ -261,3 +261,14 @@ def test_rules_that_admit_the_pooler_get_no_warning(own: list[str]) -> None:
 def test_a_client_network_gets_a_warning_until_it_has_a_password_rule(own: list[str], count: int) -> None:
     settings = {"postgresql": {"pg_hba": [*own, "hostssl all all 192.0.2.0/24 cert"]}}
     assert len(_own_rules.pooler_warnings(settings, replace(PLAN, pooler=Pooler(), clients=("10.1.0.0/16",)))) == count
+
+
+@pytest.mark.usefixtures("directory")
+@pytest.mark.parametrize(("network", "warned"), [("192.0.2.0/24", True), ("samenet", True), ("10.2.0.0/16", False)])
+def test_enforcing_the_rules_warns_of_one_that_trusts_the_members_machines(network: str, warned: bool) -> None:
+    rule = f"host all all {network} trust"
+    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": {"pg_hba": [rule]}}))
+    as_written_by_1_6()
+    for options in (["--dry-run"], []):
+        assert (f'"{rule}" will then admit' in " ".join(run("enforce-hba", *options).output.split())) == warned
+    assert "trust" not in run("enforce-hba").output
