@@ -449,7 +449,8 @@ class SlotPlan(Struct, frozen=True):
     retained: frozenset[str] = frozenset()
     """The slots that are left unchanged."""
     logical: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-    """Maps each slot to its "database", "plugin" and "lsn". A standby synchronizes them with those of `leader`."""
+    """Maps each slot to its "database", "plugin" and "lsn". A standby synchronizes them with those of `leader`.
+    A slot without a plugin is kept and copied, but not created."""
     ignored: tuple[Mapping[str, Any], ...] = ()
     """Slots that match one of these patterns are not managed."""
     keep_all: bool = False

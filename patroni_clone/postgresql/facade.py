@@ -527,7 +527,7 @@ class Postgresql:
         if self.runtime.disk_silent():
             return ()  # every change of a slot writes to the disk
         self.configuration.set_hot_standby_feedback(plan.feedback)
-        missing = self._slots.apply(plan, self._last)
+        missing = self._slots.apply(plan, self._last, self._logical_slots.originals)
         self.runtime.remarks.put("slots", *self._slots.failures, *self._slots.gaps.values())
         return self._logical_slots.follow(plan, self._last, missing)
 

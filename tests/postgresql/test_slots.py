@@ -242,12 +242,56 @@ def test_rest_status_shows_a_slot_before_the_next_cycle(server: Member) -> None:
 
 
 def test_slot_of_another_kind_is_replaced(server: Member) -> None:
-    make_logical(server, "a")
-    make_logical(server, "b")
+    apply(server, SlotPlan({}, logical={"a": LOGICAL, "b": LOGICAL}))
     apply(server, SlotPlan({"a": None}, logical={"b": {**LOGICAL, "plugin": "pgoutput"}}))
     after = slots(server)
     assert after["a"].type == "physical"
     assert after["b"].plugin == "pgoutput"
+
+
+@pytest.mark.ci
+def test_a_slot_is_dropped_only_for_a_replacement_that_can_be_created(server: Member) -> None:
+    apply(server, SlotPlan({"wal": None}, logical={"cdc": LOGICAL}))
+    server.query("CREATE TABLE t ()")
+    before = slots(server)
+    for mistake, difference, error in (
+        ({"database": "postgers"}, "database postgres, not postgers", 'database "postgers" does not exist'),
+        ({"plugin": "test_decodng"}, "plugin test_decoding, not test_decodng", '"test_decodng"'),
+        ({"plugin": "plpgsql"}, "plugin test_decoding, not plpgsql", "plugin"),  # a library, but no output plugin
+    ):
+        apply(server, SlotPlan({}, logical=dict.fromkeys(before, LOGICAL | mistake)))
+        assert slots(server) == before
+        assert f"cdc has {difference}" in slot_remarks(server)
+        assert "wal has type physical, not logical" in slot_remarks(server)
+        assert error in slot_remarks(server).partition("cannot be created")[2].partition("Correct")[0]
+    apply(server, SlotPlan({"wal": None}, logical={"cdc": {}}))
+    assert slots(server) == before
+
+    # A valid change is applied by a later daemon too, despite an open transaction or a lack of free slots.
+    later = Member.of(server.config)
+    with closing(connect(server.settings)) as writer:
+        writer.cursor().execute("BEGIN; INSERT INTO t DEFAULT VALUES")
+        with later.limited(statement=1.1):
+            apply(later, SlotPlan({"wal": None}, logical={"cdc": LOGICAL | {"plugin": "pgoutput"}}))
+    eventually(lambda: (made := slots(server).get("cdc")) and made.plugin == "pgoutput" and not made.active)
+    server.query("SELECT pg_create_physical_replication_slot('filler' || n) FROM generate_series(1, 8) AS n")
+    for plugin, expected in (("test_decodng", "pgoutput"), ("test_decoding", "test_decoding")):
+        apply(later, SlotPlan({"wal": None}, logical={"cdc": LOGICAL | {"plugin": plugin}}))
+        assert slots(server)["cdc"].plugin == expected
+
+
+@pytest.mark.ci
+def test_a_wrong_first_definition_of_an_existing_slot_drops_nothing(server: Member) -> None:
+    make_logical(server, "cdc")
+    before, other = slots(server), SlotPlan({}, logical={"cdc": LOGICAL | {"plugin": "pgoutput"}})
+    for plan in (other, other, SlotPlan({"cdc": None}), SlotPlan({})):
+        daemon = Member.of(server.config)
+        apply(daemon, plan)
+        assert slots(server) == before
+        assert ("SELECT pg_drop_replication_slot('cdc')" in slot_remarks(daemon)) is (plan != SlotPlan({}))
+    apply(server, SlotPlan({}, logical={"cdc": LOGICAL}))
+    apply(server, other)
+    assert slots(server)["cdc"].plugin == "pgoutput"
 
 
 def test_standby_has_slots_too_but_makes_no_logical_ones(server: Member, tmp_path: Path) -> None:

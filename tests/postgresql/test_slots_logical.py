@@ -129,6 +129,44 @@ def test_a_copy_becomes_safe_although_it_stays_behind_a_busy_consumer(
     assert any(safe_after_round(pair.confirmed(pair.leader)) for _ in range(8))
 
 
+@pytest.mark.ci
+def test_a_copy_is_dropped_only_after_the_primary_has_replaced_the_slot(pair: Pair) -> None:
+    pair.lead()
+    pair.copy()
+    pair.cycle()
+    pair.wanted["database"] = "postgers"
+    pair.lead()
+    decoding.insert(pair.leader.query, 1, 1)
+    assert decoding.read(pair.leader.settings.port, 1) == [1]
+    eventually(pair.in_step)
+    pair.wanted = {**WANTED, "plugin": "test_decoding"}
+    pair.cycle()
+    assert pair.confirmed(pair.replica)
+    pair.lead()
+    eventually(lambda: pair.cycle() == [SLOT])
+    assert not pair.confirmed(pair.replica)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("promoted", [True, False], ids=["failover", "entry removed"])
+def test_a_slot_that_differs_from_its_first_definition_is_copied(pair: Pair, promoted: bool) -> None:
+    pair.leader.query(f"SELECT pg_create_logical_replication_slot('{SLOT}', 'pgoutput')")
+    decoding.insert(pair.leader.query, 1, 3)
+    pair.wanted["plugin"] = "test_decoding"
+    pair.lead()
+    pair.copy()
+    eventually(pair.caught_up)
+    assert pair.in_step()
+    if promoted:
+        pair.leader.server.stop(StopMode.IMMEDIATE)
+        assert pair.replica.server.promote(wait_seconds=60)
+        Pair(pair.replica, pair.replica, pair.wanted).lead()
+        assert decoding.read(pair.replica.settings.port, 3) == [1, 2, 3]
+    else:
+        pair.cycle(logical={}, drop_former_primary=True)
+        assert not pair.confirmed(pair.replica)
+
+
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
 
@@ -136,8 +174,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 def test_what_stands_against_a_copy_is_found_out_without_a_restart(
     pair: Pair, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A wrong plugin or a missing setting would cause repeated restarts. Too many slots or a low `wal_level` would
-    prevent the start."""
+    """A missing setting would cause repeated restarts. Too many slots or a low `wal_level` would prevent the start."""
     pid = pair.replica.pid()
 
     def told(why: str, **changes: Any) -> None:
@@ -148,12 +185,6 @@ def test_what_stands_against_a_copy_is_found_out_without_a_restart(
         assert [text for text in warnings(caplog) if why in text] == [f"{SLOT_WARNING}: {why}"]
 
     pair.lead()
-    position = pair.confirmed(pair.leader)
-    other = {SLOT: {**WANTED, "plugin": "test_decoding", "lsn": position}}
-    told(
-        "on the leader it differs from the configuration (type logical, database postgres, plugin pgoutput)",
-        logical=other,
-    )
     pair.replica.query("ALTER SYSTEM SET hot_standby_feedback = off")
     pair.replica.query("SELECT pg_reload_conf()")
     told("hot_standby_feedback is off on this member")

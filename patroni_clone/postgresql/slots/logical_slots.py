@@ -37,6 +37,7 @@ from ...system.threads import Thread, start_thread
 from ..server.connection import Connection, QueryError, run_once
 from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
+from ._replacement import differs
 from .failover_slots import FailoverSlots, leftovers
 from .slot_copy import LeaderSlot, leader_slots, place, places_left, prepare, wal_present
 
@@ -92,6 +93,8 @@ class _Findings:
     broken: set[str] = field(default_factory=set)
     obtainable: set[str] = field(default_factory=set)
     originals: dict[str, LeaderSlot] = field(default_factory=dict)
+    compared: dict[str, LeaderSlot] = field(default_factory=dict)
+    """The primary's slots as the last round has read them."""
     protected_at: dict[str, LeaderSlot] = field(default_factory=dict)
     """The primary's slot when the feedback began to protect its copy. No copy catches up with a busy slot itself."""
 
@@ -176,6 +179,11 @@ class LogicalSlots:
                 self._start_round(plan, snapshot, found)
         return obtainable
 
+    @property
+    def originals(self) -> Mapping[str, LeaderSlot]:
+        """The primary's slots that the last round has read. They include those whose copy differs from the plan."""
+        return self._found.compared
+
     def _start_round(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
         try:
             self._thread = start_thread("logical slots", self._round, plan, snapshot, found)
@@ -219,13 +227,16 @@ class LogicalSlots:
             self._advance({name: int(plan.logical[name].get("lsn") or 0) for name in copies}, snapshot, found.broken)
             absent = plan.logical.keys() - snapshot.slots.keys()
             absent = {name for name in absent if plan.logical[name].get("lsn") is not None}
-            uncertain = (found.present - found.safe) | found.broken | absent
+            different = {name for name in copies if differs(plan, snapshot.slots[name])}
+            uncertain = (found.present - found.safe) | found.broken | absent | different
             if snapshot.server_version >= 170000 and time.monotonic() >= self._look_at:
                 self._look_at = time.monotonic() + self._runtime.settings.limits.slot_failover_interval
                 uncertain |= found.present  # the client may have turned on `failover` for its slot
             uncertain = {n for n in uncertain if n not in snapshot.slots or not snapshot.slots[n].failover}
             if uncertain and plan.leader is not None and not self._halted:
                 self._compare(plan, plan.leader, uncertain, found)
+            else:
+                found.compared = {}
             self._advance(self._failover_slots.maintain(plan, snapshot, found.originals), snapshot, set())
         except QueryError as error:
             self._warn("", f"The logical replication slots could not be compared with the leader's: {error}")
@@ -258,7 +269,7 @@ class LogicalSlots:
     def _compare(self, plan: SlotPlan, source: Upstream, names: set[str], found: _Findings) -> None:
         """Determine which copies have become safe, and which slots could be copied."""
         theirs = leader_slots(self._runtime.settings, source, {*names, *([plan.tether] if plan.tether else ())})
-        local = self._local()
+        found.compared, local = theirs, self._local()
         if not local.feedback:
             self._warn(
                 "feedback",
@@ -280,7 +291,7 @@ class LogicalSlots:
                 continue
             if leaders is None:
                 continue
-            problem = self._problem(name, plan.logical[name], leaders, local)
+            problem = self._problem(name, leaders, local)
             if problem:
                 self._warn(name, f"Logical replication slot {name} cannot be copied from {source.name}: {problem}")
             else:
@@ -303,14 +314,11 @@ class LogicalSlots:
         rows = run_once(self._runtime.conn_kwargs(), _LOCAL, timeout=self._runtime.query_seconds)
         return _Local(*rows[0])
 
-    def _problem(self, name: str, wanted: Mapping[str, Any], slot: LeaderSlot, local: _Local) -> str | None:
+    def _problem(self, name: str, slot: LeaderSlot, local: _Local) -> str | None:
         """Return why a restart to copy this slot would be useless, or None."""
         data_dir = self._runtime.settings.data_dir
-        if not slot.fits(wanted):
-            return (
-                f"on the leader it differs from the configuration (type {slot.type}, database {slot.database}, plugin "
-                f"{slot.plugin})"
-            )
+        if slot.type != "logical":
+            return "on the leader it is a physical slot"
         if slot.lost or slot.restart_lsn is None or slot.confirmed_flush_lsn is None:
             return "on the leader it is incomplete or has lost its WAL"
         if not local.feedback:
@@ -338,7 +346,9 @@ class LogicalSlots:
     # -- copying
 
     def copy(self, source: Upstream, wanted: Mapping[str, Mapping[str, Any]], task: CriticalTask | None) -> bool:
-        """Stop the server, put the primary's slots in place, and start it. Return True if it was restarted."""
+        """Stop the server, put the primary's slots in place, and start it. Return True if it was restarted.
+
+        A slot that differs from its definition is copied too, because the primary may keep it for a long time."""
         runtime = self._runtime
         try:
             found = leader_slots(runtime.settings, source, wanted, states=True)
@@ -347,7 +357,7 @@ class LogicalSlots:
             logger.warning("Logical replication slots could not be read from %s: %s", source.name, error)
             return False
         free_slots = places_left(runtime.settings.data_dir, local.max_slots, found)
-        slots = [s for s in found.values() if s.fits(wanted[s.name]) and s.state and not s.failover][:free_slots]
+        slots = [s for s in found.values() if s.state and not s.failover][:free_slots]
         task = task or CriticalTask()
         if not slots or not self._await_replay(max(s.confirmed_flush_lsn or 0 for s in slots), task):
             return False

@@ -19,7 +19,9 @@ from ...system.threads import try_start_thread
 from ..directory import primary_slots
 from ..server.connection import QueryError, Unreachable
 from ..server.controldata import wal_dir
+from ._replacement import creation_error, difference, differs
 from .managed import ManagedSlots
+from .slot_copy import LeaderSlot
 
 logger = logging.getLogger(__name__)
 
@@ -67,6 +69,10 @@ _LAST_COPY = (
     "it. If its consumer needs the unread changes, switch back soon. Otherwise run here: "
     "SELECT pg_drop_replication_slot('{0}')"
 )
+_KEPT = (
+    "Replication slot {name} has {difference}. It is kept, because {reason}. Correct slots.{name} with patronictl "
+    "edit-config. To discard its unread changes instead, run on this member: SELECT pg_drop_replication_slot('{name}')"
+)
 _WAL_REMOVED = "the WAL that it needs has been removed"
 _FILLS_DISK = "no consumer reads it on this former primary, and the WAL that it retains would fill the disk"
 _MAX_WAL_SIZE = "SELECT pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size'))"
@@ -111,6 +117,7 @@ class Slots:
         self._confirmed: dict[str, int] = {}  # the last published position of each permanent logical slot
         self._system_identifier = ""  # of the cluster that those positions belong to
         self._leader_slot = ""  # the slot name of the last known leader
+        self._originals: Mapping[str, LeaderSlot] = {}
         self._warned: set[str] = set()  # the warnings of this cycle; `_warned_before` has those of the previous one
         self._warned_before: set[str] = set()
         self.failures: list[str] = []
@@ -118,21 +125,24 @@ class Slots:
         self.gaps: dict[str, str] = {}
         """A message for each permanent logical slot that this primary had to recreate, by name."""
 
-    def apply(self, plan: SlotPlan, snapshot: ServerSnapshot) -> Sequence[str]:
+    def apply(
+        self, plan: SlotPlan, snapshot: ServerSnapshot, originals: Mapping[str, LeaderSlot] | None = None
+    ) -> Sequence[str]:
         """Carry out the plan, given a running server's `snapshot`. Return the logical slots that a standby lacks.
 
-        Errors are logged, and the next cycle tries again.
+        `originals` has the primary's slots, as far as a standby knows them. Errors are logged, and the next cycle tries
+        again.
         """
         if snapshot.in_recovery is None:
             return []
         self._leader_slot = slot_name(plan.leader.name) if plan.leader else self._leader_slot
         self._warned_before, self._warned = self._warned, set()
-        self.failures = []
+        self.failures, self._originals = [], originals or {}
         for name in set(self.gaps) - plan.logical.keys():  # in place, because a background thread may add an entry
             del self.gaps[name]
         self._remember_positions(plan, snapshot.system_identifier or self._system_identifier)
         self._deadline = Deadline(self._seconds)
-        self.managed.update(plan.physical.keys() | plan.logical.keys() | plan.retained, snapshot.slots)
+        self.managed.update(_adopted(plan, snapshot), snapshot.slots)
         try:
             existing = self._drop_unfit(plan, snapshot)
             self._create_physical(plan, existing, snapshot)
@@ -210,12 +220,33 @@ class Slots:
             return None
         if slot.wal_status == "lost" and not (plan.keep_invalidated and slot.name in plan.logical):
             return _WAL_REMOVED
-        if slot.name in plan.physical:
-            return self._why_drop_physical(plan, slot)
-        wanted = plan.logical[slot.name]
-        if (slot.type, slot.database, slot.plugin) == ("logical", wanted.get("database"), wanted.get("plugin")):
-            return None
-        return f"it differs from the configuration (type {slot.type}, database {slot.database}, plugin {slot.plugin})"
+        if differs(plan, slot):
+            replaced = self._may_replace(plan, slot, standby=bool(snapshot.in_recovery))
+            return f"it differs from the configuration ({difference(plan, slot)})" if replaced else None
+        return self._why_drop_physical(plan, slot) if slot.name in plan.physical else None
+
+    def _may_replace(self, plan: SlotPlan, slot: SlotInfo, *, standby: bool) -> bool:
+        """Return True if a slot that differs from the plan may be dropped. Otherwise report why it is kept."""
+        wanted = plan.logical.get(slot.name)
+        if wanted is not None and not wanted.get("plugin"):
+            return False  # The rules report the invalid entry.
+        from_primary = standby and primary_slots.is_marked(self.managed.data_dir, slot.name)
+        if slot.name not in self.managed and not (from_primary and plan.drop_former_primary):
+            reason = "it has not matched its entry before"
+        elif wanted is None:
+            return True
+        elif standby:  # The primary decides and reports.
+            return slot.name in self._originals and self._originals[slot.name].fits(wanted)
+        elif slot.active:
+            reason = "it is in use. When its consumer disconnects, it is replaced if possible"
+        elif self._deadline.passed:
+            return False
+        elif error := creation_error(self._query_in(str(wanted["database"])), str(wanted["plugin"])):
+            reason = f"its replacement cannot be created: {error.rpartition('FATAL: ')[2]}"
+        else:
+            return True
+        self._warn(_KEPT.format(name=slot.name, difference=difference(plan, slot), reason=reason))
+        return False
 
     def _is_leftover(self, plan: SlotPlan, snapshot: ServerSnapshot, slot: SlotInfo) -> bool:
         """Return True for an idle slot from this standby's time as the primary, unless a setting or pause keeps it."""
@@ -262,8 +293,6 @@ class Slots:
 
     @staticmethod
     def _why_drop_physical(plan: SlotPlan, slot: SlotInfo) -> str | None:
-        if slot.type != "physical":
-            return "it is a logical slot, but a physical one is required"
         if slot.active:
             return None
         if slot.restart_lsn is None:
@@ -292,7 +321,9 @@ class Slots:
 
     def _create_physical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], snapshot: ServerSnapshot) -> None:
         behind: dict[str, str] = {}
-        for name, position in plan.physical.items():
+        kept = [name for name in plan.logical if name in existing and existing[name].type == "physical"]
+        copies = {name: plan.logical[name].get("lsn") for name in kept if snapshot.in_recovery}
+        for name, position in {**copies, **plan.physical}.items():
             slot = existing.get(name)
             try:
                 if slot is None:
@@ -333,8 +364,8 @@ class Slots:
             if standby:
                 missing.append(name)
                 continue
-            if self._deadline.passed:
-                break
+            if self._deadline.passed or not wanted.get("plugin"):
+                continue
             database, plugin = str(wanted.get("database")), str(wanted.get("plugin"))
             begun = time.monotonic()
             try:
@@ -379,6 +410,16 @@ class Slots:
             self.failures.append(text)
         logger.log(logging.DEBUG if text in self._warned_before else logging.WARNING, "%s", text)
         self._warned.add(text)
+
+
+def _adopted(plan: SlotPlan, snapshot: ServerSnapshot) -> set[str]:
+    """Return the planned slots that the daemon manages from now on.
+
+    An existing slot must match its definition once, so a wrong first definition destroys nothing. The same applies to
+    the copy that a standby has yet to get."""
+    uncopied = plan.logical.keys() - snapshot.slots.keys() if snapshot.in_recovery else set()
+    different = {name for name, slot in snapshot.slots.items() if differs(plan, slot)}
+    return {*plan.physical, *plan.logical, *plan.retained} - different - uncopied
 
 
 def _target(plan: SlotPlan, slot: SlotInfo, position: int | None, snapshot: ServerSnapshot) -> int:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from ...domain.model import Upstream
 from ...system.files import fsync_directory
 from ..configuration.conninfo import source_conn
+from ..directory import primary_slots
 from ..server.connection import LONG_ROLE_OPTIONS, Unreachable, run_once
 from ..server.controldata import major_version, wal_dir
 from ..server.cut_off import segment_name
@@ -136,5 +137,6 @@ def place(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
         if os.path.isdir(target):
             os.rename(target, old)
         os.rename(new, target)
+        primary_slots.mark(data_dir, slot.name)
         fsync_directory(parent)
         shutil.rmtree(old, ignore_errors=True)

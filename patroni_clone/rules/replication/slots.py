@@ -21,6 +21,7 @@ from ..steps import Begin, CopySlots, Decision, done
 from . import cascade, fallbacks, slot_copies
 
 _NAME = re.compile(r"[a-z0-9_]{1,63}")
+_CORRECT = "Correct it with patronictl edit-config. If the slot exists, it is kept until then"
 _LOGICAL_SINCE = _ADVANCE_SINCE = 110000
 _DECODING_SINCE = 160000
 _DISK_SPACE_SHARE = 20  # Slots are dropped when less than a twentieth of the WAL file system is free.
@@ -86,7 +87,8 @@ def _permanent(obs: Observation) -> _Permanent:
         if not _NAME.fullmatch(name):
             found.wrong.append(f"Invalid permanent replication slot name '{name}'")
         elif (value and not content) or kind not in ("physical", "logical"):
-            found.wrong.append(f"{what} must be a mapping with the type physical or logical")
+            found.wrong.append(f"{what} must be a mapping with the type physical or logical. {_CORRECT}")
+            _keep_existing(obs, name, found)
         elif content.get("cluster_type") == elsewhere:
             continue
         elif kind == "physical":
@@ -94,7 +96,8 @@ def _permanent(obs: Observation) -> _Permanent:
         elif remote.configured(obs):
             continue
         elif not content.get("database") or not content.get("plugin"):
-            found.wrong.append(f"{what} is logical and needs a database and a plugin")
+            found.wrong.append(f"{what} is logical and needs a database and a plugin. {_CORRECT}")
+            _keep_existing(obs, name, found)
         elif name in withheld:
             found.wrong.append(
                 f"{what} was dropped by the rollback of an upgrade. Reset its consumer, then create the slot or run "
@@ -109,6 +112,15 @@ def _permanent(obs: Observation) -> _Permanent:
         else:
             found.logical[name] = content
     return found
+
+
+def _keep_existing(obs: Observation, name: str, found: _Permanent) -> None:
+    """Maintain the slot of an invalid entry as it is, if it exists. A logical slot gets an empty definition."""
+    slot, on_leader = obs.server.slots.get(name), slot_copies.names_on(obs.cluster.leader_member)
+    if slot and slot.type == "physical":
+        found.physical.append(name)
+    elif slot or (name in on_leader and not obs.owner):
+        found.logical[name] = {}
 
 
 def complaints(obs: Observation) -> list[str]:

@@ -72,7 +72,7 @@ def test_placed_as_a_whole_and_over_what_an_interruption_left(tmp_path: Path) ->
     assert (slots / "cdc" / "state").read_bytes() == b"old", "the server may be running"
     place(str(tmp_path), new)
     assert sorted(os.listdir(slots)) == ["cdc", "other"]
-    assert os.listdir(slots / "cdc") == ["state"]
+    assert sorted(os.listdir(slots / "cdc")) == ["patroni.primary", "state"]
     assert (slots / "cdc" / "state").read_bytes() == b"new"
     assert (slots / "cdc" / "state").stat().st_mode & 0o777 == 0o600
     assert (slots / "cdc").stat().st_mode & 0o077 == 0

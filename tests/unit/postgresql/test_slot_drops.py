@@ -76,3 +76,16 @@ def test_only_an_invalidated_logical_slot_can_be_kept(tmp_path: Path, keep: bool
     plan = SlotPlan({"n2": None}, logical={"cdc": wanted}, keep_invalidated=keep)
     assert is_dropped(tmp_path, SlotInfo("cdc", "logical", wal_status="lost", **wanted), plan) is not keep
     assert is_dropped(tmp_path, SlotInfo("n2", "physical", wal_status="lost"), plan)
+
+
+def test_a_standby_advances_a_physical_slot_that_the_primary_has_not_replaced() -> None:
+    statements = []
+
+    def query(sql: str, *parameters: object) -> list[tuple[int]]:
+        statements.append((sql.partition("(")[0], *parameters))
+        return []
+
+    snapshot = replace(STANDBY, replay_lsn=GB, slots={"wal": SlotInfo("wal", "physical", restart_lsn=1)})
+    plan = SlotPlan({}, logical={"wal": {"database": "absent", "plugin": "pgoutput", "lsn": 255}})
+    Slots(query, lambda _: query).apply(plan, snapshot)
+    assert statements == [("SELECT pg_catalog.pg_replication_slot_advance", ["wal"], ["0/FF"])]

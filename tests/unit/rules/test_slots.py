@@ -189,6 +189,21 @@ def test_errors_in_the_slot_configuration_are_reported() -> None:
     assert set(plan(obs).physical) == {"n2", "n3"}
 
 
+@pytest.mark.parametrize("entry", ["logical", {**LOGICAL, "type": "logcal"}, {"database": "app"}], ids=str)
+def test_an_invalid_entry_keeps_its_existing_slot(entry: object) -> None:
+    dynamic = {"slots": dict.fromkeys(("cdc", "backup", "absent"), entry)}
+    existing = {"cdc": SlotInfo("cdc", "logical"), "backup": SlotInfo("backup", "physical")}
+    for obs in (leader(dynamic=dynamic), standby(dynamic=dynamic)):
+        wanted = plan(replace(obs, server=replace(obs.server, slots=existing)))
+        assert wanted.logical.keys() == {"cdc"}
+        assert "plugin" not in wanted.logical["cdc"]
+        assert wanted.physical.keys() == {"backup", "n2", "n3"}
+        assert wanted.feedback
+    primary = member("n2", role="primary")
+    primary = replace(primary, data={**primary.data, "logical_slots": {"cdc": False}})
+    assert plan(standby(member("n1"), primary, dynamic=dynamic)).logical == {"cdc": {"lsn": 700}}
+
+
 def test_copying_is_one_action_that_names_the_slots() -> None:
     obs = standby()
     decision = copy(obs, plan(obs), frozenset({"cdc", "unknown"}))
