@@ -35,10 +35,11 @@ def member_fields(context: Context) -> dict[str, Any]:
 
 def back_up(
     settings: Settings, cluster: Cluster, run: Callable[[Sequence[str]], None], abort: Callable[[], str]
-) -> str:
+) -> tuple[str, str]:
     """Call `run` with the options for each streaming standby until one succeeds, and finally with none.
 
-    Return a sentence about the source of the files, or '' if no standby was wanted. Raises BackupError."""
+    Return a sentence about the source of the files, or '' if no standby was wanted, and the errors of the standbys if
+    all have failed. Raises BackupError."""
     reasons = []
     for member in sorted(cluster.members, key=lambda member: member.name) if settings.server else ():
         server = None
@@ -49,7 +50,7 @@ def back_up(
         try:
             _probe(server)
             run(_options(settings, server))
-            return f" The standby {member.name} has supplied the files."
+            return f" The standby {member.name} has supplied the files.", ""
         except BackupError as error:
             if abort():
                 raise
@@ -57,7 +58,8 @@ def back_up(
             reasons.append(f"{member.name}: {error}")
     run(())
     why = "; ".join(reasons) or "none is streaming and has backup.server"
-    return f" The primary has supplied the files, because no standby could ({why})." if settings.server else ""
+    sentence = f" The primary has supplied the files, because no standby could ({why})." if settings.server else ""
+    return sentence, "; ".join(reasons)
 
 
 def _probe(server: _Server) -> None:

@@ -74,6 +74,13 @@ _FURTHER_REPOSITORY = Topic(BACKUP).warning(
     "Fix the cause. The daemon retries by itself. To retry at once, run: patronictl backup enable CLUSTER",
     "backup",
 )
+_FROM_PRIMARY = Topic(BACKUP).warning(
+    "backup_from_primary",
+    Effect.NONE,
+    "the primary has supplied the files of the last backup, because no standby could ({error})",
+    "Give all members the same version of pgBackRest, and restart its server on each (systemctl restart "
+    "pgbackrest-patroni). Then run: patronictl backup now CLUSTER",
+)
 _CHECKSUM_ERRORS = Topic(BACKUP).warning(
     "checksum_errors",
     Effect.BACKUPS,
@@ -253,8 +260,10 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
         yield _NO_BACKUP(remedy=remedy)
     elif last is not None and now - last.stopped > age_limit(shared_settings(cluster)):
         yield _OLD_BACKUP(duration=_duration(now - last.stopped), remedy=remedy)
+    served = any(SERVER_FIELD in member.data for member in cluster.members)
+    if served and report.standby_failure:
+        yield _FROM_PRIMARY(error=report.standby_failure)
     if last is not None and last.checksum_errors:
-        served = any(SERVER_FIELD in member.data for member in cluster.members)
         standby = ". If patronictl events shows that a standby supplied the files, reinitialize that standby instead"
         yield _CHECKSUM_ERRORS(label=last.label, stanza=report.stanza, standby=standby if served else "")
     for each in report.further:

@@ -25,11 +25,12 @@ TIMEOUT = 30.0
 OnProgress = Callable[[int], None]
 """Receives the percentage of the bytes that have been copied."""
 
-_LOCK_IS_HELD, _STOP_FILE_EXISTS = 50, 62  # exit codes
+_LOCK_IS_HELD, _NO_SERVER, _STOP_FILE_EXISTS = 50, 56, 62  # exit codes
 _FOR_ONE_REPOSITORY = ("annotate", "archive-get", "backup", "info", "repo-get", "repo-ls", "restore")
 _LOCK_SECONDS, _LOCK_RETRY_SECONDS = 10.0, 0.3
 _PROGRESS = re.compile(r"DETAIL: .*\(.*?(\d+)(?:\.\d+)?%\)")
 _ERROR = re.compile(r"ERROR: \[\d+\]: (.*?)(?=^\S*\s*(?:DETAIL|INFO|WARN|ERROR): |\Z)", re.DOTALL | re.MULTILINE)
+_UNUSABLE_SERVER = re.compile(r"WARN: (unable to check pg-?\d+: .*)")  # The error only says that none was found.
 _REPOSITORY_ERROR = re.compile(r"repo\d+: \[\w+\].*")
 _LIBPQ_VARIABLES = {
     "host": "PGHOST",
@@ -277,7 +278,7 @@ class PgBackRest:
 def _failure(command: str, done: Completed) -> str:
     if done.code is None:  # The last line is the explanation of `Commands`.
         return without_secrets(done.tail(1))
-    errors = _ERROR.findall(done.stderr)
+    errors = (done.code == _NO_SERVER and _UNUSABLE_SERVER.findall(done.stderr)) or _ERROR.findall(done.stderr)
     reason = without_secrets(errors[-1] if errors else done.tail(1))
     if unknown := re.fullmatch(r"key '(\d+)' is not valid for 'repo' option", reason):
         return f"pgBackRest's files on this member lack repo{unknown[1]}. Add it, or run patronictl backup enable"

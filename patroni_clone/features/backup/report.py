@@ -95,6 +95,8 @@ class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The state of each repository but the first, if the schedule includes it."""
     unused: tuple[int, ...] = ()
     """The numbers of the repositories that have no backup, and that the schedule does not include."""
+    standby_failure: str = ""
+    """Why the standbys that were tried could not supply the files of the last backup."""
 
     def restorable_lag(self, now: float) -> float | None:
         """Return for how many seconds before `now` commits may be missing from a restore, or None if it is unknown."""

@@ -440,8 +440,8 @@ class Scheduler:
             tool.backup(kind, data_dir, conn, on_progress, abort, expire=expire, standby=standby)
 
         with self._explaining(tool):
-            source = _from_standby.back_up(tool.settings, self._context.state.view, run, abort)
-        term.retry = None
+            source, failure = _from_standby.back_up(tool.settings, self._context.state.view, run, abort)
+        term.retry, term.report = None, replace(term.report, standby_failure=failure)
         usable, plan = self._assess(term, tool.info())
         if not usable or usable[-1] in before.backups or plan.required:
             raise BackupError("pgBackRest has reported success, but the repository has no new usable backup")
