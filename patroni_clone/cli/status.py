@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -52,6 +53,7 @@ EXIT_STATUS = {
 _COLOURS = ("green", "yellow", "red", None)
 _MAX_LINES = 27  # Each member adds one.
 _MAX_UNCHECKED = 2
+_QUOTE = re.compile(r"[^(]*?(: .{50,}?| \(.{50,}\)| \(.*?\); .{50,}?)(?:, and .* the same problem)?")
 _OBSERVER = "patronictl"
 _DCS_LATE_SECONDS = 1.0
 _PROBE_SECONDS = 12.0  # A probe that hangs fails after two attempts of five seconds.
@@ -270,8 +272,17 @@ def headline(result: Overview, verbose: bool = False) -> str:
     unchecked = list(result.unchecked)
     if not verbose and len(unchecked) > _MAX_UNCHECKED:
         unchecked[_MAX_UNCHECKED:] = [f"and {len(unchecked) - _MAX_UNCHECKED} more"]
-    sentences = (result.reason, result.advice, f"Not checked: {'; '.join(unchecked)}." if unchecked else "")
+    sentences = (_without_quote(result), result.advice, f"Not checked: {'; '.join(unchecked)}." if unchecked else "")
     return "\n".join([f"Cluster {escaped(result.scope)}: {state}", *map(_line, filter(None, sentences))])
+
+
+def _without_quote(result: Overview) -> str:
+    """Return the reason without a long error that it quotes, because the finding below it has that error."""
+    for problem in result.causes:
+        quote = _QUOTE.fullmatch(problem.message.rstrip("."))
+        if quote and quote[0][1:] in result.reason:
+            return result.reason.replace(quote[1], "", 1)
+    return result.reason
 
 
 def _footer(result: Overview, omitted: int, accepted: int) -> str:

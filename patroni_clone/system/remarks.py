@@ -7,6 +7,7 @@ API serves them without authentication, so a remark must contain neither a secre
 from __future__ import annotations
 
 import logging
+import re
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -64,7 +65,8 @@ class Remarks:
             yield
         finally:
             _PACKAGE.removeHandler(errors)
-            self.put(topic, *errors.texts)
+            # A retry repeats an error with another process ID or WAL position.
+            self.put(topic, *{re.sub(r"[0-9A-F]{3,}", "", text): text for text in errors.texts}.values())
 
 
 class _ErrorCollector(logging.Handler):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from tests.support.certificates import CertificateAuthority
@@ -40,7 +42,8 @@ def test_a_former_primary_runs_without_its_daemon_and_later_lacks_wal() -> None:
         until_state(cluster, "healthy", via=leader)
 
 
-def test_a_failed_clone_is_quoted_without_the_output_of_its_script() -> None:
+@pytest.mark.ci
+def test_a_failed_clone_is_quoted_once_and_without_the_output_of_its_script() -> None:
     def failing(config: dict[str, Any]) -> None:
         method = {"command": "sh -c 'echo hunter2 >&2; exit 7'"}
         config["postgresql"] |= {"create_replica_methods": ["script"], "script": method}
@@ -51,6 +54,9 @@ def test_a_failed_clone_is_quoted_without_the_output_of_its_script() -> None:
         cluster.start("n2")
         until_state(cluster, "degraded", "n2 could not be cloned.*failed with code 7", via=leader)
         assert "hunter2" not in status(leader, "-v").stdout + yaml.safe_dump(cluster["n2"].get("/inspection"))
+        argv = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(leader.config_file), "doctor"]
+        doctor = subprocess.run(argv, capture_output=True, text=True, env=leader.environment, check=False)
+        assert " ".join(doctor.stdout.split()).count("with code 7") == 1, doctor.stdout
 
 
 def test_an_expiring_certificate_is_logged_without_a_request(tmp_path: Path) -> None:

@@ -131,6 +131,17 @@ def test_only_a_writable_server_of_this_cluster_is_another_primary(tmp_path: Pat
         assert other_primaries.probe(logins, missing, "1") == Inspection()
 
 
+@pytest.mark.ci
+def test_only_the_error_of_a_failed_base_backup_is_published(tmp_path: Path) -> None:
+    with pair(tmp_path) as (leader, _):
+        Path(leader.settings.data_dir, "core").touch(mode=0)
+        member = Member.of(member_config(tmp_path, "n3"))
+        assert not member.server.clone(leader.upstream)
+        [error] = inspect(member, tmp_path).attempt_errors
+        assert error.endswith('could not open file "./core": Permission denied')
+        assert "pg_basebackup:" not in error
+
+
 def test_a_failed_clone_is_published_and_an_expiring_certificate_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

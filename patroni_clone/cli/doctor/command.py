@@ -99,7 +99,9 @@ def _examine_cluster(
         of_machine = [replace(result, member=local) if result.definition else result for result in of_machine]
     # The report names the check anyway.
     shared = [replace(r, text=r.text.removeprefix(f"fails the check of {r.check}: ")) for r in shared]
-    results = [*shared, *findings.not_among([*of_machine, *_own_checks(session, dcs, cluster)], shared)]
+    remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `shared` has them, or quotes them.
+    own = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
+    results = [*shared, *findings.not_among([*of_machine, *own], shared)]
     results += unlogged.hints(cluster, evidence.facts)
     remaining = [result for result in results if not findings.is_accepted(result, dynamic(cluster).accepted_findings)]
     if count := len(results) - len(remaining):

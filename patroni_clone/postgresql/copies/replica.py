@@ -49,6 +49,7 @@ _REFUSED = (
     "password",
 )
 _CONTROL_KEYS = frozenset(("no_params", "no_leader", "keep_data"))
+_OWN_ERROR = re.compile(r"^pg_basebackup: error: (.*)", re.MULTILINE)
 _LEFTOVER = re.compile(r'directory "([^"]+)" exists but is not empty')
 
 
@@ -230,7 +231,9 @@ class ReplicaBuilder:
                 spaces.disown(full[1])
             if "No space left on device" in done.stderr:
                 spaces.make_room()
-            logger.error("%s", self._explain_failure(source, done))
+            error = _OWN_ERROR.search(done.stderr)
+            remark = self._explain_failure(source, done, error[1] if error else done.tail())
+            logger.error("%s", self._explain_failure(source, done, done.tail()), extra={"remark": remark})
             if slot_failed := bool(slot) and str(source.slot_name) in done.stderr:
                 break
         self._discard_attempt(spaces)
@@ -339,12 +342,12 @@ class ReplicaBuilder:
     def _version(self, program: str) -> int:
         return parse_version(run_tool([self._settings.program(program), "--version"]).stdout)
 
-    def _explain_failure(self, source: Upstream, done: Completed) -> str:
-        """Return why pg_basebackup failed, with the server's message and a remedy."""
+    def _explain_failure(self, source: Upstream, done: Completed, quote: str) -> str:
+        """Return why pg_basebackup failed, with a quote of its output and a remedy."""
         user = self._settings.replication.username or "named after the OS user"
         text = (
             f"pg_basebackup from {source.name} with the replication credentials (user {user}) failed with code "
-            f"{done.code}: {done.tail()}"
+            f"{done.code}: {quote}"
         )
         said = done.stderr
         leftover = _LEFTOVER.search(said)
