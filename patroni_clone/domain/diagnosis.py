@@ -304,6 +304,8 @@ class MemberFacts(Struct, frozen=True):
     password_refused: bool = False
     """The REST API rejects the password that the client is configured with."""
     inspection: Inspection = Inspection()
+    other_scope: str = ""
+    """The cluster in which a daemon with this member's name and address runs, if that is another one."""
 
     @property
     def name(self) -> str:

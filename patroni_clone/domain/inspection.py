@@ -247,6 +247,8 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     """The seconds for which each of `certificates` was issued."""
     standby_names: str | None = None
     """The user's synchronous_standby_names that commits would wait for on this member, or None if that is unknown."""
+    name_conflicts: dict[str, str] = {}
+    """See `NodeStatus.name_conflicts`."""
 
     def missing_access_rules(self, primary: Inspection) -> list[int]:
         """Return the lines of the primary's pg_hba.conf that this member is known to lack."""

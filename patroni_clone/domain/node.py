@@ -78,6 +78,8 @@ class NodeStatus(Struct, frozen=True):
     failover_from: str = ""
     """The former primary, if this daemon has promoted its server in an automatic failover."""
     timers: Timers = Timers()
+    name_conflicts: Mapping[str, str] = field(default_factory=dict)
+    """The addresses of the replication connections with a member's name, if one of them serves another server."""
 
     def is_leader(self, now: float) -> bool:
         """Return True while this member's lease on the leader lock has not expired."""

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ..domain.node import NodeStatus
 from ..loop.log import logger
 from ..rules.model import Observation
+from ..rules.replication import name_conflicts
 from ..rules.steps import Decision
 from ._events import incident_reports, story
 from ._forecast import vetoes
@@ -27,6 +28,7 @@ class LoopReports:
         self._story = story.Story()
         self._incidents = incident_reports.Tracker()
         self._vetoes: dict[str, str] = {}
+        self._name_conflicts: dict[str, str] = {}
 
     def decided(self, obs: Observation, decision: Decision) -> Iterator[Decision]:
         """Log and yield what the decision adds to the report of a failover or switchover, and yield the incidents."""
@@ -42,6 +44,7 @@ class LoopReports:
 
     def cycle_ended(self, obs: Observation) -> None:
         self._vetoes = vetoes.current(obs)
+        self._name_conflicts = name_conflicts.addresses(obs)
         if self._watch is not None:
             self._watch.cycle_ended(obs)
 
@@ -52,4 +55,5 @@ class LoopReports:
             failover_from=self._story.failover_from,
             vetoes=self._vetoes,
             timers=timers.advance(status),
+            name_conflicts=self._name_conflicts,
         )

@@ -181,4 +181,5 @@ class Survey:
             return MemberFacts(member, problem=problem, waiting=not problem)
         if not (status.state and status.recognized):
             return MemberFacts(member, problem=f"{member.api_url}: HTTP status {answer.status} without a member status")
-        return MemberFacts(member, None if problem else status, problem)
+        other_scope = status.scope if problem and status.name == member.name else ""
+        return MemberFacts(member, None if problem else status, problem, other_scope=other_scope)

@@ -205,7 +205,21 @@ _UNMANAGED_PRIMARY = _MEMBERS.error(
     "Keep clients away from it, save the rows that only it has, and stop its PostgreSQL. Start its daemon only "
     "afterwards, because a rewind discards those rows",
 )
-_MISSING = _MEMBERS.error("member_missing", Effect.NONE, "is missing from the DCS", "Start its daemon")
+_FORGET = "add {member} to postgresql.removed_members with patronictl edit-config CLUSTER"
+_MISSING = _MEMBERS.error(
+    "member_missing",
+    Effect.NONE,
+    "is missing from the DCS",
+    "Start its daemon (systemctl start patroni). If it is retired, or belongs to a cluster from which this one was "
+    f"copied, {_FORGET}",
+)
+_OTHER_SCOPE = _MEMBERS.error(
+    "member_in_other_scope",
+    Effect.NONE,
+    "belongs to the cluster {scope}, although this cluster expects it",
+    f"If this cluster is a copy of {{scope}}, it has inherited a replication slot, so {_FORGET}. Otherwise correct "
+    "`scope` in that member's configuration file, and restart its daemon",
+)
 
 
 def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
@@ -219,6 +233,8 @@ def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
         return MEMBER_UNREACHABLE(name, error=facts.problem, check=check)
     if facts.status is not None:
         return _UNLISTED(name)
+    if facts.other_scope:
+        return _OTHER_SCOPE(name, scope=facts.other_scope)
     return _MISSING(name, remedy=_POD_REMEDY) if now.pods else _MISSING(name)
 
 
@@ -290,6 +306,14 @@ _ASYNCHRONOUS = _CLUSTER.warning(
     checks.NEEDS_SYNCHRONOUS_STANDBY,
     symptom=True,
 )
+_NAME_CONFLICT = _MEMBERS.error(
+    "name_conflict",
+    Effect.NONE,
+    "is not a synchronous standby, because a server outside this cluster streams with its application_name "
+    "(connections from {addresses})",
+    "Give that server another application_name in primary_conninfo. If it leads a standby cluster, change `name` in "
+    "its configuration file, and restart its daemon",
+)
 RETAINED_WAL = Topic("slots").warning(
     "retained_wal",
     Effect.NONE,
@@ -302,6 +326,8 @@ RETAINED_WAL = Topic("slots").warning(
 
 def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:
     settings = checks.settings_of(now.cluster)
+    for name, addresses in now.inspection(now.cluster.leader_name or "").name_conflicts.items():
+        yield _NAME_CONFLICT(name, addresses=addresses or "an unknown address")
     wanted = settings.synchronous_mode != "off" and not settings.synchronous_mode_strict and not now.standby_cluster
     if wanted and now.leader_serves and not now.cluster.sync.voters:
         yield _ASYNCHRONOUS()

@@ -52,7 +52,8 @@ def _cause_of_wait(cluster: Cluster, wait: CommitWait) -> str:
 
 def waiting_commits(now: Situation) -> list[CheckResult]:
     """Return why the commits on a running primary do not return, if that is so."""
-    if now.leader_serves and STRICT_WITHOUT_STANDBY in leadership(now.cluster):
+    unlisted = now.inspection(now.cluster.leader_name or "").name_conflicts  # Such a standby may confirm commits.
+    if now.leader_serves and not unlisted and STRICT_WITHOUT_STANDBY in leadership(now.cluster):
         return [STRICT_WITHOUT_STANDBY]
     return list(commits(now.cluster, list(now.facts.values())))
 

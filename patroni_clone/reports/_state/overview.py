@@ -267,9 +267,10 @@ def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, 
     seconds, obstacle = expected.seconds, expected.obstacle.rstrip(".")
     if not seconds:
         fault = now.status(now.cluster.leader_name or "").fault
-        action = "Action is needed. Follow " + waits.RUNBOOK.format(
-            "A disk is full" if fault and fault.no_room else _NO_PROMOTION
-        )
+        runbook = waits.RUNBOOK.format("A disk is full" if fault and fault.no_room else _NO_PROMOTION)
+        action = f"Action is needed. Follow {runbook}"
+        if former := prognosis.returning_primary(now):
+            action = f"The former primary {former} may be promoted once it has recovered. Otherwise follow {runbook}"
         return State.NO_PRIMARY, _capitalized(obstacle, now), _advice(now, state, action), None
     if obstacle:
         return state, reason, _advice(now, state, f"Action may be needed, because {obstacle}."), None
@@ -325,7 +326,10 @@ def _headline(
     if len(now.primaries) > 1:
         return cause, ""
     if judged.writes.works is False and not judged.writes.is_accepted(accepted):
-        return judged.writes.statement, _WRITES_BLOCKED
+        return (
+            judged.writes.statement,
+            _OPEN_SESSIONS if judged.writes.effect == verdict.NO_CONNECTION else _WRITES_BLOCKED,
+        )
     loss = judged.survives
     if not loss.cause or loss.is_accepted(accepted) or now.paused:
         return cause, ""
@@ -415,6 +419,7 @@ def _without_dcs(now: Situation) -> tuple[State, str]:
 
 _STANDBY, _NOT_STREAMING, _WRITES_DOWN = "standby_leader", "not streaming", "Writes are down."
 _WRITES_BLOCKED = "Writes are blocked."
+_OPEN_SESSIONS = "Sessions that are already open may still write."
 _NO_PROMOTION = "No standby is promoted"
 _DCS_RUNBOOK = f"Follow {waits.RUNBOOK.format('The DCS is down')}"
 _NO_LEADER = "No member holds the leader lock"

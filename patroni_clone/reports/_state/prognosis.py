@@ -70,6 +70,14 @@ def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
     return Prognosis(min(seconds, ceil(expected)))
 
 
+def returning_primary(now: Situation) -> str:
+    """Return the primary that has stepped down, if it may take over again when the promotion of a standby fails."""
+    stop = now.cluster.status.clean_stop
+    name = stop.members[0] if stop and stop.stepped_down and stop.members else ""
+    status = now.status(name)
+    return name if status and not (status.stale or (status.fault and status.fault.unable)) else ""
+
+
 def _silent_seconds(now: Situation) -> float | None:
     """Return the time since the leader last responded to any member, or None if no member knows it."""
     reported = (facts.inspection.leader_silent_seconds for facts in now.facts.values() if not facts.reported.stale)

@@ -88,4 +88,4 @@ def inspection(status: NodeStatus, live: ServerSnapshot, now: float) -> Inspecti
     outage, joining = (None if at is None else round(now - at, 1) for at in (timers.outage_since, timers.joining_since))
     stalled = {name: position for name, (position, since) in timers.behind.items() if now - since >= _STALL_SECONDS}
     decision = "" if outage is None and status.server.running else status.message
-    return Inspection(wait, outage, joining, decision, stalled=stalled)
+    return Inspection(wait, outage, joining, decision, stalled=stalled, name_conflicts=dict(status.name_conflicts))

@@ -47,6 +47,8 @@ _TOO_FEW_STANDBYS = Topic("cluster").warning(
     symptom=True,
 )
 _MAX_OBSTACLES = 3
+NO_CONNECTION = "clients cannot connect"
+"""The effect of a closed port, which a firewall may keep open for established connections."""
 
 
 class Answer(Struct, frozen=True):
@@ -173,6 +175,8 @@ def writes_now(now: Situation) -> Answer:
             stops += [result for name in now.facts for result in probed.failures(now, name, [need])]
     if stops:
         answer = _despite(stops)
+        if all(map(probed.is_about_connection, stops)):
+            return replace(answer, effect=NO_CONNECTION)
         return answer if answer.works is False else replace(answer, effect="writes may fail")
     return _YES if probed.passed(now, primary, Need.LOGIN) and not gaps.may_hide_outage(now, primary) else _UNKNOWN
 

@@ -89,14 +89,23 @@ def stand_ins(obs: Observation) -> frozenset[str]:
     return frozenset(member.name for member in members if member is not None and not member.tags.nosync)
 
 
+def addresses(obs: Observation) -> dict[str, str]:
+    """Return the addresses of the connections with each name in conflict. Only a synchronous primary checks names."""
+    if obs.server.in_recovery is not False or obs.dynamic.synchronous_mode == "off":
+        return {}
+    return {
+        name: ", ".join(sorted({row.client_addr or "a local socket" for row in _walsenders(obs, name)}))
+        for name in sorted(confirmed(obs))
+    }
+
+
 def warnings(obs: Observation) -> tuple[Log, ...]:
     """Return a log message for each confirmed conflict."""
     found = []
-    for name in sorted(confirmed(obs)):
-        addresses = ", ".join(sorted({row.client_addr or "a local socket" for row in _walsenders(obs, name)}))
+    for name, origins in addresses(obs).items():
         text = (
             f"A server outside this cluster streams with the application_name of member {name} (connections from "
-            f"{addresses}). PostgreSQL cannot tell their confirmations apart, so {name} is not a synchronous standby "
+            f"{origins}). PostgreSQL cannot tell their confirmations apart, so {name} is not a synchronous standby "
             "for now. Give the other server, such as the leader of a standby cluster, another name"
         )
         found.append(Log(text, "warning"))

@@ -191,7 +191,8 @@ def test_a_leader_with_a_full_disk_is_advised_to_repair_the_archive() -> None:
 
 
 def test_a_missing_member_gets_one_step() -> None:
-    assert [problem.remedy for problem in seen(view(NAMES[:2])).problems] == ["Start its daemon"]
+    [problem] = seen(view(NAMES[:2])).problems
+    assert problem.remedy.startswith("Start its daemon (systemctl start patroni). If it is retired")
 
 
 def test_scheduled_operations_are_shown_and_degrade_nothing() -> None:

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.cli.status import as_text
-from patroni_clone.domain.cluster import Cluster
+from patroni_clone.domain.cluster import CleanStop, Cluster, Leader, SyncState
 from tests.support.evidence import DEAD, DETACHED, NAMES, inspected, primary, seen, standby, view
 from tests.support.overview import troubleshooting_section
 
@@ -89,3 +89,44 @@ def test_a_missing_member_that_accepts_writes_is_a_split_brain() -> None:
     assert "start what is down" not in " ".join(problem.remedy for problem in result.problems)
     assert troubleshooting_section(result.reason)
     assert not seen(db1=found).problems
+
+
+@pytest.mark.parametrize("field", ["attempt_errors", "start_error", "streaming_error"])
+@pytest.mark.parametrize("names", [("db3",), ("db2", "db3")])
+def test_the_headline_does_not_repeat_a_quoted_error(field: str, names: tuple[str, ...]) -> None:
+    error = 'pg_basebackup (user rep) failed: could not open file "./core": Permission denied'
+    state = DETACHED if field == "streaming_error" else {"state": "start failed"}
+    facts = inspected(state, **{field: (error,) if field == "attempt_errors" else error})
+    result = seen(**dict.fromkeys(names, facts))
+    assert error in result.reason
+    assert " ".join(as_text(result).split()).count("Permission denied") == 1
+
+
+def test_a_member_that_runs_in_another_scope_is_not_to_be_started() -> None:
+    """A copy of a member's machine has the replication slots of the original's peers."""
+    copy = view(NAMES[:2])
+    [cause] = seen(copy, db3=replace(DEAD, other_scope="production")).causes
+    assert cause.message == "db3 belongs to the cluster production, although this cluster expects it"
+    assert "Start" not in cause.remedy
+    assert troubleshooting_section(cause.message)
+    assert "postgresql.removed_members" in cause.remedy
+    assert "postgresql.removed_members" in seen(copy, db3=DEAD).causes[0].remedy
+
+
+@pytest.mark.parametrize(("voters", "strict"), [((), False), ((), True), (("db3",), False)])
+def test_a_foreign_server_with_a_members_name_is_the_cause(voters: tuple[str, ...], strict: bool) -> None:
+    cluster = view(config={"synchronous_mode": True, "synchronous_mode_strict": strict}, sync=SyncState("db1", voters))
+    result = seen(cluster, db1=inspected(primary(), name_conflicts={"db2": "192.0.2.2, 192.0.2.9"}))
+    [cause] = result.causes
+    assert (result.state, cause.member, result.commits_wait) == ("degraded", "db2", False)
+    assert "application_name (connections from 192.0.2.2, 192.0.2.9)" in cause.message
+    assert troubleshooting_section(cause.message)
+
+
+@pytest.mark.parametrize(("former", "needed"), [({"state": "crashed"}, False), (DETACHED, False), (DEAD, True)])
+def test_no_action_is_demanded_while_a_primary_that_has_stepped_down_can_return(former: Any, needed: bool) -> None:
+    status = replace(view().status, clean_stop=CleanStop(1, 1, ("db1", "db2"), stepped_down=True))
+    promoting = inspected(DETACHED, outage_seconds=60)
+    result = seen(view(leader=Leader("db2"), status=status), db1=former, db2=promoting)
+    assert (result.state, "Action is needed" in result.advice) == ("no primary", needed)
+    assert "No standby is promoted" in result.advice

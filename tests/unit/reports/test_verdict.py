@@ -296,7 +296,15 @@ def test_the_metric_and_explain_show_whether_clients_can_write(probes: list[Prob
     lines = metrics(rest_status.Facts(node_status(), 0), features=(), overview=found).splitlines()
     samples = [line[-1] for line in lines if line.startswith("patroni_cluster_writable")]
     assert (found.writable, samples) == (writable, [] if writable is None else [str(int(writable))])
-    assert ("Clients cannot write" in text(forecast(strict(), *probes))) == (writable is False)
+    assert ("Clients cannot " in text(forecast(strict(), *probes))) == (writable is False)
+
+
+def test_writes_are_not_called_blocked_if_only_new_connections_fail() -> None:
+    probes = [failed(name, Need.PRIMARY_ADDRESS, "db1") for name in NAMES[1:]]
+    found = report(strict(), *probes)
+    assert found.reason.startswith("Clients cannot connect, because")
+    assert found.advice.startswith("Sessions that are already open may still write. Make the PostgreSQL port")
+    assert report(strict(), *probes, measured={"commit_wait": CommitWait(60.0)}).advice.startswith("Writes are blocked")
 
 
 def test_a_probe_that_can_never_run_is_neither_an_alarm_nor_an_assurance() -> None:

@@ -128,6 +128,8 @@ def test_survey_tests_the_password(monkeypatch: pytest.MonkeyPatch, login: dict[
         api.on_operation = recorded.append
         with closing(survey.Survey({"ctl": {"authentication": login}}, "batman")) as client:
             own, other = client.ask([at("n1", port), at("n2", port)])
+        with closing(survey.Survey({}, "copy")) as client:
+            assert [each.other_scope for each in client.ask([at("n1", port), at("n2", port)])] == ["batman", ""]
     assert (own.password_refused, own.status and own.status["role"], recorded) == (refused, "replica", [])
     assert (other.status, "n1" in other.problem) == (None, True), "the address belongs to another member"
 

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER, SyncState
+from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import SlotInfo, WalSender
+from patroni_clone.domain.node import NodeStatus
 from patroni_clone.domain.syncnames import parse_standby_names
+from patroni_clone.reports._loop_reports import LoopReports
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import SetSyncNames, WriteSync
 from tests.support.rules import POSITION, member, memory_with
@@ -67,6 +72,12 @@ class Primary:
         self.obs = replace(obs, now=obs.now + 0.25, server=server)
 
 
+def published(obs: Observation) -> Mapping[str, str]:
+    reports = LoopReports()
+    reports.cycle_ended(obs)
+    return reports.annotate(NodeStatus("n1", "batman")).name_conflicts
+
+
 @pytest.mark.parametrize("slots", [True, False])
 @pytest.mark.parametrize("mode", [ON, QUORUM, ON | STRICT], ids=["on", "quorum", "strict"])
 def test_another_standby_is_chosen_while_two_servers_use_one_name(mode: dict[str, Any], slots: bool) -> None:
@@ -74,7 +85,11 @@ def test_another_standby_is_chosen_while_two_servers_use_one_name(mode: dict[str
     assert "n2" not in primary.run(2, "n2", "n2 foreign", "n3")[0]
     assert primary.run(5, "n2", "n2 foreign", "n3") == ({"n3"}, {"n3"})
     assert primary.warns()
+    assert published(primary.obs) == {"n2": "192.0.2.1"}
+    assert published(replace(primary.obs, dynamic=Dynamic({}))) == {}
+    assert published(replace(primary.obs, server=replace(primary.obs.server, in_recovery=True))) == {}
     assert primary.run(40, "n2")[0] == {"n2"}
+    assert published(primary.obs) == {}
 
 
 @pytest.mark.parametrize("slots", [True, False])
