@@ -86,13 +86,15 @@ class RestApi:
         features: Iterable[RestFeature] = _released.REST,
         events: EventSource = NO_EVENTS,
         reporter: Reporter | None = None,
+        reload_losses: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """Raises RestConfigError if `restapi.listen` is missing or malformed.
 
         `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
         returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
         PostgreSQL has closed the HA loop's session. `reporter` computes the overall state. Without one,
-        GET /overview uses only the member keys, and /metrics omits that state.
+        GET /overview uses only the member keys, and /metrics omits that state. `reload_losses` returns the
+        irreversible effects that a reload would have.
         """
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
@@ -112,6 +114,7 @@ class RestApi:
             event_source=events,
             client_for=client_for,
             reporter=reporter,
+            reload_losses=reload_losses,
         )
         dcs_threads = self._settings.threads - STATUS_THREADS - 1
         self._pools = {

@@ -277,8 +277,7 @@ class _Daemon:
         self._features = [self._versions, *member_features(self._config, self._server)]
         if runs_as_primary(settings):
             self._dcs.inherit_lock()
-        previous = view.member(self._config.effective["name"])
-        if previous is not None and previous.conn_url != settings.conn_url:
+        if (previous := view.member(self._config.effective["name"])) and previous.conn_url != settings.conn_url:
             self._server.published_url = previous.conn_url
 
     def _make_supervision(self) -> None:
@@ -381,6 +380,7 @@ class _Daemon:
             features=features,
             events=EventSource(self._recorder.events, lambda: self._known_peers.addresses, self._recorder.incidents),
             reporter=self._reporter,
+            reload_losses=self._config.reload_losses,
         )
 
     def _follow_data_directory(self) -> None:

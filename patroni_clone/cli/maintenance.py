@@ -155,6 +155,8 @@ def reload(session: Session, name: str, members: Sequence[str], group: int | Non
     """Make the members reload their configuration."""
     dcs = session.store(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
+    for target in () if force else chosen:
+        _warn_of_losses(session, target.member)
     confirm_members("reload", chosen, force)
     for target in chosen:
         member, wait = target.member, dynamic(target.cluster).timing.loop_wait
@@ -163,6 +165,16 @@ def reload(session: Session, name: str, members: Sequence[str], group: int | Non
             202: f"Reload request received for member {member.name} and will be processed within {wait} seconds",
         }
         _send_request(dcs, member, "reload", ("POST", "/reload"), None, done)
+
+
+def _warn_of_losses(session: Session, member: Member) -> None:
+    """Print what the reload of a member would do irreversibly. Patroni responds with its status instead."""
+    try:
+        found = session.request(member, "GET", "/remarks?reload=true").json()
+    except ApiError:
+        return  # The request for the reload reports the error.
+    for text in found if isinstance(found, list) else ():
+        click.echo(f"Warning: {member.name}: {text}", err=True)
 
 
 # ---------------------------------------------------------------- reinit

@@ -16,7 +16,7 @@ from ..domain.tags import Tags
 from ..domain.timing import MINIMA, Timing, adjusted
 from ..domain.values import mapping_at, parse_bool, same_values
 from ..system.files import replace_file
-from . import schema, versions
+from . import _losses, schema, versions
 from ._programs import command_obstacle
 from .checks.fatal import check_dynamic, creation_errors, local_errors, unused_stores
 from .checks.parameters import own_parameter_findings
@@ -29,8 +29,8 @@ from .finding import MOST_NAMED, Finding, abridged
 from .merging import merge
 from .passwords import resolved, unreadable_files
 from .redact import changes
-from .sources import ConfigError, EmptyConfigError, Source, with_current_keys
-from .usable import file_warnings, prepare_local, usable_dynamic
+from .sources import ConfigError, EmptyConfigError, Local, Source, with_current_keys
+from .usable import file_warnings, prepare_local, usable_dynamic, with_previous_values, without_invalid_values
 from .validation import validate_dynamic
 from .verification import with_verification_default
 from .versions import CACHE
@@ -91,6 +91,7 @@ class Config:
         self._logged: set[str] = set()
         self._places: Mapping[str, object] = {}
         self._creation_errors: list[Finding] = []
+        self._read: Local | None = None
         self._remarks: tuple[str, ...] = ()
         self.unapplied: Mapping[str, str] = {}
         """By topic, why the last reload or the dynamic configuration is not in effect. Empty if it is."""
@@ -111,6 +112,7 @@ class Config:
             messages.append(f"The configuration file {path} does not exist, so only the environment is used")
         config = cls(source, local)
         config._places, config._creation_errors = read.places, creation_errors(with_current_keys(read.merged))
+        config._read = read
         config._remarks = (*messages, *file_warnings(read.file))
         config._warn_once(config._remarks)
         return config
@@ -204,6 +206,17 @@ class Config:
         by its default. For a `new_cluster`, the `creation_errors` and a misread `standby_cluster` are errors too,
         because the cluster would keep the mistake. It could accept writes although it was meant to follow another.
         """
+        origin = self._choose_dynamic(stored, new_cluster=new_cluster, cached=cached)
+        if read := self._read:  # A restart must not end a delay that a reload would keep.
+            former = _losses.with_written_delay(self._written, mapping_at(self.local, "postgresql"))
+            self._written, refusals = self._without_mistakes(self._written, former, read)
+            if refusals:
+                self._report_refusals(refusals)
+                self.local = self._with_version(self._written)
+                self._rebuild()
+        return origin
+
+    def _choose_dynamic(self, stored: Mapping[str, Any] | None, *, new_cluster: bool, cached: bool) -> str:
         if new_cluster and not self._has_data():
             self._refuse_creation([f"{self._where(each.path)}{each.text}" for each in self._creation_errors])
         if self._use_dynamic(stored):
@@ -260,14 +273,17 @@ class Config:
         try:
             read = self._source.read()
             written, messages = prepare_local(read, self._written)
+            written, refusals = self._without_mistakes(written, self._written, read)
             local = self._keep_restart_only_values(self._with_version(written))
         except ConfigError as error:
             logger.error("Exception when reloading local configuration from %s: %s", self._source, error)
             self._remarks = (f"The last reload changed nothing: {error}",)
             self._set_unapplied("local", self._remarks[0])
             return False
-        self._set_unapplied("local", "")
-        self._places = read.places
+        self._report_refusals(refusals)
+        for path, effect in self._losses(self._written, written).items():
+            logger.warning("%s: %s", path, effect)
+        self._places, self._read = read.places, read
         self._remarks = (*messages, *file_warnings(read.file))
         self._warn_once(self._remarks)
         self._written = {**written, "postgresql": self._keep_previous_paths(written, local)}
@@ -284,6 +300,38 @@ class Config:
         self.local = local
         self._rebuild()
         return True
+
+    def _losses(self, former: Mapping[str, Any], local: Mapping[str, Any]) -> dict[str, str]:
+        return _losses.losses(*(_losses.of_member(each, self._usable_dynamic) for each in (former, local)))
+
+    def _without_mistakes(
+        self, local: Mapping[str, Any], former: Mapping[str, Any], read: Local
+    ) -> tuple[dict[str, Any], list[str]]:
+        """Undo each change that is irreversible and evidently a mistake. Also return a message for each."""
+        before, refusals = _losses.of_member(former, self._usable_dynamic), []
+        for path in self._losses(former, local):
+            if why := _losses.mistake(path, read, before):
+                local = _losses.with_previous(local, former, path)
+                refusals.append(f"{path} keeps its previous value until the file is corrected. {why}")
+        return dict(local), refusals
+
+    def _report_refusals(self, refusals: list[str]) -> None:
+        self._set_unapplied("local", ". ".join(refusals))
+        for refusal in refusals:
+            logger.error("%s", refusal)
+
+    def reload_losses(self) -> list[str]:
+        """Return the irreversible changes that a reload would now make or refuse. Any thread may call this."""
+        former = self._written
+        try:
+            read = self._source.as_at_start().read()
+        except ConfigError:
+            return []
+        if local_errors(local := with_current_keys(read.merged)):
+            return []
+        usable, _ = without_invalid_values(with_previous_values(local, former)[0])
+        written, refusals = self._without_mistakes(usable, former, read)
+        return [*refusals, *(f"{path}: {effect}" for path, effect in self._losses(former, written).items())]
 
     def next_start_error(self) -> str:
         """Return why a new daemon could not load the local configuration, or an empty string. Any thread may call this.

@@ -13,7 +13,7 @@ from typing import Any
 
 from ..domain.parameter import Catalogue
 from ..domain.values import difference, patched, same_values
-from . import schema
+from . import _losses, schema
 from .checks import backup, dynamic, local, poolers
 from .checks.parameters import NO_SERVER
 from .finding import Finding, ValidationResult
@@ -31,6 +31,7 @@ DYNAMIC_CHECKS = (
     dynamic.storable_values,
     dynamic.wal_level,
     dynamic.server_parameters,
+    _losses.recovery_findings,
     poolers.shared_entries,
     backup.intervals,
 )
@@ -39,6 +40,7 @@ LOCAL_CHECKS = (
     local.values,
     departures,
     local.server_parameters,
+    _losses.recovery_findings,
     local.storable_values,
     local.names,
     local.tag_names,
@@ -99,14 +101,15 @@ def _findings_of_change(
     catalogue: Catalogue,
     citus: bool,
 ) -> tuple[Finding, ...]:
-    """Return the findings that are new or fatal, or that concern a path in `asked`, and the notes about restarts."""
+    """Return the findings that are new or fatal, or that concern a path in `asked`, and the change's effects."""
     known = {finding.text for finding in validate_dynamic(before, catalogue).findings}
     found = [
         finding
         for finding in validate_dynamic(after, catalogue, citus=citus).findings
         if finding.whole or finding.text not in known or finding.path in asked
     ]
-    return (*found, *backup.removal(before, after), *restart_notes(before, after, catalogue))
+    lost = (*backup.removal(before, after), *_losses.findings(before, after))
+    return (*found, *lost, *restart_notes(before, after, catalogue))
 
 
 def restart_notes(

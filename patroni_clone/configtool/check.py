@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import sys
 from collections.abc import Mapping, MutableMapping
 from typing import Any
@@ -9,8 +11,8 @@ from typing import Any
 import yaml
 from msgspec.structs import replace
 
-from ..config import versions
-from ..config.checks.fatal import unused_stores
+from ..config import _losses, versions
+from ..config.checks.fatal import local_errors, refusal_reason, unused_stores
 from ..config.checks.spelling import file_findings, variable_findings
 from ..config.checks.storable import has_nul
 from ..config.document import SettingError
@@ -18,7 +20,11 @@ from ..config.finding import Finding, error, warning
 from ..config.passwords import read_secrets
 from ..config.redact import redacted
 from ..config.sources import ConfigError, Local, Source, with_current_keys
+from ..config.usable import usable_dynamic
+from ..config.validation import validate_dynamic
+from ..domain.values import lookup
 from ..system.console import prints_unicode
+from ..system.files import read_or_empty
 from . import content, machine
 from .severity import as_lenient_as_patroni
 
@@ -50,6 +56,8 @@ def validate(
     locations = read.places
     for finding in found:
         print(finding.line(locations), file=sys.stderr)
+    if not other_machine and (effect := _effect_on_delay(read)):
+        print(f"note: {_losses.DELAY}: with this file, {effect}", file=sys.stderr)
     if any(finding.level == "error" or strict for finding in found):
         return 1
     if show:
@@ -73,6 +81,27 @@ def findings(read: Local, *, ports: bool = True, other_machine: bool = False) ->
         found += _secrets(local)
         found += machine.findings(local, read.file.files, ports=ports)
     return sorted(found, key=lambda finding: finding.level != "error")
+
+
+def _effect_on_delay(read: Local) -> str:
+    """Return how the configuration shortens the delay of this machine's standby, or ''.
+
+    This is no finding, because a deliberate change must pass `--strict`."""
+    local = with_current_keys(read.merged)
+    if local_errors(local):
+        return ""
+    try:
+        server = versions.of_this_machine(local)["postgresql"]
+        cached = json.loads(read_or_empty(os.path.join(str(server["data_dir"]), versions.CACHE)))
+    except (ConfigError, ValueError):
+        return ""
+    if refusal_reason(cached) or lookup(cached, "standby_cluster.recovery_min_apply_delay"):
+        return ""  # The server's files may have the standby cluster's delay.
+    former, dynamic = _losses.with_written_delay(local, server), usable_dynamic(validate_dynamic(cached))
+    before, after = (_losses.of_member(each, dynamic) for each in (former, local))
+    effect = _losses.losses(before, after).get(_losses.DELAY, "")
+    why = effect and _losses.mistake(_losses.DELAY, read, before)
+    return f"the daemon keeps the previous value. {why}" if why else effect
 
 
 def _secrets(local: Mapping[str, Any]) -> list[Finding]:

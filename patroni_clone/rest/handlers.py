@@ -75,8 +75,9 @@ class Handlers:
         reporter: Reporter | None = None,
         event_source: events.EventSource = events.NO_EVENTS,
         client_for: Callable[[HttpRequest], ApiClient] | None = None,
+        reload_losses: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        self._event_source, self._client_for = event_source, client_for
+        self._event_source, self._client_for, self._reload_losses = event_source, client_for, reload_losses
         self._features = tuple(features)
         self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
         self.reporter = reporter or Reporter(node)
@@ -236,6 +237,8 @@ class Handlers:
 
     def remarks(self, request: HttpRequest) -> Response:
         """Every survey requests this, so the server's list of parameters is read only once after each start."""
+        if request.query.get("reload") == "true":
+            return json_response(200, list(self._reload_losses()))
         started, (read_for, catalogue) = self.node.status().server.postmaster_start_time, self._catalogue
         if not (started and started == read_for and catalogue):
             catalogue = self.node.parameters()

@@ -50,6 +50,7 @@ PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     "timeout": (TEXT, "the seconds to wait for the probes, at most 10"),
     "monitoring": ({"enum": ["true", "false"]}, "accept the results of the periodic probes"),
     "complete": ({"enum": ["true", "false"]}, "add the member's `status` and `remarks`, if they are ready in time"),
+    "reload": ({"enum": ["true", "false"]}, "instead return the irreversible changes that a reload would make"),
     "waited": (TEXT, "the seconds since the first request of a client that asks again, at most 60"),
     "since": (TEXT, "return events from this time on. Give ISO 8601 with a time zone, or an age such as 10min"),
     "until": (TEXT, "return events before this time, which has the same format as `since`"),

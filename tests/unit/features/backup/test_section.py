@@ -66,11 +66,12 @@ def test_weeks_are_stored_as_days_which_earlier_releases_can_read() -> None:
     assert validate_dynamic({"ttl": "1w"}).refused
 
 
-def test_the_removal_of_the_section_gets_a_warning_unless_another_command_archives() -> None:
+def test_the_removal_of_the_section_gets_a_warning_that_depends_on_the_archive_command() -> None:
     [finding] = validate_edit(ENABLED, {}).findings
     assert "WAL accumulates" in finding.text
     assert not finding.refused
-    assert not validate_edit(ENABLED, OWN_COMMAND).findings
+    [finding] = validate_edit(ENABLED, OWN_COMMAND).findings
+    assert "your own archiver" in finding.text
 
 
 def test_an_archiver_without_a_command_is_reported() -> None:
