@@ -14,7 +14,7 @@ import click
 from ..domain.cluster import Cluster, Member
 from ..domain.demotion import PLANNED_HEADER, YIELDS_KEY, YIELDS_TO_KEY, Demotion
 from ..domain.timing import Deadline
-from ..domain.values import format_lsn, is_true
+from ..domain.values import format_lsn, is_true, lookup
 from .check import refuse_unsafe_change
 from .members import dynamic, timestamp
 from .progress import notice_on_interrupt
@@ -104,8 +104,7 @@ def _confirm_despite_swap(dcs: Store, cluster: Cluster, force: bool) -> None:
 
 
 def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, action: Action) -> str:
-    """Return a warning if the future primary cluster may lack commits, or an empty string if WAL flows between the
-    two."""
+    """Return a warning if the future primary cluster may lack commits or have a rival, or else an empty string."""
     source = (dynamic(cluster).standby_cluster or {}).get("host")
     if action == "promote" and not source:
         return ""
@@ -115,7 +114,7 @@ def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, act
         return ""  # The next request will report the error.
     if action == "promote":
         if status.streaming:
-            return ""
+            return _live_source_warning(session, leader, str(source))
         return (
             f"{leader.name} does not stream from {source}. Commits that it has not received will be lost, and if "
             f"{source} still accepts writes, there will be two primaries. Ignore this warning if `demote-cluster` has "
@@ -127,6 +126,22 @@ def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, act
     return (
         f"No server of another cluster streams from {leader.name}. Before you promote the other cluster, make sure "
         "that it has all WAL of this cluster, for example from the archive. Otherwise commits will be lost"
+    )
+
+
+def _live_source_warning(session: Session, leader: Member, source: str) -> str:
+    """Return a warning unless the standby leader finds that its source is a standby too, as after its demotion."""
+    try:
+        answer = session.request(leader, "POST", "/source", {"timeline": leader.timeline or 1})
+        state = lookup(answer.json(), "source.state")
+    except ApiError:
+        state = None
+    if state == "standby":
+        return ""
+    found = "accepts writes, so" if state == "primary" else "could not be checked. If it accepts writes,"
+    return (
+        f"{leader.name} streams from {source}, which {found} there will be two primaries. First stop that server or "
+        "demote its cluster, or use promote-cluster --after-shutdown"
     )
 
 
