@@ -82,6 +82,7 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
             current.record_plan()
             _output.say("\nThis was a dry run. Nothing was changed.")
             return
+        current.confirm_losses()
         login.remember(directory)
         _gitignore.write(directory, plan)
         current.carry_out()
@@ -314,6 +315,13 @@ class _Round:
         for warning in _own_rules.pooler_warnings(settings, self.plan):
             self._outcome.warnings.append(warning)
             _output.say(f"Warning: {warning}")
+
+    def confirm_losses(self) -> None:
+        """Ask an operator at a terminal before an irreversible change. Raises SetupError."""
+        irreversible = any(report.irreversible for report in self._reports.values())
+        attended = sys.stdin.isatty() and not self._options.force and self._options.output == "pretty"
+        if irreversible and attended and not click.confirm("These effects cannot be undone. Apply the changes?"):
+            raise SetupError(f"No machine was changed. Correct {self._directory}, and repeat the command")
 
     def record_plan(self) -> None:
         """Add the changes that a dry run has found to the outcome."""

@@ -72,3 +72,5 @@ class Report(Struct, frozen=True, kw_only=True):
     """The member's next step towards the certificate of the settings."""
     locale: str = ""
     """The system locale of an empty machine."""
+    irreversible: bool = False
+    """One of the warnings names an effect that cannot be undone."""

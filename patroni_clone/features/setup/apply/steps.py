@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from pathlib import Path
@@ -137,7 +138,14 @@ def _is_running(record: Record | None) -> bool:
     return record is not None and bool(service.daemon_pids(record.layout.config_file))
 
 
-def _run_install(request: Request, before: Record | None, warnings: list[str], *, dry_run: bool) -> bool:
+def _run_install(
+    request: Request,
+    before: Record | None,
+    warnings: list[str],
+    *,
+    dry_run: bool,
+    on_loss: Callable[[], None] = lambda: None,
+) -> bool:
     wanted = _bundle(request)
     new_member = not wanted.is_witness and (before is None or before.is_witness)
     return install.install(
@@ -153,6 +161,7 @@ def _run_install(request: Request, before: Record | None, warnings: list[str], *
         settle=False,
         certificate_step=request.certificate_step,
         warn=warnings.append,
+        on_loss=on_loss,
     )
 
 
@@ -166,12 +175,14 @@ def _check(request: Request) -> Report:
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
         report = replace(report, witness=wanted.is_witness, locale="" if record else _locales.default())
-        warnings = list(report.warnings)
+        warnings, loss = list(report.warnings), threading.Event()
         try:
-            changes_files = _run_install(request, record, warnings, dry_run=True)
+            changes_files = _run_install(request, record, warnings, dry_run=True, on_loss=loss.set)
         except SetupError as error:
             return replace(report, pending=True, error=error.message, needs_others=isinstance(error, NeedsOtherMembers))
-    return replace(report, pending=report.pending or changes_files, warnings=tuple(warnings))
+    return replace(
+        report, pending=report.pending or changes_files, warnings=tuple(warnings), irreversible=loss.is_set()
+    )
 
 
 def _describe(request: Request, record: Record) -> Report:

@@ -30,6 +30,7 @@ def install(
     settle: bool = True,
     certificate_step: _company.Step = "switch",
     warn: Callable[[str], None] = lambda text: click.echo(f"Warning: {text}."),
+    on_loss: Callable[[], None] = lambda: None,
 ) -> bool:
     """Install a bundle, and return True if that changes a file. Without `settle`, the caller waits for the member.
 
@@ -52,5 +53,6 @@ def install(
         restart_etcd=restart_etcd,
         settle=settle,
         warn=warn,
+        on_loss=on_loss,
     )
     return installer.run(job, dry_run=dry_run)

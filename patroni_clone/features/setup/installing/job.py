@@ -43,6 +43,8 @@ class Job:
     check_source: bool = True
     announce: Callable[[str], None] = lambda _text: None
     """Takes a consequence that a check has found. Only a dry run prints it."""
+    on_loss: Callable[[], None] = lambda: None
+    """Is called after each warning about an irreversible effect."""
 
     @property
     def recovered(self) -> bool:

@@ -121,7 +121,7 @@ def _section(bundle: Bundle, stanza: str, repository: Repository, ca_file: Path,
     return "\n".join([header, f"[{stanza}]", *lines, ""])
 
 
-def _is_current(bundle: Bundle, before: Record | None) -> bool:
+def is_current(bundle: Bundle, before: Record | None) -> bool:
     """Return True if this machine's files were written for the bundle's repositories and secrets."""
     plan = bundle.plan
     if before is None or (before.plan.repository, before.plan.source) != (plan.repository, plan.source):
@@ -133,9 +133,9 @@ def _is_current(bundle: Bundle, before: Record | None) -> bool:
 
 
 def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layout, owner: Owner) -> None:
-    """Add the files and the repositories' secrets to `changes`. The secrets come last, because of `_is_current`."""
+    """Add the files and the repositories' secrets to `changes`. The secrets come last, because of `is_current`."""
     plan = bundle.plan
-    if not (plan.repository or plan.source) or _is_current(bundle, before):
+    if not (plan.repository or plan.source) or is_current(bundle, before):
         return
     if plan.source is not None:
         text = _render_source(bundle, plan.source, layout.secret("source-s3-ca.pem"))
@@ -181,7 +181,7 @@ def check(bundle: Bundle, before: Record | None, user: pwd.struct_passwd) -> Non
 
     A member that joins a cluster gets only a warning, because a failed repository must not delay a replacement."""
     repository, source = bundle.plan.repository, bundle.plan.source
-    if not (repository or source) or _is_current(bundle, before):
+    if not (repository or source) or is_current(bundle, before):
         return
     program = shutil.which("pgbackrest")
     if program is None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
 from pathlib import Path
 
 import msgspec
@@ -14,6 +16,7 @@ from patroni_clone.features.setup.apply import order
 from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report
 from patroni_clone.features.setup.plan import Follow, OtherSite, Plan
 from patroni_clone.features.setup.planning.directory import publish
+from tests.support.patronictl import COMMAND
 from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, files, read, run
 
 DB1, DB2, DB3 = V4
@@ -324,3 +327,20 @@ def test_apply_warns_once_of_a_rule_that_locks_the_pooler_out(ssh: Path) -> None
     [warning] = json.loads(run("apply", "--dry-run", "-f", "json").stdout)["warnings"]
     assert "hostssl all all all cert" in warning
     assert run("apply").output.count(warning) == 1
+
+
+@pytest.mark.parametrize(
+    ("terminal", "options", "asks"), [(True, (), True), (True, ("--force",), False), (False, (), False)]
+)
+def test_only_an_operator_at_a_terminal_is_asked_before_a_loss(
+    ssh: Path, terminal: bool, options: tuple[str, ...], asks: bool
+) -> None:
+    answer(ssh, replace(STANDBY, warnings=("the delay ends",), irreversible=True))
+    own, other = os.openpty()
+    os.write(own, b"n\n")
+    command = [*COMMAND, "setup", "apply", *options]
+    done = subprocess.run(command, stdin=other if terminal else subprocess.DEVNULL, capture_output=True, text=True)
+    os.close(own)
+    os.close(other)
+    assert "the delay ends" in done.stdout.partition("Apply the changes?")[0]
+    assert ("apply-step install" not in Path("steps").read_text(), done.returncode) == (asks, int(asks)), done.stderr

@@ -32,7 +32,7 @@ from .. import (
 )
 from ..checks import HOMES
 from ..etcd_servers import EtcdServers
-from . import witness
+from . import _losses, witness
 from .base import Service
 
 
@@ -93,6 +93,9 @@ class Daemon(Service):
         if job.check_source:
             trial.check(job)
         pgbackrest_file.check(job.bundle, job.before, job.user)
+        for loss in (*_losses.of_settings(job, trial.dynamic_config), *_losses.of_retention(job)):
+            job.warn(loss)
+            job.on_loss()
 
     def before_files(self) -> Iterator[Action]:
         job, layout = self._job, self._job.record.layout

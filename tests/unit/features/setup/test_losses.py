@@ -1,0 +1,58 @@
+"""The checks of a member name what a changed setup directory would do irreversibly."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from patroni_clone.features.setup.installing.job import Job
+from patroni_clone.features.setup.installing.services import _losses
+from tests.support.setup_directory import CREATE, DIRECTORY, USER, install_files, read, run
+
+FILES = {
+    "settings.yml": "postgresql:\n  keep_data_directories:\n    count: 3\n    days: 90\n",
+    "pgbackrest.conf": "[global]\nrepo2-path=/far\nrepo2-retention-full-type=time\nrepo2-retention-full=30\n",
+}
+
+
+@pytest.fixture
+def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Job:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PGBACKREST_CONFIG_PATH", str(tmp_path / "pgbackrest"))
+    run(*CREATE, "--repository", "/backup")
+    for name, text in FILES.items():
+        (DIRECTORY / name).write_text(text)
+    run("continue")
+    record = install_files()
+    return Job(read("db1"), record, record, USER)
+
+
+def named(installed: Job) -> str:
+    job = Job(read("db1"), installed.before, installed.record, USER)
+    return "\n".join((*_losses.of_settings(job, lambda _: {}), *_losses.of_retention(job)))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "effect"),
+    [
+        ("    days: 90\n", "", "their age in days is 14"),
+        ("days: 90", "days: 900", ""),
+        ("full=30", "full=3", "repo2-retention-full changes from 30 to 3"),
+        ("repo2-retention-full-type=time\n", "", "changes from time to count"),
+        ("full=30", "full=30\nrepo2-retention-archive=1", "from unlimited to 1"),
+        ("repo2-retention-full=30\n", "", ""),
+        ("full=30", "full=31\nrepo3-path=/new\nrepo3-retention-full=1", ""),
+    ],
+)
+def test_an_edit_is_named_if_it_deletes_more(job: Job, old: str, new: str, effect: str) -> None:
+    for name, text in FILES.items():
+        (DIRECTORY / name).write_text(text.replace(old, new))
+    run("continue")
+    assert effect in named(job) if effect else not named(job)
+
+
+def test_fewer_days_of_backups_are_named(job: Job) -> None:
+    assert not named(job)
+    run("set-repository", "/backup", "--keep-days", "1")
+    assert "repo1-retention-full changes from 14 to 1" in named(job)
