@@ -25,7 +25,8 @@ from tests.support.simulation.cluster import candidate, others, paused, submit, 
 from tests.support.simulation.faults import raising, returning
 from tests.support.simulation.hooks import Observed
 from tests.support.simulation.inside import settings, shut_down, state_of
-from tests.support.simulation.interruptions import act, after_call, duration, pause, record_calls
+from tests.support.simulation.interruptions import act, after_call, duration, pause
+from tests.support.simulation.port_calls import record_calls
 
 strict = settings(synchronous_mode=True, synchronous_mode_strict=True)
 

@@ -19,7 +19,7 @@ from patroni_clone.simulate import machine
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import paused, renewed, settled
 from tests.support.simulation.inside import call, carry_out, state_of
-from tests.support.simulation.spies import spy
+from tests.support.simulation.port_calls import record_calls
 
 SHORT = {"ttl": 12, "loop_wait": 1, "retry_timeout": 2, "fast_failover": True}
 
@@ -50,11 +50,11 @@ def test_clients_get_less_time_to_leave_only_with_a_short_ttl_in_failsafe_mode(
 
 
 def test_the_watchdog_counts_from_the_renewal_only_while_the_lease_runs(primary: SimNode, faults: Any) -> None:
-    lease, activations = state_of(primary).lease, spy(faults, primary.watchdog, "activate")
+    lease, activations = state_of(primary).lease, record_calls(faults, primary.watchdog, "activate")
     carry_out(primary, steps.ActivateWatchdog())
     lease.drop()
     carry_out(primary, steps.ActivateWatchdog())
-    assert activations == [(lease.confirmed_at,), (None,)]
+    assert activations == [{0: lease.confirmed_at}, {0: None}]
 
 
 def test_a_lower_ttl_brings_the_kill_forward_at_once(primary: SimNode) -> None:
@@ -67,7 +67,7 @@ def test_a_lower_ttl_brings_the_kill_forward_at_once(primary: SimNode) -> None:
 def test_a_withheld_lock_is_not_renewed_by_the_lock_keeper_or_the_shutdown(primary: SimNode, monkeypatch: Any) -> None:
     state = state_of(primary)
     call(primary, state.lease.withhold)
-    renewals = spy(monkeypatch, primary.dcs, "renew_lock")
+    renewals = record_calls(monkeypatch, primary.dcs, "renew_lock")
     state.lease._until = primary.runtime.monotonic() + 20
     assert not call(primary, state.lease.extend, state.view.leader)
     assert call(primary, state.lease.renew_while_stopping, state.view.leader)
@@ -78,12 +78,12 @@ def test_a_withheld_lock_is_not_renewed_by_the_lock_keeper_or_the_shutdown(prima
 def test_a_renewal_after_a_lapse_publishes_nothing_and_reads_the_dcs_again(
     primary: SimNode, lapsed: bool, faults: Any
 ) -> None:
-    step, renewals = steps.Renew(Status(7), {"n9": "http://n9"}), spy(faults, primary.dcs, "renew_lock")
+    step, renewals = steps.Renew(Status(7), {"n9": "http://n9"}), record_calls(faults, primary.dcs, "renew_lock")
     if lapsed:
         state_of(primary).lease.drop()
     answers = renew(primary, step).answers
     assert (answers.renewed, bool(answers.reloaded)) == (True, lapsed)
-    assert renewals[0][1:] == ((None, None) if lapsed else (step.status, step.failsafe))
+    assert (renewals[0][1], renewals[0][2]) == ((None, None) if lapsed else (step.status, step.failsafe))
 
 
 def test_an_expired_lock_does_not_count_as_renewed(primary: SimNode) -> None:
@@ -116,7 +116,7 @@ def test_only_a_voluntary_release_writes_the_member_key_at_once(
     primary: SimNode, voluntary: bool, monkeypatch: Any
 ) -> None:
     primary.server.crash()
-    touches, obs = spy(monkeypatch, primary.dcs, "touch_member"), state_of(primary).last
+    touches, obs = record_calls(monkeypatch, primary.dcs, "touch_member"), state_of(primary).last
     monkeypatch.setattr(primary.server, "observe", lambda: primary.host.sleep(1000.0))  # No cycle writes the key.
     call(primary, primary.loop._executor.carry_out, (steps.ReleaseLock(voluntary),), obs)
     assert len(touches) == voluntary
@@ -130,12 +130,12 @@ def test_a_primary_is_reported_as_demoted_before_its_lock_is_deleted(primary: Si
 
 
 def test_a_clean_stop_is_not_published_once_the_primary_has_run_again(primary: SimNode, faults: Any) -> None:
-    lease, releases = state_of(primary).lease, spy(faults, primary.dcs, "delete_leader")
+    lease, releases = state_of(primary).lease, record_calls(faults, primary.dcs, "delete_leader")
     call(primary, lease.stopped_cleanly, Status(7, clean_stop=CleanStop(7, 1, (primary.name,))))
     renewed(primary.world, primary)
     primary.server.crash()
     call(primary, lease.release, None)
-    assert releases[0] == (None,)
+    assert releases[0][0] is None
 
 
 def test_a_clean_stop_from_before_a_later_promotion_does_not_end_a_failsafe_promise() -> None:
@@ -167,10 +167,10 @@ def test_a_hung_loops_primary_gets_a_fast_shutdown_and_the_event_has_the_age_of_
     primary: SimNode, faults: Any
 ) -> None:
     events: list[Decision] = []
-    primary.loop.on_event, stops = events.append, spy(faults, primary.server, "stop")
+    primary.loop.on_event, stops = events.append, record_calls(faults, primary.server, "stop")
     hang_loop(primary, faults)
     primary.world.run(30.0)
-    assert stops == [(StopMode.FAST,)]
+    assert [stop[0] for stop in stops] == [StopMode.FAST]
     assert [event.reasons[0].age for event in events if event.message == "fenced this primary"] == [22.5]
 
 

@@ -18,7 +18,7 @@ from patroni_clone.simulate import machine
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import others, settled
 from tests.support.simulation.inside import call, carry_out, failing, state_of
-from tests.support.simulation.spies import spy
+from tests.support.simulation.port_calls import record_calls
 
 
 @pytest.fixture
@@ -112,7 +112,7 @@ def test_a_server_that_cannot_be_observed_keeps_its_known_identity(standby: SimN
 
 
 def test_the_notes_are_read_again_only_when_the_data_directory_appears(standby: SimNode, faults: Any) -> None:
-    data, reads, counts = standby.server.data, spy(faults, standby.loop._parts.verdict, "read"), []
+    data, reads, counts = standby.server.data, record_calls(faults, standby.loop._parts.verdict, "read"), []
     standby.server.crash()
     for mounted in (data, None, None, data, data):
         standby.server.data = mounted
@@ -138,7 +138,7 @@ def test_only_a_damaged_election_note_causes_a_warning(standby: SimNode, damaged
 
 def test_a_change_of_the_memory_writes_only_the_notes_that_it_affects(standby: SimNode, monkeypatch: Any) -> None:
     parts = standby.loop._parts
-    writes = [spy(monkeypatch, note, "write") for note in (parts.verdict, parts.election_note)]
+    writes = [record_calls(monkeypatch, note, "write") for note in (parts.verdict, parts.election_note)]
     call(standby, state_of(standby).apply, rewind_memory.CHECK_REQUIRED)
     assert writes == [[], []]
 

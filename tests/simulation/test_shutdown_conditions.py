@@ -14,7 +14,7 @@ from patroni_clone.rules import steps
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, renewed, until_led
 from tests.support.simulation.inside import begin_step_down, call, carry_out, settings, shut_down, state_of
-from tests.support.simulation.spies import spy
+from tests.support.simulation.port_calls import record_calls
 from tests.support.simulation.standby_cluster import site
 
 
@@ -54,7 +54,7 @@ def test_a_synchronous_standby_is_released_before_it_stops(primary: SimNode) -> 
 def test_a_stopping_standby_neither_renews_nor_releases_the_lock(primary: SimNode, monkeypatch: Any) -> None:
     standby = others(primary.world, primary)[0]
     standby.server.dirty = 3.0
-    calls = [spy(monkeypatch, standby.dcs, name) for name in ("renew_lock", "delete_leader")]
+    calls = [record_calls(monkeypatch, standby.dcs, name) for name in ("renew_lock", "delete_leader")]
     assert shut_down(standby)
     assert calls == [[], []]
 
@@ -125,7 +125,7 @@ def test_the_lock_is_renewed_until_a_parallel_kill_has_ended(primary: SimNode) -
 def test_a_late_confirmation_releases_the_lock_once_while_the_postmaster_is_still_archiving(
     primary: SimNode, faults: Any
 ) -> None:
-    world, stop, releases = primary.world, primary.server.stop, spy(faults, primary.dcs, "delete_leader")
+    world, stop, releases = primary.world, primary.server.stop, record_calls(faults, primary.dcs, "delete_leader")
     faults.setattr(primary.server, "stop", lambda *a, **o: (stop(*a, **o), primary.host.sleep(60.0))[0])
     ask, peers = primary.loop._parts.peers.ask, primary.loop._parts.peers
 
@@ -181,7 +181,7 @@ def test_the_disk_is_probed_during_the_stop_only_if_a_kill_could_begin(
     assert not shut_down(primary, 10.0)
     if killing:
         primary.loop._action.begin_parallel("kill", lambda: primary.host.sleep(10.0))
-    looks = spy(monkeypatch, primary.disk, "look")
+    looks = record_calls(monkeypatch, primary.disk, "look")
     primary.world.run(5.0)
     assert bool(looks) is probed
 
@@ -193,7 +193,7 @@ def test_a_hung_primary_without_a_successor_asks_the_members_every_five_seconds(
     primary.disk.becomes("hanging")
     primary.server.dirty = 1000.0
     assert primary.world.run_until(lambda: state_of(primary).memory.faults.health.failing, 200.0)
-    asked = spy(faults, primary.loop._parts.peers, "ask")
+    asked = record_calls(faults, primary.loop._parts.peers, "ask")
     primary.world.run(30.0)
     assert 5 <= len(asked) <= 6
 
@@ -209,7 +209,7 @@ def test_a_primary_without_clients_finishes_its_checkpoint_although_the_lock_is_
 def test_a_long_stop_renews_the_lock_twice_per_loop_wait(primary: SimNode, faults: Any) -> None:
     renewed(primary.world, primary)
     primary.server.dirty = 60.0
-    renewals = spy(faults, primary.dcs, "renew_lock")
+    renewals = record_calls(faults, primary.dcs, "renew_lock")
     assert not shut_down(primary, 30.0)
     assert 5 <= len(renewals) <= 6
 

@@ -20,7 +20,8 @@ from tests.support.simulation.cluster import others, paused
 from tests.support.simulation.crashes import commit_locally, replicate
 from tests.support.simulation.faults import returning
 from tests.support.simulation.inside import settings, state_of
-from tests.support.simulation.interruptions import act, after_call, duration, record_calls
+from tests.support.simulation.interruptions import act, after_call, duration
+from tests.support.simulation.port_calls import record_calls
 
 STAYS = "This primary does not step down: "
 

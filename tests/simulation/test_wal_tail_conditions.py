@@ -17,7 +17,8 @@ from tests.support.simulation.cluster import others, until_led
 from tests.support.simulation.crashes import cluster, commit_locally, replicate
 from tests.support.simulation.faults import raising, returning
 from tests.support.simulation.inside import settings, state_of
-from tests.support.simulation.interruptions import act, duration, record_calls
+from tests.support.simulation.interruptions import act, duration
+from tests.support.simulation.port_calls import record_calls
 
 sends_wal = settings(crash_failover_send_wal=True)
 probes = settings(

@@ -56,18 +56,6 @@ def after_call(patch: pytest.MonkeyPatch, port: object, name: str, event: Callab
     patch.setattr(port, name, call)
 
 
-def record_calls(patch: pytest.MonkeyPatch, port: object, name: str) -> list[dict[Any, Any]]:
-    """Return a list that receives the arguments of each call of the port's method, by position or keyword."""
-    method, calls = getattr(port, name), []
-
-    def call(*arguments: Any, **options: Any) -> Any:
-        calls.append(dict(enumerate(arguments)) | options)
-        return method(*arguments, **options)
-
-    patch.setattr(port, name, call)
-    return calls
-
-
 def pause(node: SimNode) -> None:
     """Pause the cluster, and wait until this member has noticed. Call this from one of its threads."""
     state = state_of(node)
