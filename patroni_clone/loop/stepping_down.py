@@ -294,7 +294,7 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
     state.killed_processes_left = False
     state.lease.withhold(False)
     state.clients_gone()
-    if told and state.lease.left <= 0:
+    if state.lease.left <= 0:
         state.apply(rewind_memory.CHECK_REQUIRED)  # another member may be the leader; do not overwrite its status
         return False
     return True

@@ -230,11 +230,12 @@ def test_a_killed_server_publishes_a_clean_stop_only_if_a_standby_is_known_to_ha
     assert [note.reasons[0].value for note in notes if note.message == "stepped down"] == [status.optime]
 
 
+@pytest.mark.parametrize("undying", [0, 3], ids=["quick", "slow"])
 @pytest.mark.parametrize("lease_ends", [False, True])
-def test_a_slow_kill_is_followed_by_a_release_only_if_the_lease_still_runs(
-    primary: SimNode, lease_ends: bool, faults: Any, monkeypatch: Any
+def test_a_kill_is_followed_by_a_release_only_if_the_lease_still_runs(
+    primary: SimNode, undying: int, lease_ends: bool, faults: Any, monkeypatch: Any
 ) -> None:
-    primary.disk.undying = 3
+    primary.disk.undying = undying
     if lease_ends:
         after_call(faults, primary.server, "crash", state_of(primary).lease.drop)
     releases = record_calls(monkeypatch, primary.dcs, "delete_leader")
