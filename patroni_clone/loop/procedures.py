@@ -285,8 +285,8 @@ def _replace_data(
         return True
     if task.cancelled:
         return True
-    if state.view.leader_name == parts.name and state.dynamic(state.view).standby_cluster is not None:
-        state.lease.release(None, role=None)  # another member follows the remote server during the clone
+    if state.view.leader_name == parts.name and (state.lease.left > 0 or state.dynamic(state.view).standby_cluster):
+        state.lease.release(None, role=None)  # another member leads during the clone
     basebackup_only = basebackup_only or _backups_are_unusable(state)
     if not make_room(state, leader, before, reusable=not basebackup_only, discard=discard):
         logger.error("reinitialize: the data directory was not changed")

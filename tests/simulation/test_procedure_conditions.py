@@ -224,6 +224,25 @@ def test_a_replaced_primary_with_an_outdated_view_releases_no_lock_for_its_reini
     assert not releases
 
 
+@standby_cluster
+def test_a_standby_cluster_gets_a_primary_if_it_is_promoted_while_its_leader_stops_for_a_reinitialization(
+    primary: SimNode, faults: Any
+) -> None:
+    world, state, stop = primary.world, state_of(primary), primary.server.stop
+
+    def promote_and_stop(*arguments: Any, **options: Any) -> bool:
+        world.configure(standby_cluster=None)
+        while state.dynamic(state.view).standby_cluster is not None:
+            primary.host.sleep(0.1)
+        return stop(*arguments, **options)
+
+    faults.setattr(primary.server, "stop", promote_and_stop)
+    faults.setattr(primary.server, "clone", lambda *_, **__: primary.host.sleep(300.0))
+    primary.loop.submit(Reinitialize())
+    assert world.run_until(lambda: any(node.server.writable for node in others(world, primary)), 60.0, 0.1)
+    world.run(10.0)
+
+
 # ------------------------------------------------------------------------------------------ the replaced data
 
 
