@@ -54,7 +54,7 @@ class _Polling:
         backoff = Backoff(self._first_pause, self._longest_pause)
         while self._final_attempt or not self._expired():
             yield
-            if self._final_attempt and self._expired():
+            if self._expired():
                 return
             self._runtime.sleep(backoff.next_pause())
 

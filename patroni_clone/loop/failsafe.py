@@ -59,8 +59,6 @@ class FailsafeState:
 
     def leader(self) -> FailsafePing | None:
         """Return the leader that this member has promised to follow, or None if no promise is in force."""
-        if self._ping is None:
-            return None
         with self.lock:
             return self._ping if self._monotonic() < self._until else None
 
