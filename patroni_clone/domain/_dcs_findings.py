@@ -6,6 +6,6 @@ DCS_SERVER_DOWN = Topic("store").warning(
     "dcs_server_down",
     Effect.NONE,
     "the DCS server {server} is unavailable{details}",
-    "Start it if it is down, or else check its network. {if_lost}",
+    "Start it if it is down, or else check its network, and test it with patronictl doctor CLUSTER. {if_lost}",
     degrades=True,
 )

@@ -220,7 +220,7 @@ def test_a_server_starts_when_the_file_in_its_error_is_removed(cluster: TestClus
     cluster.stop_daemon(standby)
     lock.touch()
     cluster.start(standby.name)
-    assert remedy(cluster, f'FATAL: .*{lock.name}" is empty', survives=False).startswith("Remove that cause")
+    assert remedy(cluster, f'FATAL: .*{lock.name}" is empty', survives=False).startswith("Correct the file or setting")
     lock.unlink()
 
 

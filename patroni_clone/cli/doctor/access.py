@@ -29,7 +29,8 @@ def examine(section: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
         text = f"{name} is used without a password, so any client that reaches it may be able to change the leader"
         yield hint("store", text, f"Turn authentication on in the DCS, and on all members set {access.keys}")
     if not access.encrypted:
-        remedy = f"Enable TLS in the DCS, and in the section {name} on all members"
+        switch = {"consul": "scheme: https", "zookeeper": "use_ssl: true"}.get(name, "protocol: https")
+        remedy = f"Enable TLS in the DCS, and on all members set {name}.cacert and {name}.{switch}"
         yield hint("TLS", f"{name} is used without TLS, so its traffic is not encrypted", remedy)
     if access.authenticated and access.encrypted:
         yield ok("store", f"{name} is used with credentials and encryption")

@@ -32,7 +32,8 @@ _SLOW_DCS = Topic("store").warning(
     "slow_dcs",
     Effect.NONE,
     "{name} answers a read in {best:.0f} ms (the slowest took {slowest:.0f} ms)",
-    "Check the disks and the network of the DCS servers, because every member waits for them in each cycle",
+    "Check the disks and the network of the DCS servers, because every member waits for them in each cycle. If they "
+    "stay slow, raise retry_timeout and ttl",
     "store",
 )
 

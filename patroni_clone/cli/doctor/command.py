@@ -38,14 +38,15 @@ _UNREADABLE_DCS = Topic("store").error(
     "unreadable_dcs",
     Effect.AFTER_FAILURE,
     "{problem}",
-    "Fix this first, because the other checks need the DCS",
+    "Start the DCS, or correct its section, such as etcd3.hosts, in the file that -c names. The other checks need the "
+    "DCS",
     uncertain=True,
 )
 _PASSWORD_SOURCE = Topic("passwords").warning(
     "password_source",
     Effect.NONE,
     "{problem}",
-    "Fix the file, its permissions or the command, which the daemon uses too",
+    "Correct the password_file or password_command in postgresql.authentication, which the daemon uses too",
     "passwords",
     by_text=True,
 )
@@ -103,6 +104,7 @@ def _examine_cluster(
     own = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
     results = [*shared, *findings.not_among([*of_machine, *own], shared)]
     results += unlogged.hints(cluster, evidence.facts)
+    results = list(map(findings.for_pod, results)) if evidence.pods else results
     remaining = [result for result in results if not findings.is_accepted(result, dynamic(cluster).accepted_findings)]
     if count := len(results) - len(remaining):
         remaining.append(hint("cluster", f"accepted_findings hides {count} finding{'s' * (count > 1)}"))

@@ -55,7 +55,8 @@ _CLOCKS = Topic("clocks").warning(
     "clocks",
     Effect.NONE,
     "{ahead} is at least {difference:.1f} s ahead of {behind}",
-    "Synchronize the clocks, for example with chrony, because schedules and logs depend on them",
+    "Synchronize the clocks, because schedules depend on them. To see whether a machine uses NTP, run: timedatectl "
+    "status",
 )
 
 
@@ -125,7 +126,7 @@ def _daemon_versions(daemons: Mapping[str, MemberStatus]) -> Iterator[CheckResul
     """Compare the daemons. Releases that offer the same Patroni version work together, so that is only a hint."""
     offered = {name: status.version or "unknown" for name, status in daemons.items()}
     programs = {name: status.program for name, status in daemons.items()}
-    remedy = "Finish the upgrade or the migration"
+    remedy = "Finish the upgrade or the migration, so that patronictl version --release CLUSTER shows one release"
     if len(set(offered.values())) > 1:
         shown = _by_member({name: f"{offered[name]} ({programs[name]})" for name in daemons})
         yield _DAEMONS_DIFFER(shown=shown, remedy=remedy)
@@ -136,7 +137,11 @@ def _daemon_versions(daemons: Mapping[str, MemberStatus]) -> Iterator[CheckResul
         yield ok("versions", f"{running} runs on {', '.join(programs)}")
     if daemons and not any(status.release == RELEASE for status in daemons.values()):
         text = f"patronictl belongs to patroni_clone {RELEASE}, which no member runs"
-        yield hint("versions", text, "If you have just installed this release, restart the daemons")
+        remedy = (
+            "If you have just installed this release, run patronictl pause --wait CLUSTER, restart the daemons, and "
+            "resume the cluster"
+        )
+        yield hint("versions", text, remedy)
 
 
 def _by_member(versions: Mapping[str, str]) -> str:

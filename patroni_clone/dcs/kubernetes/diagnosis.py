@@ -37,7 +37,10 @@ _NO_OWN_POD = Topic("kubernetes").error(
     "no_own_pod", Effect.NONE, "there is no pod of this name", "Set name to the pod's metadata.name"
 )
 _POD_LABELS = Topic("kubernetes").error(
-    "pod_labels", Effect.NONE, "the pod lacks the labels {missing}", "Add them to its template"
+    "pod_labels",
+    Effect.NONE,
+    "the pod lacks the labels {missing}",
+    "Add them to spec.template.metadata.labels of its StatefulSet",
 )
 _STALE_ROLE_LABEL = Topic("kubernetes").error(
     "stale_role_label",
@@ -49,7 +52,7 @@ _NO_ROLE_LABEL = Topic("kubernetes").warning(
     "no_role_label",
     Effect.NONE,
     "the leader's pod lacks the leader's role label",
-    "Check its log for failed patches, and that all members use the same label values",
+    "Look for failed patches in its log (kubectl logs), and give all members the same kubernetes.leader_label_value",
     "kubernetes",
 )
 _POD_STATE = Topic("kubernetes").warning(
@@ -77,26 +80,26 @@ _NO_SERVICE = Topic("kubernetes").warning(
     "no_service",
     Effect.NONE,
     "the Endpoints {name} have no Service, so a restart of the controller manager deletes the lock",
-    "Create a Service {name} without a selector",
+    "Create a Service {name} without spec.selector",
     "kubernetes",
 )
 _SERVICE_SELECTOR = Topic("kubernetes").error(
     "service_selector",
     Effect.WRITES_STOP,
     "the Service {name} has a selector, so Kubernetes overwrites the leader's address",
-    "Remove the selector",
+    "Remove its spec.selector",
 )
 _SERVICE_PORTS = Topic("kubernetes").error(
     "service_ports",
     Effect.NONE,
     "kubernetes.ports lacks these port names of the Service {name}: {unserved}",
-    "Use the same port names in both",
+    "Use the same names in kubernetes.ports and in the Service's spec.ports",
 )
 _OTHER_OBJECT_KIND = Topic("kubernetes").error(
     "other_object_kind",
     Effect.NONE,
     "its daemon stores the cluster in {kind}",
-    "Give all members and patronictl the same kubernetes.use_endpoints",
+    "Set the same kubernetes.use_endpoints for all members, and in the file that -c names",
 )
 _SECOND_LEADER_LOCK = Topic("kubernetes").warning(
     "second_leader_lock",
@@ -140,7 +143,7 @@ class Examination:
         return Budget(self._dynamic.timing.retry_timeout)
 
     def _rights(self) -> Iterator[CheckResult]:
-        remedy = "Add them to the Role of the members' service account"
+        remedy = "Add them to `rules` in the Role of the members' service account"
         lacking = rights.missing(self._client, self._layout, rights.required(self._layout), self._budget())
         if lacking is None:
             yield hint("kubernetes", "the API server cannot list the rights of these credentials")

@@ -15,7 +15,7 @@ from ..operations import Diagnosis
 from .survey import Survey
 
 _RAFT_VOTER_DISK = Topic("raft").warning(
-    "raft_voter_disk", Effect.NONE, "raft voter {subject}: {text}", "Check its disk", "raft"
+    "raft_voter_disk", Effect.NONE, "raft voter {subject}: {text}", "Check the disk that has its raft.data_dir", "raft"
 )
 
 

@@ -60,7 +60,8 @@ _BACKUP_FAILED = Topic(BACKUP).warning(
     "backup_failed",
     Effect.BACKUPS,
     "the last attempt to take a backup has failed: {message}",
-    "Fix the cause. The daemon retries by itself. To retry at once, run: patronictl backup now CLUSTER",
+    "Correct what the error names, and the daemon retries by itself. To retry at once, run: patronictl backup now "
+    "CLUSTER",
     "backup",
 )
 _NO_BACKUP = Topic(BACKUP).warning("no_backup", Effect.BACKUPS, "the repository has no usable backup", "", "backup")
@@ -71,7 +72,8 @@ _FURTHER_REPOSITORY = Topic(BACKUP).warning(
     "further_repository",
     Effect.BACKUPS,
     "repo{number} {problem}",
-    "Fix the cause. The daemon retries by itself. To retry at once, run: patronictl backup enable CLUSTER",
+    "Correct what the error names, and the daemon retries by itself. To retry at once, run: patronictl backup enable "
+    "CLUSTER",
     "backup",
 )
 _FROM_PRIMARY = Topic(BACKUP).warning(
@@ -93,7 +95,8 @@ _ARCHIVE_GAP = Topic(ARCHIVE).warning(
     "archive_gap",
     Effect.BACKUPS,
     "the archive has a gap at {wal}, so commits after {time} cannot be restored",
-    "Check the repository and archive-push-queue-max. The daemon takes a new backup. {follow}",
+    "Check the repository and archive-push-queue-max. The daemon takes a new backup. To follow it, run: patronictl "
+    "backup list CLUSTER",
     degrades=True,
 )
 _ARCHIVE_BACKLOG = Topic(ARCHIVE).warning(
@@ -107,14 +110,15 @@ _DAMAGED_BACKUP = Topic(BACKUP).warning(
     "damaged_backup",
     Effect.BACKUPS,
     "the backup {damaged} is damaged",
-    "Check the repository's storage. The daemon takes a full backup{when}. {follow}",
+    "Check the repository's storage. The daemon takes a full backup{when}. To follow it, run: patronictl backup list "
+    "CLUSTER",
     "backup",
 )
 _DISCARDED_DATA = Topic(RESTORE).warning(
     "discarded_data",
     Effect.NONE,
     "has data that a restore has discarded, and is rewound or cloned from the new primary",
-    "Wait. If this state lasts although there is a primary, read the log of its daemon",
+    "Wait. If this state lasts although there is a primary, read the log of its daemon (journalctl -u patroni)",
     degrades=True,
 )
 _RESTORE_FAILED = Topic(RESTORE).error(
@@ -134,7 +138,7 @@ _RESTORE_COMMITTING = Topic(RESTORE).warning(
     "restore_committing",
     Effect.NONE,
     "is committing the restore to {target}",
-    "Wait until it is the primary",
+    "Wait until patronictl list CLUSTER shows it as the primary",
     degrades=True,
 )
 _RESTORE_RUNNING = Topic(RESTORE).warning(
@@ -154,7 +158,7 @@ _RESTORE_WAITS = Topic(RESTORE).error(
     "restore_waits",
     Effect.NONE,
     "the restore to {target} is waiting for {name}, whose daemon is down",
-    "Start that daemon, or {otherwise}",
+    "Start that daemon, or repeat patronictl restore --to TARGET on another member{cancel}",
 )
 
 
@@ -243,7 +247,10 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
         yield _ARCHIVING_NEEDS_RESTART()
         return
     if archiving is not None and archiving.failing_since:
-        remedy = f"Repair the repository. The log of PostgreSQL on {cluster.leader_name} has pgBackRest's error"
+        remedy = (
+            f"Repair the repository. The log of PostgreSQL on {cluster.leader_name} has pgBackRest's error "
+            "(journalctl -u patroni)"
+        )
         if report.excluded and report.failure:
             remedy = report.failure.message
         remedy += ". Until then, new commits cannot be restored, and WAL fills the disk"
@@ -284,14 +291,14 @@ def _further_problem(report: Report, now: float, limit: int) -> str:
 
 def _restore_problems(report: Report, now: float) -> Iterator[CheckResult]:
     """Report what keeps recent commits from being restored although `archive_command` succeeds."""
-    archiving, follow = report.archiving, "To follow it, run: patronictl backup list CLUSTER"
+    archiving = report.archiving
     if gap := report.gap:
-        yield _ARCHIVE_GAP(wal=gap.wal, time=format_time(gap.after), follow=follow)
+        yield _ARCHIVE_GAP(wal=gap.wal, time=format_time(gap.after))
     elif archiving and not archiving.failing_since and 0 < archiving.waiting_since < now - _BACKLOG_SECONDS:
         yield _ARCHIVE_BACKLOG(duration=_duration(now - archiving.waiting_since))
     if report.damaged:
         when = f" at {format_time(report.next_at)}" if report.next_at > now else ""
-        yield _DAMAGED_BACKUP(damaged=report.damaged, when=when, follow=follow)
+        yield _DAMAGED_BACKUP(damaged=report.damaged, when=when)
 
 
 def _duration(seconds: float) -> str:
@@ -335,8 +342,7 @@ def needed_action(cluster: Cluster) -> Iterator[CheckResult]:
         if empty and not cluster.leader_name and (waiting or (cluster.initialize and shared_settings(cluster).enabled)):
             yield _RESTORE_NEEDED()
     elif key.member not in cluster.by_name:
-        otherwise = "repeat patronictl restore --to on another member" + (", or use --cancel" if key.pending else "")
-        yield _RESTORE_WAITS(target=key.plan.target, name=key.member, otherwise=otherwise)
+        yield _RESTORE_WAITS(target=key.plan.target, name=key.member, cancel=", or use --cancel" if key.pending else "")
 
 
 def _outage(cluster: Cluster) -> str:

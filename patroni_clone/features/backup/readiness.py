@@ -20,7 +20,10 @@ from .settings import Settings
 
 _INTERVALS = Intervals(5.0, 3600.0, 3600.0)
 _SECONDS = 15.0
-_REMEDY = "Mount or configure the primary's repository there. Until then, it could not archive WAL after a promotion"
+_REMEDY = (
+    "Mount the primary's repository there, or configure it in pgbackrest.conf. Until then, it could not archive WAL "
+    "after a promotion"
+)
 _START_REMEDY = (
     "As the daemon's OS user, run pgbackrest start there, both with and without --stanza={stanza}. Until then, it "
     "could not archive WAL after a promotion"

@@ -45,9 +45,13 @@ def _warning(check: str, text: str, remedy: str, member: str | None = None) -> C
 def examine(facts: Facts) -> _Results:
     """Yield the results of all checks, including those that pass and those that could not run."""
     if facts.dcs_error:
-        yield _error("store", facts.dcs_error, "Fix this first, because most checks need the DCS")
+        yield _error(
+            "store",
+            facts.dcs_error,
+            "Start the DCS, or correct its section, such as etcd3.hosts. Most checks need the DCS",
+        )
     elif not facts.members:
-        yield _error("members", "the DCS lists no members", "Check the cluster's name, namespace and Citus group")
+        yield _error("members", "the DCS lists no members", "Check `scope`, `namespace` and citus.group")
     if not facts.members:
         text = "the members, the dynamic configuration, the slots and the differences"
         yield Unchecked("cluster", text, "Repeat this command when patronictl list shows the members")
@@ -70,7 +74,12 @@ def _versions(facts: Facts) -> _Results:
             if version[0] == 4:
                 yield ok("version", text, each.name)
             else:
-                yield _error("version", text, "Install Patroni 4.x first, because the DCS keys must match", each.name)
+                yield _error(
+                    "version",
+                    text,
+                    "Install Patroni 4.x first, because the DCS keys must match. Check with: patroni --version",
+                    each.name,
+                )
 
 
 def _citus(facts: Facts) -> _Results:
@@ -80,7 +89,12 @@ def _citus(facts: Facts) -> _Results:
     if facts.local_member:
         missing = [f"citus.{key}" for key in ("group", "database") if section.get(key) is None]
         for key in missing:
-            yield _error("citus", f"{key} is not set", "Set it, or the daemon will not start", facts.local_member)
+            yield _error(
+                "citus",
+                f"{key} is not set",
+                "Set citus.group and citus.database, or the daemon will not start",
+                facts.local_member,
+            )
         if not missing:
             yield ok("citus", "citus.group and citus.database are set", facts.local_member)
     yield Unchecked("citus", "the other Citus groups", "Run this command on their members too")
@@ -88,7 +102,11 @@ def _citus(facts: Facts) -> _Results:
 
 def _pods(facts: Facts) -> _Results:
     if facts.dcs == "kubernetes" or (facts.in_pod and facts.local_member):
-        yield _warning("pods", "the members run in pods", 'Replace their image, as the page "Kubernetes" describes')
+        yield _warning(
+            "pods",
+            "the members run in pods",
+            'Replace their image (kubectl set image), as the page "Kubernetes" describes',
+        )
     elif facts.local_member:
         yield ok("pods", "the DCS is not Kubernetes, and this machine is not a pod")
     else:
@@ -100,7 +118,7 @@ def _grpc(facts: Facts) -> _Results:
         yield Unchecked("etcd3", "whether the addresses accept gRPC", "Repeat this command when the DCS can be read")
     for address, problem in facts.grpc_errors.items():
         if problem:
-            remedy = "Start that server, or replace the address with one that accepts gRPC"
+            remedy = "Start that server, or replace the address in etcd3.hosts with one that accepts gRPC"
             yield _error("etcd3", f"a gRPC call to {address} failed: {problem}", remedy)
         else:
             yield ok("etcd3", f"{address} accepts gRPC")
@@ -113,11 +131,16 @@ def _members(facts: Facts) -> _Results:
     if cluster.leader_member is None:
         yield _error("members", "the cluster has no leader", "Find the cause with: patronictl status")
     if facts.local_member and not facts.config.get("citus") and cluster.member(facts.local_member) is None:
-        yield _error("members", "the DCS does not list this member", "Start its daemon", facts.local_member)
+        yield _error(
+            "members",
+            "the DCS does not list this member",
+            "Start its daemon (systemctl start patroni)",
+            facts.local_member,
+        )
     for each in facts.members:
         yield _member_state(each, leader=each.name == cluster.leader_name)
     if all(member.tags.nofailover for member in cluster.members if member.name != cluster.leader_name):
-        remedy = "Add a standby, or replace the daemons while the cluster is paused"
+        remedy = "Add a standby, or replace the daemons after patronictl pause CLUSTER"
         yield _warning("members", "no standby can be the candidate of a switchover", remedy)
     if facts.dynamic.pause:
         remedy = "Run patronictl resume, unless you want to replace all daemons while PostgreSQL keeps running"
@@ -130,7 +153,7 @@ def _member_state(facts: MemberFacts, *, leader: bool) -> CheckResult:
     status, remedy = facts.reported, "Repair this member first. See: patronictl status"
     if facts.problem:
         return _error(
-            "members", facts.problem, "Check the daemon, and the section ctl of the configuration", facts.name
+            "members", facts.problem, "Check the daemon, and the section `ctl` of the configuration", facts.name
         )
     if status.state != "running":
         return _error("members", f"the state of PostgreSQL is {status.state}", remedy, facts.name)
@@ -147,7 +170,12 @@ def _configuration(facts: Facts) -> _Results:
     if facts.members:
         yield from configuration(facts.cluster, citus=bool(facts.config.get("citus")))
     for finding in facts.departures:
-        yield _error("configuration", finding.text, "Correct it first, because the migration would change its effect")
+        yield _error(
+            "configuration",
+            finding.text,
+            "Correct it first, in the file or with patronictl edit-config, because the migration would change its "
+            "effect",
+        )
     has_socket = any((each.kind, each.member) == ("rewind_socket", facts.local_member) for each in facts.degrading)
     for finding in facts.file_findings:
         if has_socket and finding.path == "postgresql.parameters.unix_socket_directories":
@@ -186,7 +214,12 @@ def _logical_slots(facts: Facts) -> _Results:
             yield Unchecked("slots", text, f"Look for {', '.join(facts.logical_slots)} in its pg_replication_slots")
         elif missing := [name for name in facts.logical_slots if name not in slots.names]:
             text = f"these logical slots are missing or invalid: {', '.join(missing)}"
-            yield _warning("slots", text, "Find the cause in the daemon's log before a switchover", member.name)
+            yield _warning(
+                "slots",
+                text,
+                "Find the cause in the daemon's log (journalctl -u patroni) before a switchover",
+                member.name,
+            )
         else:
             yield ok("slots", f"these logical slots exist: {', '.join(facts.logical_slots)}", member.name)
     yield Unchecked("slots", "whether the copies are safe to use", 'Follow step 3 of the page "Migration"')
@@ -207,10 +240,16 @@ def _gets_slot_copies(cluster: Cluster, member: Member) -> bool:
 def _programs(facts: Facts) -> _Results:
     settings = str([facts.config if facts.local_member else {}, facts.dynamic.data])
     for program in sorted(set(re.findall(_ONLY_IN_PATRONI, settings))):
-        remedy = "Keep Patroni installed, and name the program by its full path"
+        remedy = (
+            "Keep Patroni installed, and give the program's full path in the setting `command` or in "
+            "postgresql.callbacks"
+        )
         yield _warning("programs", f"the configuration uses {program}, which patroni_clone does not include", remedy)
     for program in sorted(set(re.findall(r"/(patroni_barman|patroni_wale_restore)\b", settings))):
-        remedy = "Before you remove Patroni, make sure that the path is that of patroni_clone's program"
+        remedy = (
+            "Before you remove Patroni, make sure that the path in the setting `command` is that of patroni_clone's "
+            "program"
+        )
         yield hint("programs", f"the configuration names {program} by a path", remedy)
     for program, remedy in _DEBIANS_SCRIPTS.items():
         if program in settings:

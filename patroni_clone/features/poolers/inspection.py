@@ -64,11 +64,11 @@ class _Inspector:
     def run(self, seconds: float) -> Inspection:
         rows, named = self._console.databases(), self._pooler.databases
         for name in sorted(set(named or ()) - set(rows)):
-            self._report(f"it has no database {name}", "Correct the field databases of this pooler")
+            self._report(f"it has no database {name}", "Correct its `databases` in poolers.list")
         rows = {name: row for name, row in rows.items() if named is None or name in named}
         if self._pooler.via and named is None and len({(row.host, row.port) for row in rows.values()}) > 1:
             self._report(
-                "its databases have different addresses", "In the field databases, list only those to which via applies"
+                "its databases have different addresses", "In `databases`, list only those to which `via` applies"
             )
             rows = {}
         databases = self._classify(rows)
@@ -80,11 +80,11 @@ class _Inspector:
         if several:
             self._report(
                 "conn reaches several PgBouncer processes, as with so_reuseport or a load balancer",
-                "List each process by its Unix socket or by an address of its own",
+                "In poolers.list, name each process by its Unix socket or by an address of its own",
             )
         if resets := self._resets_clients():
             text = f"the connections to the virtual IP address {self._servers.virtual_ip} are reset when it moves"
-            remedy = "Let these clients connect to the members' own addresses"
+            remedy = "Let these clients connect to the members' own addresses, which patronictl list shows"
             self._problems.append(Problem(self._pooler.name, text, remedy, blocks=False))
         found = Inspection(self._pooler.name, self._pooler.shared, self._version, databases, tuple(self._problems))
         return replace(found, several_processes=several, dedicated=dedicated and not several, resets_clients=resets)
@@ -159,10 +159,15 @@ class _Inspector:
             self._report(f"cannot read {paths.template}: {error.strerror}", "Correct target.template")
             return set()
         if not names:
-            self._report(f"{paths.template} defines no database with {{host}}", "Write: app = host={host} port={port}")
+            self._report(
+                f"{paths.template} defines no database with {{host}}",
+                "Write in target.template: app = host={host} port={port}",
+            )
         directory = os.path.dirname(os.path.realpath(paths.file))
         if not os.access(directory, os.W_OK):
-            self._report(f"cannot replace {paths.file}", f"Let the daemon's OS user write to {directory}")
+            self._report(
+                f"cannot replace {paths.file}", f"Let the daemon's OS user write to {directory}, which has target.file"
+            )
         return names
 
     def _check_databases(self, databases: Sequence[Database]) -> None:
@@ -184,7 +189,7 @@ class _Inspector:
                 )
             elif database.routing == "probe" and self._is_fixed(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
-                remedy = "Route it through HAProxy, or define it in the template of target"
+                remedy = "Route it through HAProxy, or define it in target.template"
                 self._problems.append(Problem(self._pooler.name, text, remedy, blocks=self._moves_primary))
 
     def _is_fixed(self, address: Address) -> bool:
@@ -208,11 +213,11 @@ class _Inspector:
             yield warning("conn contains a password", PASSWORD_REMEDY)
         if not dedicated and self._has_wildcard():
             text = "a * entry creates databases on demand, and those that are not in use yet are not paused"
-            yield warning(text, "Define each database by name")
+            yield warning(text, "Define each database by name in pgbouncer.ini")
         hosts = {address.host for address in self._servers.members.values() if not is_local(address.host)}
         if self._pooler.shared and is_local(self._console.host) and len(hosts) > 1:
             text = "conn is a local address, so only the pooler on the leader's machine is paused"
-            yield warning(text, "Move the entry from the dynamic configuration to each member's file")
+            yield warning(text, "Move the entry of poolers.list from the dynamic configuration to each member's file")
 
     def _has_wildcard(self) -> bool:
         """The console does not show a `*` entry, so it is found only in files on this machine."""
@@ -227,7 +232,7 @@ class _Inspector:
 
 def _remedy(database: Database) -> str:
     if database.leads_to in (_ONLY_THERE, _UNREACHABLE):
-        return "Set via to an address at which the members reach the same servers"
+        return "Set `via` to an address at which the members reach the same servers"
     if database.unknown:
         return "If it belongs to this cluster, admit that login in pg_hba. Otherwise leave it out of poolers.list"
     return "Correct its address in PgBouncer, or leave it out of poolers.list"

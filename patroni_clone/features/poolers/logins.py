@@ -55,7 +55,7 @@ class _Checker:
                 problems.append(self._warning(f"clients cannot use database {database.name}, because {cause}", remedy))
             elif database.routing and self._is_unproven(database):
                 text = f"clients have connected to database {database.name}, but none has run a query yet"
-                problems.append(self._warning(text, "Try a login. If it fails, PgBouncer's log has the reason"))
+                problems.append(self._warning(text, "Try a login. If it fails, PgBouncer's `logfile` has the reason"))
         return replace(self._found, databases=tuple(databases), problems=tuple(problems), paused=self._paused)
 
     def _warning(self, text: str, remedy: str) -> Problem:
@@ -82,7 +82,7 @@ class _Checker:
         if pools and self._is_missing(database):
             return "the server has no such database", "Correct its dbname in PgBouncer"
         if any(pool.cl_waiting and pool.maxwait for pool in pools):
-            return "some are waiting, and PgBouncer has no server connection", "PgBouncer's log has the reason"
+            return "some are waiting, and PgBouncer has no server connection", "PgBouncer's `logfile` has the reason"
         return None
 
     def _is_unproven(self, database: Database) -> bool:
@@ -126,7 +126,7 @@ class _Checker:
             if missing := sorted(names - {"*", *self._rows}):
                 yield self._warning(
                     f"PgBouncer has not loaded the databases {', '.join(missing)} of {paths.template}",
-                    f"Check that its configuration includes {paths.file}, and look for errors in its log",
+                    f"Check that its configuration includes {paths.file}, and look for errors in its `logfile`",
                 )
 
     def _console_warnings(self) -> Iterator[Problem]:

@@ -30,14 +30,14 @@ COMMITS = "commits"
 """The check whose results mean that no commit returns."""
 DCS_REMEDY = (
     "Start the DCS or restore its majority. If it is running, check the network, and the addresses, password and "
-    "certificates in the DCS section of the configuration file"
+    "certificates in the DCS section of the configuration file, such as etcd3.hosts"
 )
 
 NOT_STREAMING, NO_RESPONSE = "does not stream", "gets no response from its PostgreSQL server"
 
 NEEDS_SYNCHRONOUS_STANDBY = "Wait for a standby that is rejoining, or start one that does not have the tag nosync"
 _CLUSTER, _MEMBERS, _DCS, _DISK, _HEALTH = map(Topic, ("cluster", "members", "store", "disk", "ability"))
-_READ_LOGS = "Read the logs of its daemon and of PostgreSQL"
+_READ_LOGS = "Read the logs of its daemon and of PostgreSQL (journalctl -u patroni)"
 _IN_PROGRESS = ("creating replica", "restarting", "starting", "stopping")
 _DIVERGED = "Its data have diverged. Save any rows that only it has, and run: patronictl reinit CLUSTER"
 _RESUME = "When the maintenance is finished, run: patronictl resume CLUSTER"
@@ -79,7 +79,8 @@ _UNINITIALIZED = _CLUSTER.error(
     "not_initialized",
     Effect.WRITES_STOP,
     "the cluster is not initialized",
-    "Check the name of the cluster and `namespace`, or start a member. If that fails, read its log",
+    "Check the name of the cluster and `namespace`, or start a member. If that fails, read its log (journalctl -u "
+    "patroni)",
     uncertain=True,
 )
 _PAUSED = _CLUSTER.warning(
@@ -104,7 +105,7 @@ _NO_LEADER_KEY = _CLUSTER.error(
     "leader_without_key",
     Effect.NONE,
     "holds the leader lock but has no member key",
-    "Read the log of its daemon, which does not publish its state",
+    "Read the log of its daemon (journalctl -u patroni), which does not publish its state",
 )
 _COMMITS_WITHOUT_STANDBY = _CLUSTER.error(
     "strict_without_standby",
@@ -155,7 +156,8 @@ _SILENT_SERVER = _MEMBERS.error(
     "server_silent",
     Effect.NONE,
     NO_RESPONSE,
-    "Read the log of its daemon. All connections may be in use, or the superuser's password may be wrong",
+    "Read the log of its daemon (journalctl -u patroni). The server may have reached max_connections, or the password "
+    "in postgresql.authentication.superuser may be wrong",
     transient=True,
     login_effect=True,
 )
@@ -176,8 +178,9 @@ _DETACHED = _MEMBERS.error(
     "not_streaming",
     Effect.NONE,
     NOT_STREAMING + " ({state})",
-    "Read its log. The usual causes are a wrong password in postgresql.authentication.replication, a missing "
-    "replication line in the primary's pg_hba, and WAL that the primary has removed",
+    "Read its log (journalctl -u patroni). The usual causes are a wrong password in "
+    "postgresql.authentication.replication, a missing replication line in the primary's pg_hba, and WAL that the "
+    "primary has removed",
     transient=True,
     login_effect=True,
 )
@@ -188,7 +191,8 @@ _LAG = _MEMBERS.warning(
     "lag",
     Effect.NONE,
     "lags by {lag}, more than maximum_lag_on_failover",
-    "It cannot be promoted until it has caught up. Check its disk, its CPU load and the network",
+    "It cannot be promoted until it has caught up. Check its disk, its CPU load and the network. To see whether the "
+    "lag shrinks, run: patronictl list CLUSTER",
     alike=True,
     degrades=True,
     symptom=True,
@@ -244,7 +248,10 @@ def _standby(
     name = member.name
     state = member.replication_state or "no WAL receiver"
     if member.upgrade and state != "streaming":  # Its timeline and its WAL are not comparable with the leader's.
-        remedy = f"It has not completed the change of the major version ({member.upgrade}). If that lasts, read its log"
+        remedy = (
+            f"It has not completed the change of the major version ({member.upgrade}). If that lasts, read its log "
+            "(journalctl -u patroni)"
+        )
         yield _DETACHED(name, state=state, remedy=remedy)
         return
     if held_up := replay_remedy(status):
@@ -259,7 +266,10 @@ def _standby(
                 f"does not stream. It replays {late} (recovery_min_apply_delay), and after a restart or a "
                 "change of the leader it requests new WAL only when it has replayed what it has"
             )
-            remedy = "Wait, and do not reinitialize it. Watch the leader's disk, because its slot retains WAL meanwhile"
+            remedy = (
+                "Wait, and do not reinitialize it. Watch the leader's disk with patronictl status CLUSTER, because "
+                "its slot retains WAL meanwhile"
+            )
             yield hint("members", text, remedy, name)
             return
         yield _DETACHED(name, state=state, remedy=lost_wal or held_up or diverged)
@@ -288,8 +298,9 @@ def replay_remedy(status: MemberStatus) -> str:
     """Return how to make a paused or blocked replay continue, or an empty string if it is neither."""
     if status.replay_paused:
         return (
-            "Find out who paused it and why. If PostgreSQL's log blames insufficient parameter settings, restart it. "
-            "Otherwise, to resume replay, run on that server: SELECT pg_wal_replay_resume()"
+            "Find out who paused it and why. If PostgreSQL's log (journalctl -u patroni) blames insufficient "
+            "parameter settings, restart it. Otherwise, to resume replay, run on that server: SELECT "
+            "pg_wal_replay_resume()"
         )
     if status.replay_blocked:
         return (
@@ -323,7 +334,8 @@ _FAILSAFE = _DCS.warning(
     "failsafe",
     Effect.NONE,
     "is in failsafe mode, because the primary cannot reach the DCS",
-    "Repair the DCS now, because the primary is demoted if any member fails",
+    "Repair the DCS now, because the primary is demoted if any member fails. To test its servers, run: patronictl "
+    "doctor CLUSTER",
     "store",
 )
 
@@ -355,7 +367,7 @@ _UNAPPLIED = Topic(NOT_APPLIED).warning(
     "not_applied",
     Effect.NONE,
     "{remark}",
-    "The log of its daemon has the details",
+    "For the complete output, read the log of its daemon (journalctl -u patroni)",
     by_text=True,
 )
 
@@ -381,7 +393,8 @@ _SMALLER_DISK = _DISK.warning(
     "smaller_disk",
     Effect.NONE,
     "has {free} free for {directories}, but the leader {leader} has {more}",
-    "Enlarge its disk or free some space, because any member may become the primary",
+    "Enlarge its disk or free some space, because any member may become the primary. To find slots that retain WAL, "
+    "run: patronictl doctor CLUSTER",
     alike=True,
 )
 _NO_RESERVE = _DISK.warning(
@@ -425,7 +438,8 @@ _START_FAILED = _MEMBERS.error(
     "start_failed",
     Effect.WRITES_STOP,
     "is not running PostgreSQL ({error})",
-    "Remove that cause. The daemon keeps trying to start PostgreSQL, unless the cluster is paused",
+    "Correct the file or setting that the error names, or else read PostgreSQL's log (journalctl -u patroni). The "
+    "daemon keeps trying to start PostgreSQL, unless the cluster is paused",
 )
 _UNABLE = _HEALTH.error("cannot_write", Effect.WRITES_STOP, "cannot write: {fault}", _FAULT_REMEDY)
 _DOUBTFUL = _HEALTH.warning(
@@ -435,7 +449,8 @@ _CRASHES = _HEALTH.warning(
     "crashes",
     Effect.NONE,
     "has recently crashed or failed to start {times}",
-    "Search PostgreSQL's log for `terminated by signal`, PANIC and FATAL. The cause may affect all members",
+    "Search PostgreSQL's log (journalctl -u patroni) for `terminated by signal`, PANIC and FATAL. The cause may "
+    "affect all members",
     "ability",
 )
 _STEPPED_DOWN = _HEALTH.warning(

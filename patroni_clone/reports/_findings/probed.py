@@ -88,8 +88,8 @@ FAILURES = {
             Need.LOGIN,
             Effect.WRITES_STOP,
             "does not accept a new session",
-            "Correct what the error names, or else read PostgreSQL's log. If only this machine is affected, run: "
-            "patronictl switchover CLUSTER",
+            "Correct what the error names, or else read PostgreSQL's log (journalctl -u patroni). If only this "
+            "machine is affected, run: patronictl switchover CLUSTER",
         ),
         _define(
             Need.WRITABLE,
@@ -116,19 +116,21 @@ FAILURES = {
             Need.VIRTUAL_ADDRESS,
             Effect.WRITES_STOP,
             "cannot connect to the virtual IP address {address}",
-            "Restart Keepalived on the primary's machine, and read its log",
+            "Restart Keepalived on the primary's machine, and read its log (journalctl -u 'keepalived*')",
         ),
         _define(
             Need.KEEPALIVED,
             Effect.AFTER_FAILURE,
             "is not running Keepalived",
-            "Start it on that machine, with systemctl start if it is a service",
+            "Start it on that machine. In a cluster from patronictl setup, run there: systemctl start "
+            "keepalived-patroni",
         ),
         _define(
             Need.POOLER,
             Effect.WRITES_STOP,
             "has a pooler that does not work",
-            "If PgBouncer has stopped, run: patronictl setup apply. Otherwise correct what the error or its log names",
+            "If PgBouncer has stopped, run: patronictl setup apply. Otherwise correct what the error or its log names "
+            "(journalctl -u 'pgbouncer*')",
             uncertain=True,
         ),
         _define(
@@ -143,13 +145,15 @@ FAILURES = {
             Need.REST_API,
             Effect.AFTER_FAILURE,
             "cannot send REST API requests to {target}",
-            "Open the port of {address} between these machines. If it is open, correct the TLS settings",
+            "Open the port of {address} between these machines. If it is open, correct the TLS settings, such as "
+            "ctl.cacert and restapi.certfile",
         ),
         _define(
             Need.DCS_WRITE,
             Effect.AFTER_FAILURE,
             "cannot write to the DCS",
-            "Correct what the error names, such as the permissions of its DCS user",
+            "Correct what the error names, such as the permission of its DCS user for the keys below `namespace` and "
+            "`scope`",
         ),
         _define(
             Need.DCS_ALARMS,
@@ -161,7 +165,7 @@ FAILURES = {
             Need.DCS_PEERS,
             Effect.AFTER_FAILURE,
             "the DCS servers are not all connected to each other",
-            "Open the peer port (2380 for etcd) between their machines",
+            "Open the peer port between their machines. For etcd it is usually 2380, and etcdctl member list shows it",
             uncertain=True,
         ),
         _define(
@@ -175,13 +179,13 @@ FAILURES = {
             Need.FILES,
             Effect.NONE,
             "has a file that a clone or rewind could not copy",
-            "Move the file out of the data directory, or give it to the OS user of PostgreSQL",
+            "Move the file out of postgresql.data_dir, or give it to the OS user of PostgreSQL with chown",
         ),
         _define(
             Need.LIBRARIES,
             Effect.AFTER_FAILURE,
             "lacks the library of an extension",
-            "Install the extension's package on that machine",
+            "Install the extension's package on that machine, for the PostgreSQL in postgresql.bin_dir",
         ),
         _define(
             Need.LOCALES,
@@ -193,7 +197,7 @@ FAILURES = {
             Need.RESTORE_COMMAND,
             Effect.AFTER_FAILURE,
             "has a restore_command that hangs",
-            "Repair that machine's access to the WAL archive",
+            "Repair that machine's access to the WAL archive, and give restore_command a timeout",
             uncertain=True,
         ),
         _define(
@@ -262,7 +266,9 @@ def _definition(probe: ProbeResult) -> Definition:
         return (_REFUSED if probe.cause == Cause.REFUSED else _WRONG_PASSWORD)[login]
     if login and probe.target:
         return replace(_NO_SESSION, check=str(probe.need))  # The fault is the server's, so it affects all roles.
-    of_later_release = _define(probe.need, Effect.NONE, "fails the check of {need}", "Read the log of its daemon")
+    of_later_release = _define(
+        probe.need, Effect.NONE, "fails the check of {need}", "Read its log (journalctl -u patroni)"
+    )
     return FAILURES.get(probe.need, of_later_release)
 
 

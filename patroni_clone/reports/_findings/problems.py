@@ -18,7 +18,10 @@ from .situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of
 _REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
 RESTORE_SECONDS = 10
 RETAINED_BYTES = 1 << 30
-_DAEMON_REMEDY = "Check its machine and its daemon (systemctl status patroni), start what is down, and read its log"
+_DAEMON_REMEDY = (
+    "Check its machine and its daemon (systemctl status patroni), start what is down, and read its log (journalctl -u "
+    "patroni)"
+)
 _POD_REMEDY = "Check its pod and its node (kubectl describe pod), and read its log (kubectl logs)"
 _RECOVERY = (
     ". If the DCS of a cluster from patronictl setup is lost together with most members, run on the survivor: "
@@ -72,7 +75,8 @@ _SPLIT_BRAIN = _CLUSTER.error(
     "split_brain",
     Effect.NONE,
     "{members} are running as primaries (split brain)",
-    "Stop PostgreSQL on each of them that does not hold the leader lock, after you have saved its new rows",
+    "On each of them that does not hold the leader lock, save the new rows, and then stop PostgreSQL (pg_ctl stop -D "
+    "DATA)",
 )
 
 
@@ -93,7 +97,7 @@ _LOOP_STOPPED = _MEMBERS.error(
     "loop_stopped",
     Effect.AFTER_FAILURE,
     "has an HA loop that has not run for more than {ttl} s",
-    "Read the log of its daemon and check its disk. Then restart the daemon",
+    "Read the log of its daemon (journalctl -u patroni) and check its disk. Then restart the daemon",
     uncertain=True,
 )
 _KEPT_FOR_ROLLBACK = _MEMBERS.warning(
@@ -184,7 +188,7 @@ _AWAITS_DCS = _DCS.error(
     "dcs_not_reached",
     Effect.NONE,
     "has not reached the DCS since its daemon started",
-    f"The log of its daemon has the reason. {checks.DCS_REMEDY}",
+    f"The log of its daemon has the reason (journalctl -u patroni). {checks.DCS_REMEDY}",
 )
 MEMBER_UNREACHABLE = _REST_API.error(
     "member_unreachable",
@@ -196,14 +200,15 @@ _UNLISTED = _MEMBERS.error(
     "member_unlisted",
     Effect.NONE,
     "is missing from the DCS, although its daemon responds",
-    "Read the log of its daemon, and compare its DCS section, `namespace` and `scope` with the others'",
+    "Read the log of its daemon (journalctl -u patroni), and compare its DCS section, `namespace` and `scope` with "
+    "the others'",
 )
 _UNMANAGED_PRIMARY = _MEMBERS.error(
     "unmanaged_primary",
     Effect.NONE,
     "is running as a second primary without its daemon (split brain)",
-    "Keep clients away from it, save the rows that only it has, and stop its PostgreSQL. Start its daemon only "
-    "afterwards, because a rewind discards those rows",
+    "Keep clients away from it, save the rows that only it has, and stop its PostgreSQL (pg_ctl stop -D DATA). Start "
+    "its daemon only afterwards, because a rewind discards those rows",
 )
 _FORGET = "add {member} to postgresql.removed_members with patronictl edit-config CLUSTER"
 _MISSING = _MEMBERS.error(
@@ -242,7 +247,8 @@ _NO_SOURCE = _MEMBERS.error(
     "source_not_streaming",
     Effect.NONE,
     "does not stream from the primary cluster at {host}",
-    "Read its log. Check the primary cluster, standby_cluster.host and port, and the replication password",
+    "Read its log (journalctl -u patroni). Check the primary cluster, standby_cluster.host and port, and the "
+    "replication password",
     login_effect=True,
 )
 _REPLAY_PAUSED = _MEMBERS.warning(

@@ -27,7 +27,11 @@ _ATTEMPT_FAILED = _MEMBERS.error(
     "attempt_failed",
     Effect.NONE,
     "could not be cloned or rewound: {errors}",
-    "Remove that cause. The log of its daemon has the complete output",
+    "Correct what the error names, and the daemon tries again. Its log has the complete output (journalctl -u patroni)",
+)
+_UPSTREAM_REMEDY = (
+    "Correct what the error names on the upstream server, which primary_conninfo shows. PostgreSQL keeps trying to "
+    "stream"
 )
 _REINIT = "Save any rows that only it has, and run: patronictl reinit CLUSTER"
 _COMMITS_KEPT = _MEMBERS.error(
@@ -80,7 +84,7 @@ def quoted(now: Situation, result: CheckResult) -> CheckResult:
     found = now.inspection(result.member or "")
     if found.streaming_error and result.kind in (*_STOPPED, *_DETACHED):
         general = result.definition is not None and result.remedy == result.definition.remedy
-        remedy = "Remove that cause. PostgreSQL keeps trying to stream" if general else result.remedy
+        remedy = _UPSTREAM_REMEDY if general else result.remedy
         return replace(result, text=f"{result.text}; its request for WAL fails: {found.streaming_error}", remedy=remedy)
     if found.decision and result.kind in _STOPPED:
         return replace(result, text=f"{result.text}; its daemon last reported: {found.decision}")

@@ -98,7 +98,8 @@ _TWO_CONSUL_SERVERS = Topic("store").warning(
     "two_consul_servers",
     Effect.NONE,
     "Consul has only two servers, so the DCS stops if either fails",
-    "Start the third server, which Consul has probably removed after its failure, or add one",
+    "Start the third server, which Consul has probably removed after its failure, or add one. To see the servers, "
+    "run: consul operator raft list-peers",
     degrades=True,
 )
 _DCS_QUOTA = Topic("store").warning(
@@ -165,7 +166,8 @@ _UNFENCED = Topic("watchdog").warning(
     "fencing",
     Effect.NONE,
     "has no fencing, because the guardian cannot run: {reason}",
-    "Remove that cause, or provide a watchdog device. Otherwise a primary whose daemon dies keeps running",
+    "Correct what the error names, or provide the device in watchdog.device. Otherwise a primary whose daemon dies "
+    "keeps running",
     alike=True,
 )
 _CERTIFICATE_EXPIRES = Topic("TLS").warning(

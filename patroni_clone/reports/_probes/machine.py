@@ -23,7 +23,10 @@ from .._findings.threats import expiring
 from . import tls
 
 _DEFAULT_BUFFERS, _LARGE_MEMORY = 128 << 20, 4 << 30
-_TLS_REMEDY = "Unless the network is trusted, configure certificates. The manual describes this under Security"
+_TLS_REMEDY = (
+    "Unless the network is trusted, set restapi.certfile for the REST API, and ssl_cert_file for PostgreSQL. The "
+    "manual describes this under Security"
+)
 CERTIFICATES = (
     *("restapi.certfile", "ctl.certfile", *(f"{dcs}.cert" for dcs in WITH_CERTIFICATE)),
     *(f"postgresql.authentication.{who}.sslcert" for who in ("superuser", "replication", "rewind")),
@@ -37,7 +40,11 @@ _NO_WATCHDOG_DEVICE = Topic("watchdog").error(
     uncertain=True,
 )
 _UNREADABLE_CERTIFICATE = Topic("TLS").warning(
-    "unreadable_certificate", Effect.NONE, "{what}: {problem}", "Check the file, or that the server accepts TLS", "tls"
+    "unreadable_certificate",
+    Effect.NONE,
+    "{what}: {problem}",
+    "Check the file with openssl x509 -noout -in FILE, or check that the server accepts TLS",
+    "tls",
 )
 
 
@@ -51,7 +58,7 @@ def examine(config: Mapping[str, Any]) -> Iterator[CheckResult]:
         yield hint(
             "disk space",
             "was not checked, because no member runs here",
-            "Run doctor on each member, with the daemon's file",
+            "Run patronictl doctor on each member, and name the daemon's file with -c",
         )
     for path in CERTIFICATES:
         file = lookup(config, path)
@@ -89,7 +96,9 @@ def _disks(data_dir: str) -> Iterator[CheckResult]:
             device = os.stat(path).st_dev
             usage = shutil.disk_usage(path)
         except OSError as problem:
-            yield hint("disk space", f"{what} {path}: {problem.strerror}", "Run doctor as PostgreSQL's OS user")
+            yield hint(
+                "disk space", f"{what} {path}: {problem.strerror}", "Run patronictl doctor as PostgreSQL's OS user"
+            )
             continue
         if device not in seen:
             seen.add(device)

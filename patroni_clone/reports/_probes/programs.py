@@ -15,7 +15,7 @@ from ...postgresql.server.settings import PgSettings
 
 TOPIC = "programs"
 _TEXT = "{subject} cannot be run, because {obstacle}"
-_REMEDY = "Repair the program on that machine, or correct the setting and reload the member"
+_REMEDY = "Repair the program on that machine, or correct {subject}, and run: patronictl reload CLUSTER"
 _FOR_FAILOVER = Topic(TOPIC).warning("failover_program", Effect.NONE, _TEXT, _REMEDY, degrades=True)
 _OTHER = Topic(TOPIC).warning("program", Effect.NONE, _TEXT, _REMEDY)
 _ROLE_CALLBACKS = ("on_start", "on_stop", "on_restart", "on_role_change")

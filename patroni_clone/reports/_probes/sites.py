@@ -14,6 +14,7 @@ from .._findings.checks import settings_of
 from .dcs import dcs_servers
 
 _SET = "patronictl edit-config CLUSTER -s synchronous_cross_site="
+_BOTH = f"{_SET}balanced -s synchronous_node_count=2"
 
 _NO_SITES = Topic("sites").warning(
     "no_sites",
@@ -26,7 +27,8 @@ _SITE_HAS_DCS_MAJORITY = Topic("sites").warning(
     "site_has_dcs_majority",
     Effect.NONE,
     "the cluster does not survive the loss of site {subject}. {text}",
-    "Place the DCS servers in three sites, so that no site has half of them",
+    "Place the DCS servers in three sites, so that no site has half of them. To see what the loss of each site would "
+    "cause, run: patronictl explain CLUSTER",
     "sites",
 )
 _NO_STANDBY_IN_SITE = Topic("sites").warning(
@@ -47,7 +49,7 @@ _SITE_SPELLING = Topic("sites").warning(
     "site_spelling",
     Effect.NONE,
     "{names} differ only in case or spaces, but are different sites",
-    "Use one spelling in all files, and restart those daemons",
+    "Give `site` one spelling in all files, and restart those daemons",
     "sites",
 )
 _SITES_WITHOUT_SYNCHRONOUS_MODE = Topic("sites").warning(
@@ -61,7 +63,7 @@ _SITE_LOCAL_COMMITS = Topic("sites").warning(
     "site_local_commits",
     Effect.NONE,
     "with synchronous_cross_site {mode}, no failover is automatic if site {home} is lost",
-    "If that is not intended, run: {both}",
+    f"If that is not intended, run: {_BOTH}",
     "sites",
 )
 
@@ -156,12 +158,11 @@ def _synchronous_standbys(cluster: Cluster) -> Iterator[CheckResult]:
         return
     if len(cluster.sites) == 1:
         return
-    both = f"{_SET}balanced -s synchronous_node_count=2"
     if mode in ("local_only", "prefer_local"):
-        yield _SITE_LOCAL_COMMITS(mode=mode, home=home, both=both)
+        yield _SITE_LOCAL_COMMITS(mode=mode, home=home)
     elif mode in ("remote_only", "prefer_remote"):
         text = f"with synchronous_cross_site {mode}, every failover moves the primary to another site"
-        yield hint("sites", text, f"To fail over within the site first, set synchronous_mode to on, and run: {both}")
+        yield hint("sites", text, f"To fail over within the site first, set synchronous_mode to on, and run: {_BOTH}")
     elif mode == "any" or settings.synchronous_mode == "quorum":
         text = f"a commit need not reach another site, so the loss of site {home} may prevent an automatic failover"
         yield hint("sites", text, f"To have every commit in two sites, run: {_SET}remote_only")

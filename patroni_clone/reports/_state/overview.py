@@ -139,7 +139,7 @@ def overview_and_results(evidence: Evidence) -> tuple[Overview, list[CheckResult
         state, reason, seconds = State.NO_PRIMARY, _capitalized(archive.cause, now), None
         advice = f"{_WRITES_DOWN} {archive.exit}"
     judged = verdict.judge(now, evidence.wall)
-    everything = _results(now, state, judged)
+    everything = [findings.for_pod(result) if now.pods else result for result in _results(now, state, judged)]
     names = checks.settings_of(evidence.cluster).accepted_findings
     accepted = [result for result in everything if findings.is_accepted(result, names)]
     results = [result for result in everything if result not in accepted]

@@ -16,7 +16,10 @@ from .._forecast import outages, risks
 from . import timers, verdict
 
 _JOIN_SECONDS = 30
-_WAIT = "Check again shortly, because a switchover, restart or rejoin is under way. This is an error if it lasts"
+_WAIT = (
+    "Check again shortly with patronictl status CLUSTER, because a switchover, restart or rejoin is under way. This "
+    "is an error if it lasts"
+)
 _CLONING = Topic("members").warning(
     "cloning",
     Effect.NONE,

@@ -36,7 +36,8 @@ _NO_SPARE_STANDBY = Topic("cluster").warning(
     "no_spare_standby",
     Effect.AFTER_FAILURE,
     f"after a failure, {_NO_STANDBY} ({{obstacles}})",
-    "Add a standby, or remove the obstacle, because strict mode needs three members that can confirm commits",
+    "Add a standby, or remove the obstacle, because synchronous_mode_strict needs three members that can confirm "
+    "commits",
     symptom=True,
 )
 _TOO_FEW_STANDBYS = Topic("cluster").warning(

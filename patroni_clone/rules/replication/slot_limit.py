@@ -89,6 +89,6 @@ def lost_wal_remedy(cluster: Cluster, member: Member) -> str | None:
         return None
     return (
         "Its slot no longer retains the WAL that it needs; see max_slot_wal_keep_size and member_slots_ttl. Read its "
-        "log. If that WAL has already been removed, and the standby is not catching up from an archive, run: "
-        f"patronictl reinit CLUSTER {member.name}"
+        "log (journalctl -u patroni). If that WAL has already been removed, and the standby is not catching up from "
+        f"an archive, run: patronictl reinit CLUSTER {member.name}"
     )

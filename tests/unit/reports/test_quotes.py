@@ -46,7 +46,7 @@ def test_the_error_of_the_upstream_replaces_the_list_of_usual_causes() -> None:
     failing, remote = inspected(DETACHED, streaming_error="no route"), view(config={"standby_cluster": {"host": "far"}})
     for result in seen(db3=failing), seen(db3=replace(failing, status=STARTING)), seen(remote, db1=failing):
         assert result.causes[0].message.endswith("no route")
-        assert result.causes[0].remedy.startswith("Remove that cause")
+        assert result.causes[0].remedy.startswith("Correct what the error names on the upstream")
 
 
 def test_the_decision_about_a_stopped_server_is_quoted() -> None:

@@ -10,7 +10,7 @@ from .state import last_result, running_member
 
 _CHECK = "backup verification"
 _GRACE_SECONDS = 3600
-_AGAIN = "Fix the cause, and run: patronictl backup verify CLUSTER"
+_AGAIN = "Correct what the error names, and run: patronictl backup verify CLUSTER"
 
 _VERIFICATION_FAILED = Topic(_CHECK).warning(
     "verification_failed",

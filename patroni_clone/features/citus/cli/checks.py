@@ -16,7 +16,7 @@ OLD_PREPARED_SECONDS = 120.0
 
 _CHECK = "Citus"
 _IF_IT_PERSISTS = "This is normal for a few seconds after a change. If it persists,"
-_SEE_LOG = f"{_IF_IT_PERSISTS} the log of the coordinator's leader shows what blocks the update"
+_SEE_LOG = f"{_IF_IT_PERSISTS} the log of the coordinator's leader shows what blocks the update (journalctl -u patroni)"
 
 _NO_COORDINATOR = Topic(_CHECK).error(
     "citus_no_coordinator",
@@ -57,7 +57,7 @@ _PASSWORD = Topic(_CHECK).warning(
     "citus_password",
     Effect.NONE,
     "the superuser's password in pg_dist_authinfo of group {group} differs from the one in this configuration",
-    "Update that row, or Citus may be unable to connect to the other groups",
+    "Update that row of pg_dist_authinfo, or Citus may be unable to connect to the other groups",
     "citus",
 )
 _PLUGIN = Topic(_CHECK).warning(
@@ -85,7 +85,8 @@ _METADATA = Topic(_CHECK).warning(
     "citus_metadata",
     Effect.NONE,
     "the metadata of group {group} at {address} are out of sync, so no node can be added",
-    f"{_IF_IT_PERSISTS} check that the coordinator can log in there, and see its PostgreSQL log",
+    f"{_IF_IT_PERSISTS} check that the coordinator can log in there, and see its PostgreSQL log (journalctl -u "
+    "patroni)",
     "citus",
 )
 _UNREGISTERED_GROUP = Topic(_CHECK).warning(
@@ -112,14 +113,18 @@ _OUTDATED_COPY = Topic(_CHECK).warning(
 
 def not_queried() -> CheckResult:
     text = "pg_dist_node was not checked, because the configuration lacks citus.database or the superuser's login"
-    return hint(_CHECK, text, "Pass the configuration file of a member with -c")
+    return hint(_CHECK, text, "Run patronictl doctor again, and name a member's configuration file with -c")
 
 
 def check_groups(groups: Mapping[int, Cluster], examined: int) -> Iterator[CheckResult]:
     """Check what the DCS alone shows. `examined` is the group that the other checks of `doctor` cover."""
     if others := [str(group) for group in groups if group != examined]:
         text = f"the Citus checks cover all groups, but the other checks cover only group {examined}"
-        yield hint(_CHECK, text, f"Repeat the command with --group for each other group ({', '.join(others)})")
+        yield hint(
+            _CHECK,
+            text,
+            f"Repeat it for each other group ({', '.join(others)}), as in: patronictl doctor --group {others[0]}",
+        )
     if COORDINATOR not in groups:
         yield _NO_COORDINATOR()
     for group, cluster in groups.items():
@@ -157,7 +162,12 @@ def _check_leader(group: int, name: str | None, facts: GroupFacts, database: str
         yield _PASSWORD(name, group=group)
     if facts.login_missing:
         text = f"pg_dist_authinfo of group {group} has no row for the superuser"
-        yield hint(_CHECK, text, "Add one, unless Citus logs in with a password file or a certificate", name)
+        yield hint(
+            _CHECK,
+            text,
+            "Insert one into pg_dist_authinfo, unless Citus logs in with a password file or a certificate",
+            name,
+        )
     if facts.plugin_refused:
         yield _PLUGIN(name, group=group)
 
