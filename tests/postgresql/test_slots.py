@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,7 +16,9 @@ from msgspec.structs import replace
 from patroni_clone.config import merge
 from patroni_clone.domain.model import Role, ServerSnapshot, SlotInfo, SlotPlan, StartResult
 from patroni_clone.postgresql.directory import primary_slots
+from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.postgresql.slots import Slots
+from patroni_clone.reports._probes import local
 from tests.support import decoding
 from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary, standby
 
@@ -292,6 +295,22 @@ def test_a_wrong_first_definition_of_an_existing_slot_drops_nothing(server: Memb
     apply(server, SlotPlan({}, logical={"cdc": LOGICAL}))
     apply(server, other)
     assert slots(server)["cdc"].plugin == "pgoutput"
+
+
+@pytest.mark.ci
+def test_the_probe_of_libraries_names_a_missing_output_plugin(server: Member, tmp_path: Path) -> None:
+    [(directory,)] = server.query("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")
+    plugin = Path(shutil.copy(f"{directory}/test_decoding.so", tmp_path / "own.so"))
+    server.query(f"ALTER DATABASE postgres SET dynamic_library_path = '$libdir:{tmp_path}'")
+    server.query(
+        "SELECT set_config(name, 'own', false) FROM pg_settings WHERE name = 'output_plugin_libraries';"
+        "SELECT pg_create_logical_replication_slot('cdc', 'own')"
+    )
+    logins = Logins(server.server.runtime, tuple)
+    assert local.applications(logins)[1].passed
+    plugin.unlink()
+    _, libraries = local.applications(logins)
+    assert (libraries.failed, libraries.detail) == (True, "output plugin own of replication slot cdc in postgres")
 
 
 def test_standby_has_slots_too_but_makes_no_logical_ones(server: Member, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Checks that every member has the files of all extensions.
+"""Checks that every member has the files of all extensions and output plugins.
 
 A standby can run without them, so a missing file may go unnoticed until the standby is promoted.
 """
@@ -30,11 +30,15 @@ _LACKING = (  # Both views read the files on the server's own machine.
     "(SELECT name, version FROM pg_catalog.pg_available_extension_versions)"
 )
 _LIBRARIES = """
-SELECT DISTINCT extname::text, extversion, probin, (SELECT setting FROM pg_catalog.pg_config WHERE name = 'PKGLIBDIR')
+WITH directory AS (SELECT setting FROM pg_catalog.pg_config WHERE name = 'PKGLIBDIR')
+SELECT extname || ' ' || extversion, probin, (TABLE directory)
   FROM pg_catalog.pg_extension AS e
   JOIN pg_catalog.pg_depend ON (refclassid, refobjid, deptype) = ('pg_catalog.pg_extension'::regclass, e.oid, 'e')
   JOIN pg_catalog.pg_proc AS p ON (classid, objid) = (p.tableoid, p.oid)
  WHERE probin <> ''
+UNION
+SELECT 'output plugin ' || plugin || ' of replication slot ' || slot_name, plugin::text, (TABLE directory)
+  FROM pg_catalog.pg_replication_slots WHERE database = pg_catalog.current_database()
 """
 _INACCESSIBLE = ("58P01", "42501")
 
@@ -65,11 +69,11 @@ def find_missing(
 
 
 def unusable(session: Connection) -> list[str]:
-    """Return the extensions of a local database that lack their control file or a library. Raises QueryError.
+    """Return a local database's extensions and output plugins that lack a control file or library. Raises QueryError.
 
     Loading a library runs its code, so the server is only asked to load one that is not in its usual place."""
     found = {f"{name} {version}" for name, version, another in session.query(_LACKING, timeout=SECONDS) if not another}
-    for name, version, library, directory in session.query(_LIBRARIES, timeout=SECONDS):
+    for user, library, directory in session.query(_LIBRARIES, timeout=SECONDS):
         path = os.path.join(directory, library.removeprefix("$libdir/"))
         if not any(os.access(path + suffix, os.R_OK) for suffix in (".so", "")):
             try:
@@ -77,7 +81,7 @@ def unusable(session: Connection) -> list[str]:
             except QueryError as error:
                 if error.sqlstate not in _INACCESSIBLE:
                     raise
-                found.add(f"{name} {version}")
+                found.add(user)
     return sorted(found)
 
 
