@@ -35,6 +35,7 @@ _STATEMENTS: Mapping[str, str] = {
         "pg_catalog.pg_current_wal_lsn() END, restart_lsn)::bigint FROM pg_catalog.pg_replication_slots AS s "
         "WHERE (pg_catalog.to_jsonb(s)->>'synced') IS DISTINCT FROM 'true'"
     ),
+    "failover slots": "SELECT slot_name FROM pg_catalog.pg_replication_slots WHERE failover",
     "archiver": (
         "SELECT failed_count, last_failed_wal, last_failed_time::text, "
         "last_failed_time > coalesce(last_archived_time, '-infinity') FROM pg_catalog.pg_stat_archiver"
@@ -60,7 +61,7 @@ _STATEMENTS: Mapping[str, str] = {
     "connections": CONNECTIONS_QUERY,
     "tablespaces": "SELECT spcname::text, pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace",
 }
-_SINCE = {"waiting": 120000, "stuck archiver": 120000, "spare WAL": 100000, "hba": 100000}
+_SINCE = {"waiting": 120000, "stuck archiver": 120000, "spare WAL": 100000, "hba": 100000, "failover slots": 170000}
 _ROLES = (
     "SELECT rolname::text, CASE WHEN rolvaliduntil < 'infinity' THEN greatest(0, extract(epoch FROM rolvaliduntil))"
     "::bigint END FROM pg_catalog.pg_roles WHERE rolname = ANY(%s)"

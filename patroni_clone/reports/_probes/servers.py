@@ -413,7 +413,8 @@ def _slots(
     if rows is None:
         return
     members = {slot_name(f.name): f.name for f in facts if f.name != name}
-    wanted = _wanted_slots(name, facts, settings) | set(map(slot_name, stopped))
+    failover = {slot for (slot,) in server.rows.get("failover slots", ())}  # They need no entry in `slots`.
+    wanted = _wanted_slots(name, facts, settings) | set(map(slot_name, stopped)) | failover
     yield from _unmanaged_slots(name, server, wanted | kept)
     found = len(rows)
     for slot, _, active, wal_status, retained in rows:

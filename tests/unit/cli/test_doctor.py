@@ -321,6 +321,14 @@ def test_slots_that_are_known_by_configuration() -> None:
         assert examined(server, Dynamic(data)) == []
 
 
+@pytest.mark.parametrize(("retained", "texts"), [(56, []), (2 << 30, ["replication slot cdc retains 2048 MB of WAL"])])
+def test_an_inactive_failover_slot_is_reported_only_if_it_retains_much(retained: int, texts: list[str]) -> None:
+    """A consumer that polls with SQL leaves its slot inactive."""
+    slots = [("n2", "physical", True, "reserved", 0), ("cdc", "logical", False, "reserved", retained)]
+    found = examined(healthy(rows={"slots": slots, "failover slots": [("cdc",)]}))
+    assert [text for _, _, text in found] == [f"n1: {text}" for text in texts]
+
+
 def test_slots_that_hold_wal_back_on_any_member() -> None:
     """A subscription's slot stays on a former leader, and nobody drops it."""
     left = healthy(
