@@ -34,6 +34,7 @@ from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.parameter import Catalogue
 from ..domain.timing import NOTHING_SET
 from ..domain.values import patched
+from ._slot_losses import slot_losses
 from .check import refuse_unsafe_change, server_catalogue
 from .overrides import warn_of_overrides
 from .session import Session, Store
@@ -111,6 +112,8 @@ def _change(
         config.data, wanted, force, server_catalogue(target.session, cluster), citus=target.group is not None
     )
     warn_of_overrides(target, config.data, wanted)
+    for loss in slot_losses(cluster, config.data, wanted, target.session.config):
+        click.echo(f"Warning: {loss}", err=True)
     refuse_unsafe_change(target, cluster, config.data, wanted, replaced=bool(changes.replace), force=force)
     if not force:
         if changes.from_stdin:

@@ -15,6 +15,7 @@ from ..domain.cluster import Cluster, Member
 from ..domain.demotion import PLANNED_HEADER, YIELDS_KEY, YIELDS_TO_KEY, Demotion
 from ..domain.timing import Deadline
 from ..domain.values import format_lsn, is_true, lookup
+from ._slot_losses import slot_losses
 from .check import refuse_unsafe_change
 from .members import dynamic, timestamp
 from .progress import notice_on_interrupt
@@ -58,6 +59,9 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     missing = _missing_wal_warning(session, cluster, leader, action)
     if missing:
         click.echo(f"Warning: {missing}", err=True)
+    settings = dynamic(cluster).data
+    for loss in slot_losses(cluster, settings, {**settings, "standby_cluster": section}, {}):
+        click.echo(f"Warning: {loss}", err=True)
     question = f"Are you sure you want to {action} {dcs.name} cluster?"
     confirm(question, f"Aborted cluster {_NOUN[action]}", force)
     _confirm_despite_swap(dcs, cluster, force)

@@ -52,7 +52,7 @@ _NO_TARGET = "a standby does not stop at a recovery target. To stop its replay, 
 
 def losses(before: Settings, after: Settings) -> dict[str, str]:
     """Return the irreversible effects of a change, by the path of their setting."""
-    rules = (_promotion, _shorter_delays, _enabled_switches, _fewer_kept_directories, _less_wal, _lower_slot_limits)
+    rules = (_promotion, _shorter_delays, _enabled_switches, _fewer_kept_directories, _less_wal, lower_slot_limits)
     return {path: effect for rule in (*rules, _archiving, _backups) for path, effect in rule(before, after)}
 
 
@@ -125,8 +125,8 @@ def _less_wal(before: Settings, after: Settings) -> Losses:
         yield f"{_PARAMETERS}.wal_keep_size", f"a standby that lags by more than {new}MB may need a new clone"
 
 
-def _lower_slot_limits(before: Settings, after: Settings) -> Losses:
-    """-1 means no limit, and so does a timeout of 0."""
+def lower_slot_limits(before: Settings, after: Settings) -> Losses:
+    """Yield the limits of slots that are new or lower. -1 means no limit, and so does a timeout of 0."""
     for path, unit in _SLOT_LIMITS.items():
         lowest = 0 if unit == "MB" else 1
         old, new = (parse_int(_value(each, path), unit) for each in (before, after))

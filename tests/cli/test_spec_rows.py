@@ -143,6 +143,15 @@ def words(text: str, name: str) -> list[str]:
     return [word.replace("{c}", name) for word in shlex.split(text)]
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("command", ["edit-config -s slots.cdc=", "demote-cluster --host h"])
+def test_the_loss_of_a_slot_is_named_before_the_confirmation(batman: Cluster3, command: str) -> None:
+    batman.dynamic(slots={"cdc": {"database": "shop", "plugin": "pgoutput"}})
+    shown, question, _ = run(batman.config, *command.split(), typed="n\n").output.partition("[y/N]")
+    assert question
+    assert "Warning: slots.cdc: the daemon drops replication slot cdc" in shown
+
+
 @pytest.mark.parametrize("row", ROWS, ids=[f"{row.where}: {row.command}" for row in ROWS])
 def test_row(batman: Cluster3, row: Row) -> None:
     """Among other things, `promote-cluster` must not warn of lost commits in a planned switchover between sites, and a

@@ -10,6 +10,7 @@ from patroni_clone.demo.members import Member
 from tests.support import decoding
 from tests.support.cluster import TestCluster, running_cluster
 from tests.support.decoding import SLOT, WANTED
+from tests.support.setup_cluster import setup_cluster
 
 DYNAMIC = {
     "slots": {SLOT: {"type": "logical", **WANTED}, "Bad-Name": None},
@@ -89,3 +90,39 @@ def test_client_goes_on_after_switchover_and_failover() -> None:
         cluster.settle()
         in_step(cluster, third)
         cluster.no_traceback()
+
+
+def test_a_slot_with_a_mistyped_database_survives_two_failovers() -> None:
+    unread = f"SELECT count(*) FROM pg_logical_slot_peek_changes('{SLOT}', NULL, NULL) WHERE data ~ 'followed: INSERT'"
+    plugin = f"SELECT plugin::text FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
+    with setup_cluster(etcd=True, dynamic={"postgresql": DYNAMIC["postgresql"]}) as cluster:
+        first = leader = cluster.bootstrap()
+        edit = partial(cluster.ctl, "edit-config", "--force", "-s")
+        with cluster.writing() as writer:
+            decoding.prepare(partial(cluster.sql, first))
+            edit(f"slots.{SLOT}={{database: postgres, plugin: test_decoding}}")
+            for member in cluster.replicas():
+                trusted(cluster, member)
+            cluster.settle()
+            decoding.insert(partial(cluster.sql, first), 1, 100)
+            edit(f"slots.{SLOT}.database=postgers")
+            for _ in range(2):
+                cluster.until_logged(leader, "has database postgres, not postgers. It is kept")
+                for member in cluster.others(leader):
+                    cluster.until_value(member, plugin, "test_decoding")
+                cluster.settle()
+                former = leader
+                former.kill()
+                cluster.expire_lock()
+                leader = cluster.leader(other_than=former)
+                former.start()
+                cluster.settle()
+            edit(f"slots.{SLOT}.database=postgres")
+            cluster.until_value(leader, unread, 100)
+            edit(f"slots.{SLOT}.plugin=pgoutput")
+            for member in cluster.members:
+                cluster.until_value(member, plugin, "pgoutput")
+            edit(f"slots.{SLOT}=")
+            for member in cluster.members:
+                cluster.until_value(member, "SELECT count(*) FROM pg_replication_slots WHERE plugin <> ''", 0)
+        assert writer.missing(leader.pg_port) == []

@@ -80,16 +80,15 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
         elif not key.is_valid(value):
             whole = path in ("postgresql", "postgresql.parameters")
             effect = "The members would reject the whole configuration" if whole else "It would have no effect"
-            default = (
-                "" if key.default in (None, {}, []) else f", so the default {schema.shown_default(key)} would apply"
-            )
+            of_slot = path.partition(".")[0] in _SLOT_SECTIONS and "." in path
+            no_default = of_slot or key.default in (None, {}, [])
+            default = "" if no_default else f", so the default {schema.shown_default(key)} would apply"
             if key.misread is not None:
                 effect, default = f"It would be treated as {str(key.misread).lower()}", ""
             more, hint = f". {effect}{default}", f"expected {key.expected}"
             if mistake := key.mistake(value):
                 more, hint = f": {mistake}", f"{hint}: {mistake}"
             text = f"{describe_value(value, path)} is not {key.expected}{more}"
-            of_slot = path.partition(".")[0] in _SLOT_SECTIONS and "." in path
             yield Finding.at(path, value, text, invalid_value_message(key, value), hint, whole=whole, tolerated=of_slot)
     yield from departures(data, schema.DYNAMIC)
 

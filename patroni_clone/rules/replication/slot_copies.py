@@ -50,6 +50,11 @@ def names_on(member: Member | None) -> frozenset[str]:
     return frozenset(_published(member) or ())
 
 
+def failover_slots(member: Member | None) -> frozenset[str]:
+    """Return a member's slots that PostgreSQL synchronizes, and that the daemon does not drop on a primary."""
+    return frozenset(name for name, failover in (_published(member) or {}).items() if failover)
+
+
 def additional_copies(member: Member, other: Member, dynamic: Dynamic) -> list[str]:
     """Return the failover slots and permanent slots that only `member` has, provided that it has all of the other's."""
     more, fewer = (

@@ -79,3 +79,8 @@ def test_timers_are_adjusted_not_refused() -> None:
     assert kind({"ttl": 10}) == []
     assert any("ttl=10 can't be smaller than 20" in text for text in adjustments({"ttl": 10}))
     assert adjustments({"ttl": "abc"}) == []
+
+
+def test_an_invalid_type_of_a_slot_is_not_said_to_mean_physical() -> None:
+    [finding] = validate_dynamic({"slots": {"cdc": {"type": "logcal"}}}).findings
+    assert finding.text.endswith("It would have no effect")
