@@ -34,8 +34,8 @@ _WAITING_SEGMENTS = 10
 _SPARE_SEGMENTS = 64
 _BUSY_FRACTION = 0.9  # The fraction of connections in use that causes a warning.
 _SERVER_REMEDY = (
-    "If the server is down, read its daemon's log. If it is running, check postgresql.connect_address, the firewall "
-    "and the login"
+    "If the server is down, read its daemon's log (journalctl -u patroni). If it is running, check "
+    "postgresql.connect_address, the firewall and the login"
 )
 _CONNECTIONS_REMEDY = (
     "Close idle sessions (see pg_stat_activity), and use a connection pooler. A failover would not help, because the "
@@ -49,7 +49,10 @@ _MEMBER_REMEDY = (
     "Start that standby, and watch the primary's disk. A delayed standby streams again after it has replayed its WAL. "
     "Keep the slot, because the standby may otherwise need a new base backup"
 )
-_ARCHIVE_REMEDY = "Read PostgreSQL's log, and try archive_command as its OS user. Until it works, WAL fills the disk"
+_ARCHIVE_REMEDY = (
+    "Read PostgreSQL's log (journalctl -u patroni), and try archive_command as its OS user. Until it works, WAL fills "
+    "the disk"
+)
 
 _FEW_CONNECTIONS = Topic("connections").warning(
     "few_connections",
@@ -108,7 +111,7 @@ _REWIND_ROLE = Topic("pg_rewind").error(
     "rewind_role",
     Effect.NONE,
     "the role {username} does not exist",
-    "Create it with its password",
+    "Create it on the primary, with the password in postgresql.authentication.rewind",
     "pg_rewind",
     latent=True,
 )
@@ -124,8 +127,8 @@ _DELAY_WITHOUT_TAGS = Topic("members").warning(
     "delay_without_tags",
     Effect.NONE,
     "replays {delay} s late (recovery_min_apply_delay), but lacks the tags {missing}",
-    "Remove the delay if it is not intended, or if commits need this standby. Otherwise set the tags in its file and "
-    "reload it, so that it is not promoted and no client reads old data",
+    "Remove recovery_min_apply_delay if it is not intended, or if commits need this standby. Otherwise set the tags "
+    "in its file and reload it, so that it is not promoted and no client reads old data",
     "members",
     quiet=True,
 )
@@ -141,7 +144,7 @@ _MISSING_SLOTS = Topic("slots").warning(
     "missing_slots",
     Effect.NONE,
     "these slots of members are missing: {missing}",
-    "Read the leader's log, and check whether max_replication_slots is too low",
+    "Read the leader's log (journalctl -u patroni), and check whether max_replication_slots is too low",
     "slots",
     quiet=True,
 )
@@ -166,7 +169,7 @@ _NO_ARCHIVE_COMMAND = Topic("WAL archive").warning(
     "no_archive_command",
     Effect.BACKUPS,
     "archive_mode is on, but no archive_command is set",
-    "Set it, because WAL accumulates until then",
+    "Set archive_command with patronictl edit-config CLUSTER, because WAL accumulates until then",
     "wal_archive",
     quiet=True,
 )
@@ -174,7 +177,8 @@ _ARCHIVE_QUEUE = Topic("WAL archive").warning(
     "archive_queue",
     Effect.BACKUPS,
     "{waiting} segments are waiting to be archived",
-    "Look for errors of archive_command in PostgreSQL's log. If there are none, speed up that command",
+    "Look for errors of archive_command in PostgreSQL's log (journalctl -u patroni). If there are none, speed up that "
+    "command",
     "wal_archive",
     quiet=True,
 )
@@ -333,7 +337,10 @@ def _certificate(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     path = server.settings.get("ssl_cert_file")
     if server.settings.get("ssl") == "on" and path and _is_in_data_dir(server, path):
         text = f"ssl_cert_file {path} is in the data directory, so a base backup would replace it with the primary's"
-        remedy = "If the certificate names this member, move it and its key elsewhere, and set both parameters"
+        remedy = (
+            "If the certificate names this member, move it and its key elsewhere, and set ssl_cert_file and "
+            "ssl_key_file"
+        )
         yield hint("certificates", text, remedy, name)
 
 

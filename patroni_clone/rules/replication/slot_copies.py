@@ -152,10 +152,13 @@ def _missing_copies(slots: Mapping[str, object], members: Sequence[Member], dyna
         if failover:
             remedy = (
                 "Let its consumer catch up, because PostgreSQL cannot synchronize a slot that is behind the standby. "
-                "Check that sync_replication_slots is on, and read the standby's PostgreSQL log"
+                "Check that sync_replication_slots is on, and read the standby's PostgreSQL log (journalctl -u patroni)"
             )
         elif name in dynamic.slots:
-            remedy = "Let its consumer catch up, and read in the standby's log why the slot has not been copied"
+            remedy = (
+                "Let its consumer catch up, and read in the standby's log (journalctl -u patroni) why the slot has "
+                "not been copied"
+            )
         else:
             remedy = ""
         yield _NO_COPY(subject=name, members=" or ".join(lacking), remedy=remedy)

@@ -1,0 +1,102 @@
+"""Every hint of `status` and `doctor` names a command, a file or a setting, and what it names exists."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable
+from contextlib import suppress
+
+import click
+import pytest
+
+from patroni_clone.config.schema import KEYS
+from patroni_clone.ctl import ctl
+from tests.support.evidence import inspected, seen
+from tests.support.hints import VALUE, all_hints
+
+PLACEHOLDER = re.compile(r"{[^}]*}")
+HINTS = {text: place for text, place in all_hints().items() if re.search(r"\w", PLACEHOLDER.sub("", text))}
+COMMAND = re.compile(
+    r"\b(patronictl [a-z]|patroni --|(SELECT|ALTER|CREATE|GRANT|REINDEX|RESUME) |(systemctl|journalctl|kubectl|"
+    r"etcdctl|consul|timedatectl|openssl|pg_ctl|modprobe|psql|pgbackrest|vacuumdb) [-a-z])"
+)
+FILE_OR_SETTING = re.compile(r"\w[_.][a-z]|[a-z]{3}[A-Z][a-z]|`\w+`| /\w|\btags? no\w|\bsetting slots|\w-[a-z]+-[a-z]")
+"""It matches max_connections, settings.yml, podAntiAffinity, `scope`, a path, a tag and archive-push-queue-max."""
+LOG = re.compile(r"journalctl|kubectl logs|patronictl events|logfile")
+PATHS = {key.path for key in KEYS}
+
+
+def failing(is_bad: Callable[[str], object]) -> list[str]:
+    return [f"{place}: {text}" for text, place in HINTS.items() if is_bad(text)]
+
+
+def test_the_hints_are_found_wherever_they_are_written() -> None:
+    for words in (
+        "etcdctl alarm disarm",
+        "server_login_retry = 0.5",
+        "SET LOGGED",
+        "pg_wal_replay_resume",
+        "If its machine is at fault",
+    ):
+        assert any(words in text for text in HINTS)
+
+
+def test_a_hint_names_a_command_a_file_or_a_setting() -> None:
+    def names_nothing(text: str) -> bool:
+        if text.endswith((f"set {VALUE}", f". {VALUE}")):  # The setting or the last sentence comes from elsewhere.
+            return False
+        return not (COMMAND.search(text) or FILE_OR_SETTING.search(PLACEHOLDER.sub("x", text)))
+
+    assert not failing(names_nothing)
+
+
+def test_a_hint_says_how_to_read_the_log_that_it_mentions() -> None:
+    assert not failing(lambda text: re.search(r"\blogs?\b(?! in\b)", text) and not LOG.search(text))
+
+
+def test_no_hint_merely_refers_to_the_cause() -> None:
+    assert not failing(re.compile(r"(?i)\b(remove|fix) (that|the) cause").search)
+
+
+def test_the_settings_in_the_hints_exist() -> None:
+    sections = "|".join({re.escape(path.partition(".")[0]) for path in PATHS if "." in path})
+
+    def unknown(text: str) -> bool:
+        names = re.findall(rf"(?<![\w./-])(?:{sections})(?:\.[a-z_]+)+", text)
+        return any(not any(f"{path}.".startswith(f"{name}.") for path in PATHS) for name in names)
+
+    assert not failing(unknown)
+
+
+def refusal(line: str) -> str:
+    """Return why patronictl would refuse the command with which this text begins, or an empty string."""
+    words = shlex.split(re.split(r"[.,;)] |[)']|\.$", PLACEHOLDER.sub("1", line))[0])
+    command: click.Command | None = ctl
+    while isinstance(command, click.Group) and words and words[0] != "is":
+        command = command.get_command(click.Context(command), words.pop(0))
+    if command is None:
+        return "no such command"
+    if isinstance(command, click.Group):
+        return ""  # The sentence is about a cluster from patronictl setup.
+    prose = (n for n, word in enumerate(words) if word.isalpha() and word.islower() and words[n - 1][0] != "-")
+    try:
+        with suppress(click.MissingParameter):  # A sentence may name a command without its arguments.
+            command.make_context("patronictl", words[: next(prose, None)])
+    except click.UsageError as error:
+        return error.format_message()
+    return ""
+
+
+@pytest.mark.parametrize("line", ["rewind CLUSTER", "backup later", "resume CLUSTER --now", "resume CLUSTER {member}"])
+def test_a_wrong_command_is_noticed(line: str) -> None:
+    assert refusal(line)
+
+
+def test_patronictl_accepts_the_commands_in_the_hints() -> None:
+    assert not failing(lambda text: any(map(refusal, re.findall(r"patronictl (?!has |works )(?=(.*))", text))))
+
+
+def test_the_log_of_a_pod_is_read_with_kubectl() -> None:
+    [cause] = seen(db3=inspected({"state": "stopped"}, pod=True)).causes
+    assert cause.remedy.endswith("(kubectl logs db3)")
