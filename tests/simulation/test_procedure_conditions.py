@@ -24,6 +24,7 @@ from patroni_clone.simulate.data import RECORD
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused
 from tests.support.simulation.inside import call, failing, settings, shut_down, state_of
+from tests.support.simulation.interruptions import after_call
 from tests.support.simulation.port_calls import leader_as_upstream, record_calls, run_procedure, standby_of
 from tests.support.simulation.standby_cluster import OUTSIDE
 
@@ -222,6 +223,16 @@ def test_a_replaced_primary_with_an_outdated_view_releases_no_lock_for_its_reini
     state.view = replace(state.view, leader=replace(state.view.leader, name=former.name))
     run_procedure(former, procedure)
     assert not releases
+
+
+@standby_cluster
+def test_a_standby_leader_whose_lease_has_lapsed_still_releases_the_lock_for_its_reinitialization(
+    primary: SimNode, faults: Any
+) -> None:
+    after_call(faults, primary.server, "stop", state_of(primary).lease.drop)
+    releases = record_calls(faults, primary.dcs, "delete_leader")
+    reinitialize(primary)
+    assert releases
 
 
 @standby_cluster
