@@ -487,6 +487,7 @@ DIFFERENCES = (
     Difference(
         "a reload finds an invalid value", "If a reload finds an invalid value, the previous value stays in use."
     ),
+    Difference("shortens a standby's delay", "A standby keeps its delay if its file has a recovery target or a typo."),
     Difference(
         "dynamic configuration has", "Dangerous mistakes in a change of the dynamic configuration are refused.", _always
     ),
@@ -539,6 +540,7 @@ DIFFERENCES = (
         "restapi.allowlist, which Patroni ignores, restricts all changes except the requests among members.",
         _malformed_allowlist,
     ),
+    Difference("would end a delay", "patronictl warns of an irreversible change before it asks for confirmation."),
     Difference("wider than the terminal", "On a narrow terminal, the member table omits some columns."),
     Difference("After `patronictl switchover`", "patronictl switchover and failover wait briefly for the standbys."),
     Difference("has no result", "patronictl query prints nothing, instead of an error, if a statement has no result."),
