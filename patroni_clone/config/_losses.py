@@ -217,7 +217,7 @@ def mistake(path: str, read: Local, before: Settings) -> str:
         old, new = _value(before, path), _value(file, path)
         if parse_int(old) is None and 0 < (parse_int(new) or 0) * _LOST_UNIT <= (parse_int(old, unit) or 0):
             return f"{new} has no unit, so it means {new}{unit}. Add the unit"
-    given = [each for each in _paths(file) if not each.startswith(("bootstrap.", "x-"))]
+    given = [each for each in _paths(file) if not each.startswith(("bootstrap.", "x-", f"{_PARAMETERS}_default."))]
     if any(each.lower() in places for each in given):
         return ""
     if twice := next((each for each, _, _ in read.file.duplicates if path.startswith(f"{each}.")), ""):

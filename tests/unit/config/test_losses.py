@@ -202,3 +202,14 @@ def test_a_dynamic_loss_is_named_but_never_refused(before: str, after: str, effe
 def test_a_harmless_change_has_no_warning(before: str, after: str) -> None:
     new = dynamic(after.replace("DELAY", "recovery_min_apply_delay"))
     assert validate_edit(dynamic(before), new).problems == ()
+
+
+def test_a_default_of_the_member_does_not_excuse_a_misspelled_parameter(file: Path) -> None:
+    edit(file, "  parameters:\n", "  parameters_default:\n    max_slot_wal_keep_size: 1GB\n  parameters:\n")
+    config = start(file)
+    edit(file, "keep_size: 10GB", "kep_size: 10GB")
+    config.reload_local()
+    assert in_use(config, "parameters.max_slot_wal_keep_size") == "10GB"
+    edit(file, "    max_slot_wal_kep_size: 10GB\n", "")
+    config.reload_local()
+    assert in_use(config, "parameters.max_slot_wal_keep_size") == "1GB"
