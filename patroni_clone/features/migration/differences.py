@@ -359,6 +359,8 @@ DIFFERENCES = (
     ),
     Difference("blocks a shutdown", "A blocked shutdown and a stalled base backup have time limits."),
     Difference("a code above 125", "A failing restore_command does not shut down a standby.", _restores),
+    Difference("becomes invalid", "A slot is kept if its entry is invalid, or if its replacement cannot be created."),
+    Difference("for the first time", "An existing slot is kept if its first entry has other attributes."),
     Difference(
         "names a replication slot",
         "Replication slots that the configuration does not name are normally kept instead of dropped, so they retain "
