@@ -333,9 +333,10 @@ def test_apply_warns_once_of_a_rule_that_locks_the_pooler_out(ssh: Path) -> None
     ("terminal", "options", "asks"), [(True, (), True), (True, ("--force",), False), (False, (), False)]
 )
 def test_only_an_operator_at_a_terminal_is_asked_before_a_loss(
-    ssh: Path, terminal: bool, options: tuple[str, ...], asks: bool
+    ssh: Path, monkeypatch: pytest.MonkeyPatch, terminal: bool, options: tuple[str, ...], asks: bool
 ) -> None:
     answer(ssh, replace(STANDBY, warnings=("the delay ends",), irreversible=True))
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
     own, other = os.openpty()
     os.write(own, b"n\n")
     command = [*COMMAND, "setup", "apply", *options]
