@@ -62,7 +62,7 @@ def test_only_a_planned_switchover_that_still_stands_probes_its_candidate(
 
 
 @strict
-def test_a_switchover_needs_no_probe_of_its_candidate(primary: SimNode, caplog: Any) -> None:
+def test_a_switchover_succeeds_if_the_loop_has_no_probe_of_the_candidate(primary: SimNode, caplog: Any) -> None:
     submit(primary, WriteFailover(primary.name, candidate(primary.world, primary)))
     assert until_led(primary.world, 30, but=primary)
     assert DEFECT not in caplog.text
@@ -138,7 +138,7 @@ def test_the_checkpoint_before_the_hooks_is_repeated_only_if_it_was_slow_and_has
 
 
 @pytest.mark.parametrize(("policy", "planned"), [(SWITCHOVER, False), (RESTART, True)], ids=["step-down", "restart"])
-def test_only_a_planned_switchover_asks_the_standbys_again_after_the_hooks(
+def test_neither_a_step_down_nor_a_restart_asks_the_standbys_again_after_the_hooks(
     primary: SimNode, policy: Policy, planned: bool, monkeypatch: Any
 ) -> None:
     isolate(primary)

@@ -1,4 +1,4 @@
-"""Single conditions of the loop whose effect no longer history checks."""
+"""Single conditions of the loop whose effect the random histories do not check."""
 
 from __future__ import annotations
 
@@ -21,12 +21,11 @@ from patroni_clone.loop.following import _crashed_past_switchpoint, start_after_
 from patroni_clone.loop.hooks import Hooks
 from patroni_clone.loop.observer import with_current_state
 from patroni_clone.loop.shutdown import Shutdown
-from patroni_clone.loop.steps import bootstrap
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.model import upstream_of
 from patroni_clone.simulate.machine import SimNode
-from tests.support.simulation.cluster import others, paused, settled, until_led
+from tests.support.simulation.cluster import candidate, others, paused, settled, until_led
 from tests.support.simulation.inside import (
     begin_step_down,
     call,
@@ -143,7 +142,7 @@ def test_an_empty_configuration_does_not_replace_that_of_the_dcs(primary: SimNod
     assert not written
 
 
-def test_a_missing_configuration_is_patched_only_while_paused(primary: SimNode) -> None:
+def test_a_missing_configuration_is_not_patched_in_an_unpaused_cluster_without_a_leader(primary: SimNode) -> None:
     standby, other = others(primary.world, primary)
     standby.config.tags = Tags({"nofailover": True})
     primary.power_off()
@@ -229,7 +228,7 @@ def test_the_wait_for_all_standbys_ends_as_soon_as_they_have_the_wal(primary: Si
     assert primary.runtime.monotonic() < began + 5
 
 
-def test_a_reinitialization_waits_for_the_running_action(primary: SimNode) -> None:
+def test_a_reinitialization_does_not_precede_the_decision_while_an_action_runs(primary: SimNode) -> None:
     standby = others(primary.world, primary)[0]
     state = state_of(standby)
     state.last = replace(state.last, server=replace(state.last.server, receiving=False))
@@ -256,14 +255,16 @@ def test_the_successors_of_a_primary_that_cannot_write_are_not_probed(primary: S
     assert probes == [1]
 
 
+@settings(synchronous_mode=True)
 def test_a_standby_that_has_not_seen_its_cluster_looks_for_lost_wal_before_its_start(
     primary: SimNode, faults: Any
 ) -> None:
-    standby, order = others(primary.world, primary)[0], []
-    faults.setattr(procedures, "_note_lost_wal", lambda _: order.append("look"))
+    standby, order = primary.world.nodes[candidate(primary.world, primary)], []
+    faults.setattr(standby.server, "wal_ends_before", lambda *_: order.append("look"))
     faults.setattr(standby.server, "follow", lambda *_, **__: order.append("start"))
     state = state_of(standby)
     state.memory = state.memory.updated({"in_touch": False})
+    state.last = replace(state.last, server=replace(state.last.server, postmaster_alive=False))
     procedures._start_standby(steps.StartStandby(None, Role.REPLICA, None), state, CriticalTask())
     assert order == ["look", "start"]
 
@@ -319,10 +320,15 @@ def test_a_crash_recovery_is_polled_only_if_no_action_waits_for_it(primary: SimN
     assert scheduler._until_next_event() > 0.2
 
 
-def test_a_renewal_without_a_position_writes_no_former_position_key(primary: SimNode, caplog: Any) -> None:
-    view = state_of(primary).view
+def test_only_a_renewal_with_a_position_writes_the_key_that_old_versions_of_patroni_read(
+    primary: SimNode, faults: Any, caplog: Any
+) -> None:
+    view, written = state_of(primary).view, list[int]()
+    faults.setattr(primary.dcs, "write_legacy_optime", written.append)
     members = tuple(replace(m, data={**m.data, "version": "2.0.2"}) for m in view.members)
-    carry_out(primary, steps.Renew(None), cluster=replace(view, members=members))
+    for status in (None, Status(7)):
+        carry_out(primary, steps.Renew(status), cluster=replace(view, members=members))
+    assert written == [7]
     assert "failed" not in caplog.text
 
 
@@ -401,10 +407,10 @@ def test_while_paused_no_standby_replaces_a_primary_that_crashed_in_a_switchover
     assert not call(primary, _is_replaceable, state_of(primary))
 
 
-def test_only_the_leader_replaces_the_keys_of_an_earlier_cluster(primary: SimNode, monkeypatch: Any) -> None:
-    last, replaced = state_of(primary).last, []
-    monkeypatch.setattr(bootstrap, "_replace_earlier_keys", lambda _, obs: replaced.append(obs.owner))
+def test_only_the_leader_replaces_the_keys_of_an_earlier_cluster(primary: SimNode, faults: Any) -> None:
+    last, resets = state_of(primary).last, list[object]()
+    faults.setattr(primary.dcs, "reset_for_new_system", lambda *arguments: resets.append(arguments))
     server = replace(last.server, unfinished=Unfinished.KEY)
-    for cluster in (last.cluster, replace(last.cluster, leader=None)):
+    for cluster, count in ((replace(last.cluster, leader=None), 0), (last.cluster, 1)):
         carry_out(primary, steps.WriteInitialize(create=False), server=server, cluster=cluster)
-    assert replaced == [True]
+        assert len(resets) == count

@@ -193,7 +193,7 @@ def test_a_note_logs_a_reason_at_its_level(primary: SimNode, warning: bool, leve
 @pytest.mark.parametrize(
     ("primary", "was_paused"), [({}, False), ({"standby_cluster": OUTSIDE}, True)], indirect=["primary"]
 )
-def test_only_a_primary_after_a_pause_withdraws_a_later_timeline(
+def test_no_later_timeline_is_withdrawn_without_a_pause_or_by_a_standby_leader(
     primary: SimNode, was_paused: bool, monkeypatch: Any
 ) -> None:
     last, announced = state_of(primary).last, record_calls(monkeypatch, primary.dcs, "announce_timeline")
