@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -20,6 +19,7 @@ from ..domain.python310 import UTC
 from ..domain.timing import Deadline, Timing
 from ..domain.values import lookup, parse_int, slot_name
 from ..reports import DCS_ELECTION_SECONDS, expected_outages, outages_for_program
+from ..system._polling import polls
 from ..watchdog.settings import Settings as WatchdogSettings
 from .session import ApiError, Session, Store, loop_seconds, with_group
 
@@ -232,10 +232,10 @@ def _wait_for_members(dcs: Store, seconds: float, *, all_of_them: bool) -> None:
             return not all_of_them
         return len(reads[member.name]) > _CYCLES
 
-    while waiting := [member for member in waiting if not has_applied(member)]:
-        if deadline.passed:
-            names = ", ".join(member.name for member in waiting)
-            raise click.ClickException(
-                f"The change has not reached {names}. Check that the daemons there can read the DCS. {_AGAIN}"
-            )
-        time.sleep(_POLL_SECONDS)
+    for _ in polls(deadline.remaining(), _POLL_SECONDS):
+        if not (waiting := [member for member in waiting if not has_applied(member)]):
+            return
+    names = ", ".join(member.name for member in waiting)
+    raise click.ClickException(
+        f"The change has not reached {names}. Check that the daemons there can read the DCS. {_AGAIN}"
+    )

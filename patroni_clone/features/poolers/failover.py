@@ -21,6 +21,7 @@ from ...loop.log import logged
 from ...postgresql.server.connection import QueryError
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason, done
+from ...system._polling import polls
 from ...system.log_once import LogOnce
 from ...system.threads import try_start_thread
 from . import target
@@ -199,10 +200,10 @@ def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Oc
     """Move the databases that route to the primary off the failed server. Return a message for each disconnection.
 
     `before` lists the server connections at the promotion. Paused databases belong to an operator and are skipped."""
-    stale_at, limit = Deadline(_STALE_SECONDS), Deadline(_ROUTE_SECONDS)
+    stale_at = Deadline(_STALE_SECONDS)
     handled: set[str] = set()
     messages: list[str] = []
-    while True:
+    for _ in polls(_ROUTE_SECONDS, 5 * _POLL_SECONDS):
         databases = inspect(pooler, settings.passfile, occasion, settings.hold).databases
         ours = [db for db in databases if db.routing and not db.paused and db.name not in handled]
         for database in ours:
@@ -216,9 +217,9 @@ def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Oc
                 if what := _free(pooler, settings.passfile, console, database.name, stale):
                     messages.append(f"Pooler {pooler.name} disconnected {what} of database {database.name}, because "
                                     "its connections to the failed primary were stuck")  # fmt: skip
-        if limit.passed or not any(db.unknown and db.name not in handled for db in databases):
-            return messages
-        time.sleep(5 * _POLL_SECONDS)
+        if not any(db.unknown and db.name not in handled for db in databases):
+            break
+    return messages
 
 
 def _stale(console: Console, occasion: Occasion, database: str, before: list[Any]) -> list[Any]:

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from ...postgresql.directory import note_names
 from ...postgresql.directory.sidecar_notes import Note
 from ...postgresql.server.connection import QueryError
+from ...system._polling import wait_until
 from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .events import Occasion
@@ -83,8 +84,7 @@ class Holder:
 
     def _finish(self) -> Outcome:
         self.resume_all()
-        while not self.terminated and not all(pause.finished for pause in self._pauses):
-            time.sleep(_POLL_SECONDS)
+        wait_until(lambda: self.terminated or all(pause.finished for pause in self._pauses), None, _POLL_SECONDS)
         return Outcome(
             round(max((pause.seconds for pause in self._pauses), default=0.0), 2),
             tuple(sorted({unit.pooler.name for pause in self._pauses for unit in pause.units})),

@@ -11,6 +11,7 @@ from math import inf
 
 from ...domain.timing import Deadline
 from ...postgresql.server.connection import QueryError, failure_of
+from ...system._polling import wait_until
 from ...system.threads import start_thread
 from . import target
 from .events import Occasion, run_event
@@ -115,8 +116,7 @@ class Pause:
         try:
             self._pause(unit)
             self._drained[unit].set()
-            while not self._is_over() and not self._is_ready(unit):
-                time.sleep(_POLL_SECONDS)
+            wait_until(lambda: self._is_over() or self._is_ready(unit), None, _POLL_SECONDS)
             self.expired |= self._deadline.passed
         finally:
             self._resume(unit)

@@ -16,6 +16,7 @@ from psycopg2.extras import NamedTupleCursor
 from ...domain.timing import Deadline
 from ...postgresql.configuration.conninfo import parse_conninfo
 from ...postgresql.server.connection import Connection, QueryError, failure_of
+from ...system._polling import polls
 from .settings import Pooler
 
 TIMEOUT = 2.0
@@ -146,13 +147,11 @@ class Console:
 
     def _wait_until_idle(self, database: str, limit: Deadline) -> None:
         """Wait as PAUSE does, but not for replication connections, which last until their server stops."""
-        while True:
+        for _ in polls(limit.remaining(), _POLL_SECONDS):
             paused = self._may_be_paused(database) or self.is_paused_as_a_whole()
             if paused and all(_replicates(row) for row in self.show("SERVERS") if database in (WHOLE, row.database)):
                 return
-            if limit.passed:
-                raise QueryError("its transactions have not finished")
-            time.sleep(_POLL_SECONDS)
+        raise QueryError("its transactions have not finished")
 
     def is_paused(self, database: str) -> bool:
         """Return True if a database is paused. For `WHOLE`, versions before 1.19 log an error."""

@@ -11,7 +11,6 @@ import logging
 import os
 import queue
 import re
-import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -32,6 +31,7 @@ from ...loop.wire import clean, encode
 from ...rules import model as m
 from ...rules import steps as s
 from ...rules.reason_codes import Code
+from ...system._polling import wait_until
 from ...system.claim import Claim
 from ...system.files import replacing
 from ...system.threads import Thread
@@ -310,8 +310,7 @@ class Recorder:
     def _work(self) -> None:
         complained = written = False
         while (batch := self._waiting.get()) is not None:
-            while self._silent():
-                time.sleep(_SILENT_SECONDS)
+            wait_until(lambda: not self._silent(), None, _SILENT_SECONDS)
             try:
                 self._write(*batch)
                 complained, written = False, True

@@ -22,6 +22,7 @@ from ....cli import table
 from ....cli.session import ApiError, Session, Store, StoreUnreachable
 from ....domain.timing import Deadline
 from ....domain.values import format_version
+from ....system._polling import polls
 from ....system.threads import start_thread
 from . import plan
 from .look import Server, View, look, names
@@ -147,21 +148,17 @@ def summary(view: View, left: Sequence[Server]) -> str:
 def _wait_until_ready(dcs: Store, options: Options) -> View:
     """Wait until a restart may begin, and return the snapshot. Raises NotDone on a timeout or a permanent obstacle."""
     deadline, announced = Deadline(BEGIN_SECONDS), False
-    while True:
+    for _ in polls(deadline.remaining(), LOOK_SECONDS):
         view = look(dcs)
         if obstacle := plan.permanent_obstacle(view):
             raise NotDone(obstacle)
         missing = plan.unready(view)
         if not missing or options.dry_run:
             return view
-        if deadline.passed:
-            raise NotDone(
-                f"Nothing was done, because {'; '.join(missing)}. For details, run patronictl explain {view.name}"
-            )
-        if not announced:
+        if not announced and not deadline.passed:
             announced = True
             click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(missing)}", err=True)
-        time.sleep(LOOK_SECONDS)
+    raise NotDone(f"Nothing was done, because {'; '.join(missing)}. For details, run patronictl explain {view.name}")
 
 
 # ---------------------------------------------------------------- execution

@@ -19,6 +19,7 @@ from ....domain.timing import Deadline
 from ....domain.upgrading import Phase, Upgrade
 from ....domain.values import format_major, lookup
 from ....rules.data_version import FAILED
+from ....system._polling import polls
 from . import major, plan
 from .look import View, look
 from .major import Wish
@@ -79,13 +80,11 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
     body |= {} if wish.timeout is None else {"timeout": wish.timeout}  # An older daemon does not know this field.
     _send(dcs, view, view.leader, body)
     former = present.id if present is not None else ""
-    while True:  # The leader writes the key in its next cycle.
+    for _ in polls(deadline.remaining(), LOOK_SECONDS):  # The leader writes the key in its next cycle.
         key = dcs.read().upgrade
         if key is not None and key.id != former:
             return _watch(dcs, key.id, wish)
-        if deadline.passed:
-            raise click.ClickException(f"{view.leader} did not begin the upgrade. See its log")
-        time.sleep(LOOK_SECONDS)
+    raise click.ClickException(f"{view.leader} did not begin the upgrade. See its log")
 
 
 def _is_requested(present: Upgrade, request: Wish) -> bool:
@@ -225,12 +224,11 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
 
 def _await_removal(read: Callable[[], Sequence[Member]], holders: Sequence[str], deadline: Deadline) -> int:
     """Wait until no member lists data for a rollback, and name those that may still have them. Return the exit code."""
-    while True:
+    for _ in polls(deadline.remaining(), LOOK_SECONDS):
         listed = {member.name: parse_kept(member.data.get("kept")) for member in read()}
         left = {name: each.path for name, kept in listed.items() for each in kept if each.reason == FOR_ROLLBACK}
-        if not left or deadline.passed:
+        if not left:
             break
-        time.sleep(LOOK_SECONDS)
     for name in holders:
         if name not in listed:
             click.echo(f"{name} is down. It removes its old data when its daemon runs again")

@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import tempfile
-import time
 from collections.abc import Sequence
 from typing import TypeVar
 
@@ -18,6 +17,7 @@ from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import child_environment, kill_tree
 from ....postgresql.server.orphans import marker_environment, stop_orphans
 from ....postgresql.server.postmaster import await_ends, read_pid_file
+from ....system._polling import polls
 
 START_SECONDS, STOP_SECONDS = 60.0, 20.0
 
@@ -84,14 +84,14 @@ class ScratchServer:
                 )
         except OSError as error:
             raise EmptyServerError(str(error)) from None
-        end = time.monotonic() + seconds
-        while self._server.poll() is None:
+        for _ in polls(seconds, _POLL_SECONDS):
+            if self._server.poll() is not None:
+                break
             pid_file = read_pid_file(self.data_dir)
             if pid_file is not None and pid_file.status == "ready":
                 return
-            if time.monotonic() > end:
-                raise EmptyServerError(f"it did not accept connections within {seconds:.0f} seconds")
-            time.sleep(_POLL_SECONDS)
+        else:
+            raise EmptyServerError(f"it did not accept connections within {seconds:.0f} seconds")
         with open(log, encoding="utf-8", errors="replace") as file:
             lines = [" ".join(line.split()) for line in file if any(word in line for word in _FAILURE_WORDS)]
         lines = [line for line in lines if "background workers" not in line and "max_worker_processes" not in line]

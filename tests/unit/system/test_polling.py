@@ -1,0 +1,31 @@
+"""A poll checks before its first pause, and gives up only after a check that ended after the limit."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from patroni_clone.system import _polling
+
+
+@pytest.fixture
+def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Let time pass only in pauses, and return their lengths."""
+    slept: list[float] = []
+    monkeypatch.setattr(_polling, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
+    return slept
+
+
+@pytest.mark.parametrize(("timeout", "times"), [(0, [0]), (4, [0, 2, 4]), (5, [0, 2, 4, 6])])
+def test_the_last_round_is_the_first_to_reach_the_limit(pauses: list[float], timeout: float, times: list[int]) -> None:
+    assert [sum(pauses) for _ in _polling.polls(timeout, 2)] == times
+    assert sum(pauses) == times[-1]
+
+
+@pytest.mark.parametrize(("timeout", "held", "waited"), [(None, True, 6), (60, True, 6), (5, True, 6), (4, False, 4)])
+def test_a_wait_ends_with_its_condition_or_its_limit(
+    pauses: list[float], timeout: float | None, held: bool, waited: float
+) -> None:
+    assert _polling.wait_until(lambda: sum(pauses) >= 6, timeout, 2) is held
+    assert sum(pauses) == waited
