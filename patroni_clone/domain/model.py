@@ -473,6 +473,8 @@ class SlotPlan(Struct, frozen=True):
     """The server that a standby cluster follows, which has the originals of the failover slots."""
     cloning: frozenset[str] = frozenset()
     """The slots that follow a base backup. They are advanced even if they are in `active` or have an xmin."""
+    members: frozenset[str] = frozenset()
+    """The members' slots. They replace any logical slot of the same name, because a member could not stream from it."""
 
 
 class RewindSupport(Struct, frozen=True):

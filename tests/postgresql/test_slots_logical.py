@@ -148,6 +148,24 @@ def test_a_copy_is_dropped_only_after_the_primary_has_replaced_the_slot(pair: Pa
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("entry", [{**WANTED, "database": "absent"}, {}], ids=["no database", "invalid"])
+def test_a_kept_copy_is_dropped_when_the_primary_no_longer_has_the_slot(pair: Pair, entry: dict[str, Any]) -> None:
+    """Nothing would advance the copy, so it would fill the standby's disk."""
+    pair.lead()
+    pair.copy()
+    pair.cycle()
+    pair.wanted = entry
+    decoding.insert(pair.leader.query, 1, 1)
+    assert decoding.read(pair.leader.settings.port, 1) == [1]
+    eventually(pair.in_step)
+    eventually(lambda: not pair.leader.server.observe().slots[SLOT].active)
+    pair.leader.query(f"SELECT pg_drop_replication_slot('{SLOT}')")
+    pair.lead()
+    assert not pair.confirmed(pair.leader)
+    eventually(pair.in_step)
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize("promoted", [True, False], ids=["failover", "entry removed"])
 def test_a_slot_that_differs_from_its_first_definition_is_copied(pair: Pair, promoted: bool) -> None:
     pair.leader.query(f"SELECT pg_create_logical_replication_slot('{SLOT}', 'pgoutput')")

@@ -93,8 +93,8 @@ class _Findings:
     broken: set[str] = field(default_factory=set)
     obtainable: set[str] = field(default_factory=set)
     originals: dict[str, LeaderSlot] = field(default_factory=dict)
-    compared: dict[str, LeaderSlot] = field(default_factory=dict)
-    """The primary's slots as the last round has read them."""
+    compared: dict[str, LeaderSlot | None] = field(default_factory=dict)
+    """The primary's slots as the last round has read them, or None for a slot that the primary lacks."""
     protected_at: dict[str, LeaderSlot] = field(default_factory=dict)
     """The primary's slot when the feedback began to protect its copy. No copy catches up with a busy slot itself."""
 
@@ -180,7 +180,7 @@ class LogicalSlots:
         return obtainable
 
     @property
-    def originals(self) -> Mapping[str, LeaderSlot]:
+    def originals(self) -> Mapping[str, LeaderSlot | None]:
         """The primary's slots that the last round has read. They include those whose copy differs from the plan."""
         return self._found.compared
 
@@ -269,7 +269,7 @@ class LogicalSlots:
     def _compare(self, plan: SlotPlan, source: Upstream, names: set[str], found: _Findings) -> None:
         """Determine which copies have become safe, and which slots could be copied."""
         theirs = leader_slots(self._runtime.settings, source, {*names, *([plan.tether] if plan.tether else ())})
-        found.compared, local = theirs, self._local()
+        found.compared, local = {name: theirs.get(name) for name in names}, self._local()
         if not local.feedback:
             self._warn(
                 "feedback",

@@ -117,7 +117,7 @@ class Slots:
         self._confirmed: dict[str, int] = {}  # the last published position of each permanent logical slot
         self._system_identifier = ""  # of the cluster that those positions belong to
         self._leader_slot = ""  # the slot name of the last known leader
-        self._originals: Mapping[str, LeaderSlot] = {}
+        self._originals: Mapping[str, LeaderSlot | None] = {}
         self._warned: set[str] = set()  # the warnings of this cycle; `_warned_before` has those of the previous one
         self._warned_before: set[str] = set()
         self.failures: list[str] = []
@@ -126,12 +126,12 @@ class Slots:
         """A message for each permanent logical slot that this primary had to recreate, by name."""
 
     def apply(
-        self, plan: SlotPlan, snapshot: ServerSnapshot, originals: Mapping[str, LeaderSlot] | None = None
+        self, plan: SlotPlan, snapshot: ServerSnapshot, originals: Mapping[str, LeaderSlot | None] | None = None
     ) -> Sequence[str]:
         """Carry out the plan, given a running server's `snapshot`. Return the logical slots that a standby lacks.
 
-        `originals` has the primary's slots, as far as a standby knows them. Errors are logged, and the next cycle tries
-        again.
+        `originals` has the primary's slots, as far as a standby knows them, and None for each that the primary lacks.
+        Errors are logged, and the next cycle tries again.
         """
         if snapshot.in_recovery is None:
             return []
@@ -227,8 +227,11 @@ class Slots:
 
     def _may_replace(self, plan: SlotPlan, slot: SlotInfo, *, standby: bool) -> bool:
         """Return True if a slot that differs from the plan may be dropped. Otherwise report why it is kept."""
-        wanted = plan.logical.get(slot.name)
-        if wanted is not None and not wanted.get("plugin"):
+        if slot.name in plan.members:
+            return True
+        wanted, original = plan.logical.get(slot.name), self._originals.get(slot.name)
+        orphaned = standby and slot.name in self._originals and original is None  # Nothing would advance this copy.
+        if wanted is not None and not wanted.get("plugin") and not orphaned:
             return False  # The rules report the invalid entry.
         from_primary = standby and primary_slots.is_marked(self.managed.data_dir, slot.name)
         if slot.name not in self.managed and not (from_primary and plan.drop_former_primary):
@@ -236,7 +239,7 @@ class Slots:
         elif wanted is None:
             return True
         elif standby:  # The primary decides and reports.
-            return slot.name in self._originals and self._originals[slot.name].fits(wanted)
+            return orphaned or (original is not None and original.fits(wanted))
         elif slot.active:
             reason = "it is in use. When its consumer disconnects, it is replaced if possible"
         elif self._deadline.passed:

@@ -119,7 +119,7 @@ def _keep_existing(obs: Observation, name: str, found: _Permanent) -> None:
     slot, on_leader = obs.server.slots.get(name), slot_copies.names_on(obs.cluster.leader_member)
     if slot and slot.type == "physical":
         found.physical.append(name)
-    elif slot or (name in on_leader and not obs.owner):
+    elif can_advance(obs) and (slot or (name in on_leader and not obs.owner)):
         found.logical[name] = {}
 
 
@@ -323,7 +323,8 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
     """Add the members' slots to a plan that contains the permanent slots."""
     mine, others = slot_name(obs.name), _slot_users(obs)
     followers = {slot_name(m.name) for m in _followers(obs, others)} - {mine}
-    physical = {**found.physical, **_member_slots(obs, others, followers, found.physical)}
+    of_members = _member_slots(obs, others, followers, found.physical)
+    physical = {**found.physical, **of_members}
     living = {mine, *(slot_name(m.name) for m in others)}
     given_up = {slot.name for slot in _slots_to_drop(obs)}
     for name in given_up:
@@ -342,6 +343,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
         physical=physical,
         active=frozenset(followers | expected),
         cloning=frozenset(slot_name(m.name) for m in others if m.clone_lsn),
+        members=frozenset(of_members),
         retained=frozenset(retained),
         feedback=_feedback(obs, permanent.logical),
         leader=upstream_of(leader) if leader and leader.conn_kwargs and not obs.owner else None,

@@ -15,7 +15,9 @@ from patroni_clone.postgresql.directory import primary_slots
 from patroni_clone.postgresql.server.inventory import Inventory
 from patroni_clone.postgresql.slots import Slots
 from patroni_clone.postgresql.slots.managed import ManagedSlots
-from tests.support.rules import STANDBY
+from patroni_clone.rules.replication import slots as rules
+from tests.support.rules import PRIMARY, STANDBY
+from tests.support.slot_rules import leader
 
 GB = 1 << 30
 PHYSICAL = {"type": "physical", "failover": False}
@@ -89,3 +91,18 @@ def test_a_standby_advances_a_physical_slot_that_the_primary_has_not_replaced() 
     plan = SlotPlan({}, logical={"wal": {"database": "absent", "plugin": "pgoutput", "lsn": 255}})
     Slots(query, lambda _: query).apply(plan, snapshot)
     assert statements == [("SELECT pg_catalog.pg_replication_slot_advance", ["wal"], ["0/FF"])]
+
+
+@pytest.mark.parametrize(("name", "dropped"), [("n2", True), ("backup", False)], ids=["member", "new entry"])
+def test_a_foreign_logical_slot_is_replaced_only_by_the_slot_of_a_member(name: str, dropped: bool) -> None:
+    """The member could never stream otherwise."""
+    statements = []
+
+    def query(sql: str, *parameters: object) -> list[tuple[int]]:
+        statements.append((sql.partition("(")[0], *parameters))
+        return [(1,)]
+
+    slot = SlotInfo(name, "logical", database="app", plugin="pgoutput")
+    Slots(query, lambda _: query).apply(rules.plan(leader()), replace(PRIMARY, slots={name: slot}))
+    assert (("SELECT pg_catalog.pg_drop_replication_slot", name) in statements) is dropped
+    assert (("SELECT pg_catalog.pg_create_physical_replication_slot", name, name) in statements) is dropped

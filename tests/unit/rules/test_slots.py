@@ -202,6 +202,9 @@ def test_an_invalid_entry_keeps_its_existing_slot(entry: object) -> None:
     primary = member("n2", role="primary")
     primary = replace(primary, data={**primary.data, "logical_slots": {"cdc": False}})
     assert plan(standby(member("n1"), primary, dynamic=dynamic)).logical == {"cdc": {"lsn": 700}}
+    # Before PostgreSQL 11, a standby could not advance the copy.
+    old = replace(standby(member("n1"), primary, dynamic=dynamic), server=replace(STANDBY, server_version=100023))
+    assert not plan(old).logical
 
 
 def test_copying_is_one_action_that_names_the_slots() -> None:
