@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -12,8 +11,8 @@ import click
 
 from .. import RELEASE, __version__
 from ..domain.cluster import Cluster, Member, primary_role
-from ..domain.timing import Deadline
 from ..domain.values import format_version
+from ..system._polling import polls
 from .check import refuse_unsafe_change
 from .maintenance import leader_first
 from .members import Format, dynamic, is_paused, render
@@ -74,17 +73,14 @@ def _wait_for_members(dcs: Store, cluster: Cluster, paused: bool) -> bool:
     action = "pause" if paused else "resume"
     click.echo(f"'{action}' request sent, waiting until it is recognized by all nodes")
     loop_wait = dynamic(cluster).timing.loop_wait
-    deadline = Deadline(loop_wait + 1)
     left = [m.name for m in cluster.members]
-    while True:
+    for _ in polls(loop_wait + 1, 1.0):
         with suppress(StoreUnreachable):  # The request itself has already succeeded.
             left = [m.name for m in dcs.read().members if m.paused != paused]
         if not left:
             return True
-        if deadline.passed:
-            click.echo(f"{', '.join(left)} members didn't recognized {action} state after {loop_wait} seconds")
-            return False
-        time.sleep(min(1.0, deadline.remaining()))
+    click.echo(f"{', '.join(left)} members didn't recognized {action} state after {loop_wait} seconds")
+    return False
 
 
 def show_version(
