@@ -6,7 +6,8 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from math import inf
 from typing import Any
@@ -16,17 +17,19 @@ from msgspec.structs import replace
 
 from patroni_clone.dcs.kubernetes import cache
 from patroni_clone.dcs.kubernetes.client import Request
+from patroni_clone.dcs.kubernetes.layout import PODS
 from patroni_clone.dcs.kubernetes.lock import LockObserver, Record
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.tags import Tags
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.events import leader_of
 from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.kubernetes import virtual
+from patroni_clone.simulate.kubernetes import store, virtual
 from patroni_clone.simulate.kubernetes.member import SimKubernetes
-from patroni_clone.simulate.machine import SimNode
+from patroni_clone.simulate.machine import SimNode, SimNote
 from patroni_clone.simulate.world import World
 from tests.support.book import TOP
+from tests.support.simulation.cluster import led, others, renewed, until_led
 from tests.support.simulation.histories import check_history
 
 Patch = pytest.MonkeyPatch
@@ -51,6 +54,56 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
     first = digests("1")
     assert len(first) == 3
     assert digests("2") == first
+
+
+@contextmanager
+def healthy(nodes: int) -> Iterator[tuple[World, SimNode]]:
+    """Yield a cluster and its leader, which has just renewed the lock."""
+    world = World(SEED, nodes, kubernetes=True)
+    for node in world.nodes.values():
+        node.config.tags, node.peer_note = Tags({}), SimNote()
+    with world.store.running():
+        try:
+            leader = led(world, watchdog=True)
+            world.run(world.ttl)
+            renewed(world, leader)
+            yield world, leader
+        finally:
+            world.end()
+
+
+@pytest.mark.parametrize("new_pod", [False, True])
+def test_only_a_new_pod_waits_for_the_lease_of_its_predecessor(new_pod: bool, monkeypatch: Patch) -> None:
+    """A new pod sees the same objects whether its predecessor has failed, or is cut off and still accepts writes."""
+    monkeypatch.setattr(store, "_NEW_POD_SHARE", float(new_pod))
+    with healthy(1) as (world, leader):
+        assert leader.loop is not None
+        lease_until, lost_at = leader.loop.status().lease_until, leader.runtime.monotonic()
+        leader.power_off()
+        leader.power_on()
+        assert until_led(world, 60) is leader
+        assert (leader.runtime.monotonic() > lease_until) is new_pod
+        assert leader.runtime.monotonic() < lost_at + world.ttl + 5.0
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_pod_without_data_awaits_the_former_primary_if_the_objects_were_deleted(returns: bool) -> None:
+    """The volume of the former primary has the cluster's data, but the API server lists no pod for it yet.
+
+    An operator that restores a backup leaves the same objects and the same note, and no other member returns."""
+    with healthy(2) as (world, leader):
+        (empty,) = others(world, leader)
+        for node in (empty, leader):
+            node.power_off()
+            world.store.server.delete(PODS, node.name)
+        world.store.restore({})
+        empty.server.lose_data()
+        empty.power_on()
+        world.run(world.ttl / 2)
+        assert empty.server.data is None
+        if returns:
+            leader.power_on()
+        assert until_led(world, int(world.ttl)) is (leader if returns else empty)
 
 
 def record_expires_early(patch: Patch) -> None:
