@@ -185,6 +185,11 @@ class Member(Struct, frozen=True, dict=True):
         return "dcs_outdated" in self.data and is_true(self.data["dcs_outdated"])
 
     @property
+    def replaced_pod(self) -> bool:
+        """True if the last holder of the leader lock was an earlier Kubernetes pod of this member."""
+        return "replaced_pod" in self.data and is_true(self.data["replaced_pod"])
+
+    @property
     def collation_mismatch(self) -> bool:
         """True if the member's machine lacks a database's locale, or has a different version of it."""
         return "collation_mismatch" in self.data and is_true(self.data["collation_mismatch"])

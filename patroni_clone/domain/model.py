@@ -546,6 +546,8 @@ class PeerAnswer(Struct, frozen=True):
     standbys: tuple[str, ...] = ()
     """The application names of the standbys that stream from it."""
     replay_delayed: bool = False
+    server_down: bool = False
+    """Its daemon has answered, but its server reports no position."""
 
 
 class FailsafePing(Struct, frozen=True):

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec import Struct, to_builtins
 
 from .. import __version__
+from ..domain._pods import predecessor_name
 from ..domain.diagnosis import RefusedLogin
 from ..domain.health import Fault
 from ..domain.kept_data import KeptDirectory
@@ -75,6 +76,8 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["lost_wal"] = True
     if obs.memory.election.dcs_behind:
         data["dcs_outdated"] = True
+    if (led := obs.memory.election.last_led_view) and led.leader_name == predecessor_name(obs.name):
+        data["replaced_pod"] = True
     if server.collation_mismatch:
         data["collation_mismatch"] = True
     tags = fallbacks.own_tags(obs).published()

@@ -178,6 +178,7 @@ class SimPeers:
                 uninitialized=node.server.data is None,
                 starting=snapshot.state is PgState.STARTING,
                 start_failed=snapshot.state is PgState.START_FAILED,
+                server_down=True,
             )
         status = loop.status()
         return PeerAnswer(

@@ -86,6 +86,38 @@ def test_only_a_new_pod_waits_for_the_lease_of_its_predecessor(new_pod: bool, mo
         assert leader.runtime.monotonic() < lost_at + world.ttl + 5.0
 
 
+def replace_pod_and_recover_slowly(world: World, leader: SimNode, patch: Patch) -> None:
+    """Leave the standby without the last commit, and let the new pod's crash recovery outlast the leader lock."""
+    (standby,) = others(world, leader)
+    patch.setattr(standby.server, "stream", lambda: None)
+    world.commit(leader)
+    assert standby.server.end < leader.server.end
+    recover = leader.server.crash_recovery
+    patch.setattr(leader.server, "crash_recovery", lambda: leader.runtime.sleep(3 * world.ttl) or recover())
+    patch.setattr(store, "_NEW_POD_SHARE", 1.0)
+    leader.power_off()
+    leader.power_on()
+    assert until_led(world, 2 * int(world.ttl)) is None
+
+
+def test_the_standby_awaits_the_crash_recovery_in_the_new_pod_of_the_primary(monkeypatch: Patch) -> None:
+    with healthy(2) as (world, leader):
+        replace_pod_and_recover_slowly(world, leader, monkeypatch)
+        assert until_led(world, 2 * int(world.ttl)) is leader
+
+
+@pytest.mark.parametrize("ending", ["the new pod fails too", "primary_start_timeout"])
+def test_the_wait_for_that_recovery_ends(ending: str, monkeypatch: Patch) -> None:
+    """The member key of a failed pod does not expire, and still shows the recovery."""
+    with healthy(2) as (world, leader):
+        replace_pod_and_recover_slowly(world, leader, monkeypatch)
+        if ending == "primary_start_timeout":
+            world.configure(primary_start_timeout=10)
+        else:
+            leader.power_off()
+        assert until_led(world, 15) in others(world, leader)
+
+
 @pytest.mark.parametrize("returns", [False, True])
 def test_a_pod_without_data_awaits_the_former_primary_if_the_objects_were_deleted(returns: bool) -> None:
     """The volume of the former primary has the cluster's data, but the API server lists no pod for it yet.

@@ -15,6 +15,7 @@ from math import inf
 
 from msgspec import Struct
 
+from ...domain._pods import predecessor_name
 from ...domain.values import compact_json, parse_int
 
 HOLDER = "patroni-clone/holder"
@@ -94,7 +95,7 @@ class LockObserver:
         if record is None or not record.leader or now >= self.expires_at(default_ttl):
             return None
         foreign = record.leader == self.name and not self.is_mine(record)
-        return f"{record.leader} (another pod)" if foreign else record.leader
+        return predecessor_name(self.name) if foreign else record.leader
 
     def is_mine(self, record: Record | None) -> bool:
         """Return True if a daemon in this pod wrote the record, or this daemon has inherited it."""

@@ -100,8 +100,9 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     that keeps the lock. After a power failure the former primary also has a minimum, because a short
     `primary_start_timeout` is meant for standbys that were streaming until the crash.
 
-    A standby that has followed the last primary waits only for that member, and only after a pause. Without the pause,
-    the primary would have kept the lock during its recovery."""
+    A standby that has followed the last primary waits only for that member, and only after a pause or in a new
+    Kubernetes pod. Otherwise the primary would have kept the lock during its recovery. The key of a failed pod does not
+    expire, so its daemon must answer."""
     answer, memory = obs.answers.peers.get(member.name), obs.memory.election
     if answer is None or obs.cluster.member(member.name) is None:
         return 0.0
@@ -111,7 +112,8 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     recovers = was_primary and not member.trouble and (down or answer.replaying)
     timeout = obs.dynamic.primary_start_timeout
     if not _followed_nobody(obs):
-        return timeout if recovers and memory.free_after_pause and clean_stop.last(obs) is None else 0.0
+        in_new_pod = member.replaced_pod and (answer.server_down or answer.replaying)
+        return timeout if recovers and (memory.free_after_pause or in_new_pod) and clean_stop.last(obs) is None else 0.0
     if answer.replaying:
         return timeout
     return max(timeout, _LEASES_AFTER_POWER_FAILURE * obs.dynamic.timing.ttl) if recovers else 0.0

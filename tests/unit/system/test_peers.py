@@ -85,6 +85,7 @@ def test_a_member_whose_start_has_failed_is_not_awaited(peers: Peers, state: PgS
     failed = state in (PgState.START_FAILED, PgState.RESTART_FAILED)
     assert "does not report a WAL position" in (answer.error or "")
     assert (answer.start_failed, comes_back(answer)) == (failed, not failed)
+    assert answer.server_down
 
 
 def test_a_failure_is_reported_again_when_it_is_news(
