@@ -455,6 +455,14 @@ DIFFERENCES = (
         "kubeconfig", 'The fields "as" and "proxy-url" of a kubeconfig take effect, or are refused.', _dcs("kubernetes")
     ),
     Difference(
+        "pod is replaced without a clean shutdown",
+        "The new pod of a primary that did not shut down cleanly waits ttl seconds for the leader lock.",
+        _dcs("kubernetes"),
+    ),
+    Difference(
+        "remembers other members", "If the DCS was emptied, a member without data waits ttl before a bootstrap."
+    ),
+    Difference(
         "the DCS is raft",
         "A change in the DCS is confirmed only when a majority of the voters has it on disk.",
         _dcs("raft"),
