@@ -6,7 +6,7 @@ import logging
 import os
 
 from ..config import Config
-from ..config.dcs_readings import EARLIER, PATRONI, Reading, ambiguities
+from ..config.dcs_readings import EARLIER, PATRONI, Reading, ambiguities, as_patroni_reads
 from ..config.versions import CACHE
 from ..dcs.location import find_reading
 from ..postgresql.directory import note_names
@@ -17,7 +17,7 @@ logger = logging.getLogger("patroni_clone.dcs_reading")
 
 def choose(config: Config) -> bool:
     """Make `config` use the cluster's reading. Return False if it has only one. Raises DcsError or DcsConfigError."""
-    if not ambiguities(config.local):
+    if as_patroni_reads(config.local) == config.local:
         save(config)
         return False
     last = _last_reading(str(config.effective["postgresql"]["data_dir"]))
@@ -25,6 +25,8 @@ def choose(config: Config) -> bool:
     config.use_dcs_reading(reading)
     save(config)
     for each in ambiguities(config.local):
+        if (each.key, reading) == ("namespace", PATRONI):
+            continue  # The daemon starts only if its pod is in that Kubernetes namespace, which leaves no doubt.
         text = "%s and %s read %s differently. This cluster uses the reading of %s. To make that explicit, %s"
         logger.warning(
             text, PATRONI, EARLIER, each.key, reading, each.for_patroni if reading == PATRONI else each.for_earlier

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, Literal
 
 from msgspec import Struct
@@ -21,6 +22,7 @@ Reading = Literal["Patroni", "patroni_clone 1.4"]
 PATRONI: Reading = "Patroni"
 EARLIER: Reading = "patroni_clone 1.4"
 
+_POD_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _WITH_PORT = re.compile(r"\s*(\[.*\]|[^:]*):\s*(\d{1,5})\s*")
 _URL_WITHOUT_PORT = re.compile(r"https?://(.*@)?(\[.*\]|[^:/]*)/?")
 
@@ -42,14 +44,31 @@ class Ambiguity(Struct, frozen=True):
 
 def ambiguities(local: Mapping[str, Any]) -> list[Ambiguity]:
     """Return the ambiguous settings of the DCS that a local configuration names."""
+    return [each for each in _differences(local) if not (each.key == "namespace" and _names_own_namespace(local))]
+
+
+def _names_own_namespace(local: Mapping[str, Any]) -> bool:
+    """Return True if this process runs in a pod of the top-level `namespace`, and the cluster must be there too.
+
+    Every release runs a member only in the namespace of its pod, but `patronictl` may manage another namespace."""
+    if mapping_at(local, "kubernetes").get("namespace") and not local.get("name"):
+        return False
+    try:
+        return _POD_NAMESPACE.read_text(encoding="utf-8").strip() == str(local.get("namespace"))
+    except OSError:
+        return False
+
+
+def _differences(local: Mapping[str, Any]) -> list[Ambiguity]:
+    """Return the settings that the two programs read differently, even if only Patroni's reading can be right."""
     names = [name for name in STORES if isinstance(local.get(name), Mapping)]
     if not names:
         return []
     name, section = names[0], local[names[0]]
     if name == "consul" and names[1:] and section.keys() == {"scheme"}:  # Patroni ignores PATRONI_CONSUL_SCHEME.
-        return [Ambiguity(names[1], {name: None}, "remove consul.scheme"), *ambiguities({**local, name: None})]
+        return [Ambiguity(names[1], {name: None}, "remove consul.scheme"), *_differences({**local, name: None})]
     if name in ("raft", "zookeeper") and mapping_at(local, "kubernetes").get("labels"):
-        return [Ambiguity("kubernetes", {name: None}, f"remove {name}"), *ambiguities({**local, name: None})]
+        return [Ambiguity("kubernetes", {name: None}, f"remove {name}"), *_differences({**local, name: None})]
     found = list(_namespace(name, section, local.get("namespace")))
     if name == "consul":
         found += (*_port(name, section, "url"), *_consul_variables(section))
@@ -61,7 +80,7 @@ def ambiguities(local: Mapping[str, Any]) -> list[Ambiguity]:
 def as_patroni_reads(local: Mapping[str, Any]) -> dict[str, Any]:
     """Return the local configuration with each ambiguous setting replaced by what it means to Patroni."""
     result = dict(local)
-    for ambiguity in ambiguities(local):
+    for ambiguity in _differences(local):
         for path, value in ambiguity.changes.items():
             name, _, key = path.partition(".")
             result[name] = {**result[name], key: value} if key else value

@@ -58,7 +58,7 @@ def findings(local: Mapping[str, Any], files: Sequence[str], *, ports: bool = Tr
     yield from as_advisory(_permissions(files))
     if ports:
         yield from _listen(local)
-    readings = (as_patroni_reads(local), local) if ambiguities(local) else (local,)
+    readings = (as_patroni_reads(local), local) if ambiguities(local) else (as_patroni_reads(local),)
     yield from min(
         (list(_check_dcs(each)) for each in readings), key=lambda found: any(f.level == "error" for f in found)
     )

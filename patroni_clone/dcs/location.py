@@ -1,6 +1,7 @@
 """Finds out which reading of ambiguous DCS settings a cluster uses, by looking for its keys with both.
 
-A wrong choice would split the cluster, so the keys decide, which all members and `patronictl` see alike.
+A wrong choice would split the cluster, so the keys decide, which all members and `patronictl` see alike. On Kubernetes,
+the member's pod decides first, because another namespace may have an unrelated cluster of the same name.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ class _Keys(Struct, frozen=True):
     lsn: int
     identity: tuple[object, ...]
     """It is equal for two addresses of the same DCS."""
+    has_own_pod: bool
 
 
 def located(local: Mapping[str, Any], timing: Timing | None = None) -> Mapping[str, Any]:
@@ -41,13 +43,13 @@ def located(local: Mapping[str, Any], timing: Timing | None = None) -> Mapping[s
 def find_reading(
     local: Mapping[str, Any], timing: Timing | None = None, *, last: Reading | None = None, ctl: bool = True
 ) -> Reading | None:
-    """Return the reading that the cluster uses, or None if no setting is ambiguous.
+    """Return the reading that the cluster uses, or None if both readings are the same.
 
     `last` is the reading with which this member last ran. Raises DcsError or DcsConfigError if the DCS cannot be read,
     and DcsRefused if the keys do not decide."""
     ambiguous = ambiguities(local)
     if not ambiguous:
-        return None
+        return None if as_patroni_reads(local) == local else PATRONI
     same_servers = all(each.key.endswith("namespace") for each in ambiguous)
     answers = _read_both(local, timing, last, ctl=ctl, wait_for_both=same_servers)
     found = {reading: keys for reading, keys in answers.items() if isinstance(keys, _Keys)}
@@ -59,7 +61,8 @@ def find_reading(
         raise errors[0]
     if not (last or ctl or any(keys.exist for keys in found.values())) and isinstance(answers[PATRONI], DcsError):
         last = PATRONI  # A new member would otherwise create a second cluster while its DCS is down.
-    if reading := _choose(found, last):
+    by_pod = _choose_by_pod(found, ctl=ctl) if same_servers else None
+    if reading := by_pod or _choose(found, last):
         return reading
     problem = f"the reading of {last} fails ({errors[0]})" if errors else "both readings lead to keys of this scope"
     remedies = "".join(f" {each.key}: {each.remedy}." for each in ambiguous)
@@ -67,6 +70,16 @@ def find_reading(
         f"{PATRONI} and {EARLIER} read the DCS settings differently, and {problem}.{remedies} "
         "A daemon needs a restart after that change"
     )
+
+
+def _choose_by_pod(found: Mapping[Reading, _Keys], *, ctl: bool) -> Reading | None:
+    """Return the reading of the only Kubernetes namespace that has this member's pod, if both have been read.
+
+    `patronictl` also runs while that pod is being replaced, so a pod elsewhere never makes it differ from Patroni."""
+    with_pod = [reading for reading, keys in found.items() if keys.has_own_pod]
+    if len(found) < 2 or len(with_pod) != 1 or (ctl and with_pod == [EARLIER]):
+        return None
+    return with_pod[0]
 
 
 def _choose(found: Mapping[Reading, _Keys], last: Reading | None) -> Reading | None:
@@ -125,4 +138,4 @@ def _read_keys(dcs: Dcs) -> _Keys:
             view = next((group for group in dcs.read_groups().values() if group.initialize), view)
     in_use = bool(view.members or view.leader_name)
     exist = in_use or view.initialize is not None or view.config is not None
-    return _Keys(exist, in_use, view.status.optime, (dcs.base, view.initialize, view.leader_name))
+    return _Keys(exist, in_use, view.status.optime, (dcs.base, view.initialize, view.leader_name), dcs.has_own_pod())

@@ -146,6 +146,10 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         """The lasting failures of a DCS server that runs in this process."""
         return ()
 
+    def has_own_pod(self) -> bool:
+        """Return True if the last read has found a Kubernetes pod with this member's name and the cluster's labels."""
+        return False
+
     def report_decision(self, decision: Decision) -> None:
         """Show an entry of the decision log to the operators of the DCS. This must not block."""
 

@@ -16,10 +16,11 @@ from patroni_clone._startup import dcs_reading
 from patroni_clone.config import Config
 from patroni_clone.config.sources import Source
 from patroni_clone.dcs import DcsError, DcsRefused, create_dcs
+from patroni_clone.dcs.location import located
 from patroni_clone.domain.timing import Timing
 from tests.support.consul import shared_server
 from tests.support.etcd import LONG_TIMEOUTS, etcdctl, shared_cluster
-from tests.support.kubernetes import KubernetesFixture
+from tests.support.kubernetes import KubernetesFixture, patronis_rights
 from tests.support.patronictl import run
 from tests.support.proxy import Proxy
 
@@ -193,3 +194,32 @@ def test_kubernetes_cluster_is_found_in_either_namespace(site: _Site, right: str
             outer = section.pop("namespace")
         config = {"scope": "batman", "namespace": outer, "kubernetes": section}
         assert "4711" in site.ctl(config, KUBECONFIG=str(namespace.kubeconfig("ctl")))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("own_keys", [True, False])
+@pytest.mark.parametrize("own_reading", ["top level", "section"])
+def test_member_uses_the_namespace_of_its_pod_beside_a_cluster_of_the_same_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, own_reading: str, own_keys: bool
+) -> None:
+    with closing(KubernetesFixture(tmp_path / "a")) as ours, closing(KubernetesFixture(tmp_path / "b")) as theirs:
+        own, other = ours.namespace(), theirs.namespace()
+        own.grant("patroni", patronis_rights(use_endpoints=False), own.token, other.name)
+        own.create_pod("n1")
+        for kubernetes, name in [(theirs, "n2"), (ours, "n1")][: 1 + own_keys]:
+            client = kubernetes.client(name)
+            assert client.initialize(f"id-of-{name}", create=True)
+            kubernetes.namespace().patch("pods", name, annotations={"status": '{"role": "primary"}'})
+        outer, inner = (own, other) if own_reading == "top level" else (other, own)
+        local = {"scope": "batman", "name": "n1", "namespace": outer.name, "kubernetes": inner.section()}
+        monkeypatch.setenv("KUBECONFIG", str(own.kubeconfig("n1")))
+
+        config = Config(Source(None, {}), {**local, "postgresql": {"data_dir": str(tmp_path / "data")}})
+        dcs_reading.choose(config)
+        assert config.effective["kubernetes"]["namespace"] == own.name
+        assert ("read namespace differently" in caplog.text) == (own_reading == "section")
+        if own_reading == "top level":
+            assert located(local)["kubernetes"]["namespace"] == own.name
+        else:
+            with pytest.raises(DcsRefused, match="both readings lead to keys"):
+                located(local)

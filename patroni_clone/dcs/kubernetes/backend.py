@@ -24,7 +24,7 @@ from .cache import Cache
 from .client import Client, Denied, Request
 from .credentials import find_access
 from .groups import GroupReader
-from .layout import Layout
+from .layout import PODS, Layout
 from .leader import LeaderObject, subsets_for
 from .pod import OwnPod
 from .rollout import Rollout
@@ -289,6 +289,9 @@ class Kubernetes(Dcs):
     def inherit_lock(self) -> None:
         with self.backend.cache.mutex:
             self.backend.cache.lock.inherit()
+
+    def has_own_pod(self) -> bool:
+        return self.backend.cache.get(PODS, self.name) is not None
 
     def report_decision(self, decision: Decision) -> None:
         self.backend.report(decision)

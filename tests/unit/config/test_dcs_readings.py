@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from patroni_clone._startup import dcs_reading
+from patroni_clone.config import Config
 from patroni_clone.config.dcs_readings import ambiguities, as_patroni_reads
-from patroni_clone.config.sources import with_current_keys
+from patroni_clone.config.sources import Source, with_current_keys
 from patroni_clone.configtool import content
 from patroni_clone.dcs import section_of
 from patroni_clone.dcs.consul.settings import ConsulSettings
 from patroni_clone.dcs.etcd_common.endpoints import EtcdSettings
+from patroni_clone.dcs.location import located
+from patroni_clone.postgresql.directory import note_names
+from patroni_clone.postgresql.directory.sidecar_notes import Note
 
 
 @pytest.mark.parametrize(
@@ -87,3 +93,42 @@ def test_patroni_prefers_kubernetes_to_zookeeper() -> None:
 )
 def test_settings_with_one_usable_reading_are_not_ambiguous(local: dict[str, Any]) -> None:
     assert not ambiguities(local)
+
+
+@pytest.fixture
+def pod_in_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This process runs in a pod of the namespace `shop`. It has no credentials, so it can read no namespace."""
+    (tmp_path / "namespace").write_text("shop")
+    monkeypatch.setattr("patroni_clone.config.dcs_readings._POD_NAMESPACE", tmp_path / "namespace", raising=False)
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "absent"))
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+
+
+@pytest.mark.usefixtures("pod_in_shop")
+@pytest.mark.parametrize("section", [{}, {"namespace": "default"}])
+def test_member_uses_the_namespace_of_its_pod_without_a_search_or_a_warning(
+    section: dict[str, str], tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    local = {"scope": "demo", "name": "demo-0", "namespace": "shop", "kubernetes": {"labels": {"a": "b"}, **section}}
+    assert [found for found in content.findings(local) if found.message == "has two readings"] == []
+    assert located(local)["kubernetes"]["namespace"] == "shop"
+    config = Config(Source(None, {}), {**local, "postgresql": {"data_dir": str(tmp_path / "data")}})
+    caplog.clear()
+    assert dcs_reading.choose(config)
+    assert config.effective["kubernetes"]["namespace"] == "shop"
+    assert not caplog.text
+    assert Note(str(tmp_path / "data"), note_names.DCS_READING).read() == "Patroni", "1.7 needs it after a rollback"
+
+
+@pytest.mark.usefixtures("pod_in_shop")
+@pytest.mark.parametrize(
+    ("local", "ambiguous"),
+    [
+        ({"namespace": "shop", "kubernetes": {}}, False),
+        ({"namespace": "shop", "kubernetes": {"namespace": "db"}}, True),  # patronictl may manage another namespace.
+        ({"namespace": "service", "name": "n1", "kubernetes": {"namespace": "shop"}}, True),
+        ({"namespace": "service", "name": "n1", "kubernetes": {}}, True),
+    ],
+)
+def test_pod_settles_only_a_namespace_that_is_its_own(local: dict[str, Any], ambiguous: bool) -> None:
+    assert bool(ambiguities(local)) == ambiguous
