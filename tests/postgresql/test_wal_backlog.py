@@ -162,6 +162,7 @@ def test_a_former_primary_keeps_its_unarchived_wal_until_the_archive_works(
             foreign[24] ^= 1  # the system identifier
             foreign[8:16] = (1 << 32).to_bytes(8, "little")
             (saved / "000000010000000100000000").write_bytes(foreign)
+            assert successor.server.stop(StopMode.IMMEDIATE)  # Its archiver may have one of the same segments.
             (tmp_path / "archive").mkdir()
             WalBacklog(former.server.runtime).attempt()
             assert os.listdir(saved) == ["000000010000000100000000"]
