@@ -482,20 +482,22 @@ class HaLoop:
         if self._state.lease.handed_over and self._action.current is not None:
             return  # the end of the action wakes the loop, and before it there is nothing to decide
         if key.startswith(MEMBERS):
-            if not self._member_change_needs_cycle(key[len(MEMBERS) :], kind):
+            name = key[len(MEMBERS) :]
+            if kind == "moved":
+                return  # a new WAL position can wait, or members would wake each other forever
+            if not self._member_change_needs_cycle(name, kind):
+                self._scheduler.member_changed(name)
                 return
         elif key in (STATUS, HISTORY):
             return  # /history can wait; /status moves with the WAL, so members would wake each other forever
         self.wake()
 
     def _member_change_needs_cycle(self, name: str, kind: ChangeKind) -> bool:
-        """Return True if a change of this member key needs a cycle now. A new WAL position alone does not.
+        """Return True if a change of this member key needs a cycle now.
 
         The leader creates a slot for a new member at once, and reads the keys of synchronous standbys. A member that is
         about to rewind waits for the checkpoint that the leader's key reports. All others prepare when the leader is
         about to stop."""
-        if kind == "moved":
-            return False
         if name == self._parts.name and kind != "deleted":
             return True  # A starting daemon tests whether this one still writes its key; see `name_check`.
         failsafe_leader = self._state.failsafe.leader()

@@ -13,7 +13,7 @@ from ..rules.health import crash_failover
 from ..rules.memory import replication_memory
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Answers
-from ..rules.replication import sync
+from ..rules.replication import sync, sync_standbys
 from ..rules.startup import recovery
 from .log import logged, logger
 from .long_action import LongAction
@@ -37,6 +37,17 @@ class Scheduler:
         self.next_run = self._parts.runtime.monotonic()
         """The latest time for the next cycle."""
         self._recheck_delay = _RECHECK_SECONDS
+        self._changed_members: set[str] = set()  # the members whose keys have changed since the last cycle began
+        self._joining: frozenset[str] = frozenset()  # see `sync_standbys.joining`
+
+    def member_changed(self, name: str) -> None:
+        """Note that more than the WAL position has changed in a member key. Any thread may call this.
+
+        Only a cycle reads the key. One runs as soon as this member streams from the primary while its former key keeps
+        it from becoming synchronous. A standby that cannot start or stream therefore causes no cycle."""
+        self._changed_members.add(name)
+        if name in self._joining:
+            self._alarm.set()
 
     def schedule(self) -> None:
         """Set `next_run` after a cycle."""
@@ -69,6 +80,7 @@ class Scheduler:
         woken = self._nap(min(self.next_run - now, self._until_next_event()))
         now = self._parts.runtime.monotonic()
         self.next_run = now if woken else min(self.next_run, now)
+        self._changed_members, self._joining = set(), frozenset()
 
     def _nap(self, seconds: float) -> bool:
         """Sleep, and return True if there is a reason to run a cycle now.
@@ -100,6 +112,9 @@ class Scheduler:
         snapshot = parts.server.observe()
         if snapshot.in_recovery is not False or self._action.current is not None:
             return False, False
+        self._joining = sync_standbys.joining(state.last, snapshot)
+        if any(name in self._changed_members for name in self._joining):
+            return True, False
         plan = sync.next_change(
             replace(state.last, server=snapshot, now=parts.runtime.monotonic(), memory=state.memory, answers=_UNASKED)
         )

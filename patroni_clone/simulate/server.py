@@ -137,6 +137,7 @@ class SimServer(SimProcess):
                     kind if node.name in required else "async",
                     flush_lsn=node.server.end,
                     reply_age_seconds=node.silent_for,
+                    pid=100 * node.server.generation + list(node.world.nodes).index(node.name),
                 )
                 for node in self.standbys()
             ]

@@ -8,6 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Member, primary_role
+from ...domain.model import ServerSnapshot
 from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
 from ..model import Observation
@@ -260,6 +261,18 @@ def _preference(standby: Standby) -> tuple[bool, bool, int, str, int]:
 def _is_silent(owing: Owing | None, counts: bool, now: float) -> bool:
     """Return True if the standby is silent. One that is not synchronous yet is given up without asking its daemon."""
     return owing is not None and (owing.silent or (not counts and reply_is_overdue(owing, now)))
+
+
+def joining(last: Observation, server: ServerSnapshot) -> frozenset[str]:
+    """Return the members that now stream from `server`, but whose keys in `last` may predate that and exclude them.
+
+    A key that was read during the same connection and says that the member runs is final. Otherwise a standby with the
+    tag nosync and a busy key would wake the leader, whose new position wakes the standby again."""
+    obs = replace(last, server=server)
+    senders, known = Senders(obs), {row.pid for row in last.server.walsenders}
+    new = {row.application_name.lower() for row in server.walsenders if row.pid not in known}
+    excluded = [m for m in obs.cluster.members if m.name in senders and not _is_eligible(obs, m, senders)]
+    return frozenset([m.name for m in excluded if not m.running or standby_name(m.name).lower() in new])
 
 
 def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
