@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
@@ -180,19 +181,27 @@ def test_an_outage_may_begin_with_a_hang_that_no_commit_dates(monkeypatch: pytes
     [("ended_during_slow_cycle", "including the wait for a synchronous"), ("slow_dcs_lags", "commits return, but")],
 )
 def test_a_slow_dcs_makes_the_reports_inexact(excuse: str, violation: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def dcs_is_slow(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+    """Whether a report is read at a moment at which it is wrong depends on the latency, so several are tried."""
+    outages: list[int] = []
+
+    def dcs_is_slow(latency: float, world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
         world.commit(primary)
         for node in standbys:
             node.server.stream()
-            node.dcs.steady = 2.4
+            node.dcs.steady = latency
         primary.power_off()
         world.run(120)
-        assert auditor.compared["outage"]
+        outages.append(auditor.compared["outage"])
 
-    play("strict", dcs_is_slow)
+    def play_all() -> None:
+        for tenths in range(20, 30):
+            play("strict", partial(dcs_is_slow, tenths / 10))
+
+    play_all()
+    assert any(outages)
     monkeypatch.setattr(excuses, excuse, lambda *_, **__: False)
     with pytest.raises(Violation, match=violation):
-        play("strict", dcs_is_slow)
+        play_all()
 
 
 def test_commits_on_a_second_primary_do_not_refute_an_alarm_about_the_leader() -> None:
