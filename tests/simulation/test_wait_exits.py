@@ -212,6 +212,18 @@ def test_status_names_no_exit_from_a_planned_operation(stage):
     assert [status for status in printed if "run: patronictl" in status] == []
 
 
+def test_status_names_no_exit_while_another_standby_becomes_synchronous():
+    printed = _advice_until_commits_return(waits.synchronous_standby_is_replaced().world)
+    assert any("has no synchronous standby" in status for status in printed)
+    assert [status for status in printed if "run: patronictl" in status] == []
+
+
+def test_status_names_the_exit_from_strict_mode_if_all_standbys_are_tagged_nosync():
+    world = waits.no_standby_may_be_synchronous().world
+    assert "synchronous_mode_strict=false" in Operator(world).status()
+    world.end()
+
+
 def test_status_names_the_members_that_are_starting_before_a_forced_failover():
     forced = [
         status for status in _advice_until_commits_return(waits.power_returns().world) if re.search(FORCE, status)

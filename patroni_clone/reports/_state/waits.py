@@ -94,12 +94,19 @@ def with_primary(now: Situation, wall: datetime, cluster: str) -> Wait | None:
         loss = f"The primary lacks WAL of {listed(holders)}, so acknowledged commits may be missing."
         return Wait("", f"{loss} Save those rows before you reinitialize a member.")
     commit = now.inspection(name).commit_wait
-    if commit and commit.seconds < settings.timing.ttl / 2:
+    choosing = commit.seconds < settings.timing.ttl / 2 if commit else _has_next_standby(now, name)
+    if choosing:
         return None  # After a promotion or the loss of a standby, the primary needs a moment to choose another one.
     if settings.synchronous_mode != "off" and settings.synchronous_mode_strict and waiting_commits(now):
         command = f"patronictl edit-config {cluster} -s synchronous_mode_strict=false"
         return Wait("", f"Repair a standby. To accept commits that only {name} has, run: {command}")
     return None
+
+
+def _has_next_standby(now: Situation, primary: str) -> bool:
+    """Return True if `/sync` lists no standby, but one that may become synchronous streams from the primary."""
+    streaming = {name for name, state in now.status(primary).senders if state == "streaming"}
+    return not now.cluster.sync.voters and any(m.name in streaming and not m.tags.nosync for m in now.cluster.members)
 
 
 def for_archive(now: Situation, keys: Cluster, cluster: str) -> Wait | None:

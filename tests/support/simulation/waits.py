@@ -278,6 +278,22 @@ def switchover_in_strict_mode():
     return Staged(world)
 
 
+def synchronous_standby_is_replaced():
+    world, _, standby, _ = _cluster(**STRICT)
+    standby.power_off()
+    return Staged(world)
+
+
+def no_standby_may_be_synchronous():
+    world, _, *standbys = _cluster()
+    for node in standbys:
+        node.config.tags = Tags({"nosync": True})
+    world.run(15.0)
+    world.configure(**STRICT)
+    world.run(15.0)
+    return Staged(world)
+
+
 def restart_while_paused():
     world, primary, *_ = _cluster()
     world.configure(pause=True)
