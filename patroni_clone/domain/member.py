@@ -186,7 +186,7 @@ class Member(Struct, frozen=True, dict=True):
 
     @property
     def replaced_pod(self) -> bool:
-        """True if the last holder of the leader lock was an earlier Kubernetes pod of this member."""
+        """True if this member's earlier Kubernetes pod last held the leader lock, and no start has failed since."""
         return "replaced_pod" in self.data and is_true(self.data["replaced_pod"])
 
     @property

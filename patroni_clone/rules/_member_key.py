@@ -76,7 +76,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["lost_wal"] = True
     if obs.memory.election.dcs_behind:
         data["dcs_outdated"] = True
-    if (led := obs.memory.election.last_led_view) and led.leader_name == predecessor_name(obs.name):
+    if _replaces_leader_pod(obs):
         data["replaced_pod"] = True
     if server.collation_mismatch:
         data["collation_mismatch"] = True
@@ -106,6 +106,16 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
     data |= readiness.member_fields(obs) | _unreachable.member_fields(obs)
     _add_health(data, obs)
     return data
+
+
+def _replaces_leader_pod(obs: Observation) -> bool:
+    """Return True if an earlier pod of this member last held the leader lock, and the server has not failed since.
+
+    The standbys wait for only one attempt, because a leader would release the lock after a failed start."""
+    led = obs.memory.election.last_led_view
+    if led is None or led.leader_name != predecessor_name(obs.name):
+        return False
+    return not (obs.memory.recovery.failed_starts or assessment.crashes(obs))
 
 
 def _add_health(data: dict[str, Any], obs: Observation) -> None:

@@ -118,6 +118,22 @@ def test_the_wait_for_that_recovery_ends(ending: str, monkeypatch: Patch) -> Non
         assert until_led(world, 15) in others(world, leader)
 
 
+@pytest.mark.parametrize("seconds", [50.0, 52.0, 58.0, 70.0])
+def test_only_the_first_start_in_the_new_pod_is_awaited(seconds: float, monkeypatch: Patch) -> None:
+    """The next attempt may begin before the standby has seen the failure. After a minute, a failure is a crash."""
+    monkeypatch.setattr(store, "_NEW_POD_SHARE", 1.0)
+    with healthy(2) as (world, leader):
+        world.configure(ttl=30, loop_wait=10, retry_timeout=10)
+        world.run(30.0)
+        monkeypatch.setattr(leader.server, "crash_recovery", lambda: False)
+        leader.power_off()
+        leader.server.broken_starts, leader.server.redo_seconds = 1000, seconds
+        leader.power_on()
+        assert until_led(world, int(seconds)) is None
+        assert until_led(world, 25) in others(world, leader)
+        assert leader.server.broken_starts == 999
+
+
 @pytest.mark.parametrize("returns", [False, True])
 def test_a_pod_without_data_awaits_the_former_primary_if_the_objects_were_deleted(returns: bool) -> None:
     """The volume of the former primary has the cluster's data, but the API server lists no pod for it yet.
