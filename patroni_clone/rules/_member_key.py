@@ -115,7 +115,7 @@ def _replaces_leader_pod(obs: Observation) -> bool:
     led = obs.memory.election.last_led_view
     if led is None or led.leader_name != predecessor_name(obs.name):
         return False
-    return not (obs.memory.recovery.failed_starts or assessment.crashes(obs))
+    return not (obs.memory.recovery.failed_once or assessment.crashes(obs))
 
 
 def _add_health(data: dict[str, Any], obs: Observation) -> None:

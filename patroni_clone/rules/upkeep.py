@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from ..domain.cluster import primary_role, valid_system_identifier
-from ..domain.model import Role
+from ..domain.model import PgState, Role
 from .failover import _old_data, _own_failover, leader_on_request, lost_wal, outdated_dcs, quorum_barrier
 from .health import assessment, crash_failover, step_down
 from .memory import (
@@ -151,6 +151,12 @@ def _first_start(obs: Observation) -> Steps:
     return (update,)
 
 
+def _first_failure(obs: Observation) -> Steps:
+    """Note the first failed start, after which the standbys no longer wait for a new pod of the primary."""
+    first = obs.server.state is PgState.START_FAILED and not obs.memory.recovery.failed_once
+    return (recovery_memory.FIRST_FAILURE,) if first else ()
+
+
 def _forget_former_sync(obs: Observation) -> Steps:
     """Forget the previous content of `/sync` on a primary. It may have acknowledged commits, so that must not be
     restored."""
@@ -288,6 +294,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _initialize_key,
     _note_free_lock,
     _first_start,
+    _first_failure,
     _forget_former_sync,
     _note_switchover_end,
     sync.note_checkpointer,

@@ -20,6 +20,7 @@ from patroni_clone.dcs.kubernetes.client import Request
 from patroni_clone.dcs.kubernetes.layout import PODS
 from patroni_clone.dcs.kubernetes.lock import LockObserver, Record
 from patroni_clone.domain.cluster import LEADER
+from patroni_clone.domain.model import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.events import leader_of
@@ -118,9 +119,13 @@ def test_the_wait_for_that_recovery_ends(ending: str, monkeypatch: Patch) -> Non
         assert until_led(world, 15) in others(world, leader)
 
 
-@pytest.mark.parametrize("seconds", [50.0, 52.0, 58.0, 70.0])
-def test_only_the_first_start_in_the_new_pod_is_awaited(seconds: float, monkeypatch: Patch) -> None:
-    """The next attempt may begin before the standby has seen the failure. After a minute, a failure is a crash."""
+@pytest.mark.parametrize(("seconds", "state"), [(52, None), (58, None), (70, None), (70, PgState.START_FAILED)])
+def test_only_the_first_start_in_the_new_pod_is_awaited(
+    seconds: int, state: PgState | None, monkeypatch: Patch
+) -> None:
+    """The next attempt may begin before the standby has seen the failure.
+
+    If a start fails after more than a minute, the simulated server reports a crash, and a real one a failed start."""
     monkeypatch.setattr(store, "_NEW_POD_SHARE", 1.0)
     with healthy(2) as (world, leader):
         world.configure(ttl=30, loop_wait=10, retry_timeout=10)
@@ -129,7 +134,10 @@ def test_only_the_first_start_in_the_new_pod_is_awaited(seconds: float, monkeypa
         leader.power_off()
         leader.server.broken_starts, leader.server.redo_seconds = 1000, seconds
         leader.power_on()
-        assert until_led(world, int(seconds)) is None
+        assert until_led(world, seconds) is None
+        if state:
+            crash = leader.server.crash
+            monkeypatch.setattr(leader.server, "crash", lambda: crash() or setattr(leader.server, "state", state))
         assert until_led(world, 25) in others(world, leader)
         assert leader.server.broken_starts == 999
 

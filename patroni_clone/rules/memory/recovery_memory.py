@@ -33,7 +33,7 @@ class LastPrimary(Struct, frozen=True):
 class RecoveryMemory(Struct, frozen=True):
     """The attempts to start the server in the current outage.
 
-    `started_once` is never cleared, and `was_standby` never returns to None."""
+    `started_once` and `failed_once` are never cleared, and `was_standby` never returns to None."""
 
     recovering: bool = False
     """A recovery, restart or demotion has begun to start the server. The next idle cycle evaluates the outcome."""
@@ -54,6 +54,8 @@ class RecoveryMemory(Struct, frozen=True):
     """A disk was full or faulty in the previous cycle."""
     last_primary: LastPrimary | None = None
     """None unless `crash_failover_after` is set and the server runs, or has crashed, as the primary."""
+    failed_once: bool = False
+    """This daemon has seen a start fail. `failed_starts` omits a start that fails after its action has ended."""
 
 
 _assign = assigner(RecoveryMemory)
@@ -70,6 +72,7 @@ DISK_FAILED = _assign(had_disk_fault=True)
 DISK_RECOVERED = _assign(had_disk_fault=False, failed_starts=0)
 STREAMED = _assign(was_standby=False)
 FIRST_CONNECTION = _assign(started_once=True)
+FIRST_FAILURE = _assign(failed_once=True)
 
 
 def standby_start_begun(*, was_standby: bool) -> UpdateMemory:
