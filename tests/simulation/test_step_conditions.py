@@ -254,3 +254,11 @@ def test_synchronous_standby_names_are_removed_as_soon_as_the_sync_key_is_delete
     primary.server.synchronous_standby_names = standby_of(primary).name
     carry_out(primary, steps.DeleteSync(7))
     assert (primary.server.synchronous_standby_names is None) is deleted
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+def test_wal_counts_as_missing_only_if_the_files_end_before_the_flushed_position(primary: SimNode, lost: int) -> None:
+    standby = standby_of(primary)
+    step = steps.CheckWalFiles(standby.server.data.timeline, standby.server.end + lost)
+    obs = call(standby, standby.loop._executor.carry_out, (step,), state_of(standby).last)
+    assert obs.answers.wal_missing is bool(lost)
