@@ -134,7 +134,7 @@ class Scene:
         return bool(self.cluster.value(self.late, "SELECT to_regclass('precious') IS NOT NULL"))
 
     def fill_slots(self) -> None:
-        """Create the slots anew, and write changes that their consumers do not read."""
+        """Create the slots again, and write changes that their consumers do not read."""
         slots = "FROM pg_replication_slots WHERE slot_name IN ('cdc', 'own', 'phys')"
         drop = f"SELECT count(pg_drop_replication_slot(slot_name)) {slots}"
         self.cluster.wait(lambda: self.cluster.value(self.primary, drop) is not None, 60, "the removal of the slots")
