@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -16,9 +17,9 @@ from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import Member, member_config, primary
 
 
-def probe(prober: Member, successor: Member, published_url: str) -> ProbeResult:
+def probe(prober: Member, successor: Member, published_url: str, **reported: Any) -> ProbeResult:
     node = api.GivenNode(replace(api.node_status(), scope="demo"))
-    node.live_status = lambda: successor.server.live_status(published=True)
+    node.live_status = lambda: replace(successor.server.live_status(published=True), **reported)
     with api.running(node) as (_, port):
         key = api.member("n1", api_url=f"http://127.0.0.1:{port}/patroni", conn_url=published_url)
         return successors.probe(Logins(prober.server.runtime, tuple), ApiClient({}), key, (Need.REPLICATION,), 1)[-1]
@@ -30,6 +31,13 @@ def test_the_probe_fails_if_another_server_answers_at_the_published_address(tmp_
         assert probe(prober, successor, successor.settings.conn_url).passed
         result = probe(prober, successor, prober.settings.conn_url)
     assert (result.failed, result.cause) == (True, "other server")
+
+
+def test_the_address_is_not_blamed_if_the_successor_cannot_query_its_server(tmp_path: Path) -> None:
+    """If its superuser cannot log in, a daemon reports a running standby without a start time or WAL senders."""
+    with primary(member_config(tmp_path)) as member:
+        result = probe(member, member, member.settings.conn_url, postmaster_start_time=None, walsenders=())
+    assert not result.failed, result
 
 
 def test_the_probe_finds_certificates_in_the_data_directory(tmp_path: Path) -> None:

@@ -103,7 +103,7 @@ def _check_identity(result: ProbeResult, status: MemberStatus) -> ProbeResult:
     """Return a failure unless the successor lists the probe's open session among its WAL senders.
 
     Its address may lead to another server, for example if its configuration file was copied from another member."""
-    if status.state != "running":
+    if status.state != "running" or not status.start_time:  # Without SQL, a daemon knows only the WAL position.
         return result.skip(f"{result.target} has not reported its WAL senders")
     if any(name.startswith(APPLICATION_NAME) for name, _ in status.senders):
         return result
