@@ -548,6 +548,8 @@ class PeerAnswer(Struct, frozen=True):
     replay_delayed: bool = False
     server_down: bool = False
     """Its daemon has answered, but its server reports no position."""
+    unreadable: bool = False
+    """Its server is down, and its daemon cannot read pg_control, so no recovery is running."""
 
 
 class FailsafePing(Struct, frozen=True):

@@ -179,6 +179,7 @@ class SimPeers:
                 starting=snapshot.state is PgState.STARTING,
                 start_failed=snapshot.state is PgState.START_FAILED,
                 server_down=True,
+                unreadable=not snapshot.system_identifier,
             )
         status = loop.status()
         return PeerAnswer(

@@ -400,6 +400,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
             starting=own.state in (PgState.STARTING, PgState.RESTARTING),
             start_failed=own.state in (PgState.START_FAILED, PgState.RESTART_FAILED),
             server_down=True,
+            unreadable=not own.system_identifier,
         )
     primary = own.writes_wal or primary_role(own.role)
     # Patroni before 3.0 does not report whether a standby streams.

@@ -1,7 +1,9 @@
 """The election at the end of a pause during which the primary has failed, or after a power failure."""
 
 import pytest
+from msgspec.structs import replace
 
+from patroni_clone.domain.model import DataDir
 from patroni_clone.domain.node import WriteFailover
 from tests.support.simulation.cluster import leader, others, paused, settled, submit, until_led
 
@@ -108,3 +110,22 @@ def test_the_wait_for_an_endless_recovery_ends(act, seconds):
     assert until_led(world, 40) is None
     act(world, standby)
     assert until_led(world, seconds) is standby
+
+
+@pytest.mark.parametrize("pause", [True, False], ids=["after a pause", "after a power failure"])
+def test_a_primary_that_cannot_read_its_data_is_awaited_only_briefly(pause):
+    world, primary, standby = with_lagging_standby(pause)
+    primary.power_off()
+    if not pause:
+        standby.power_off()
+    world.run(2 * world.ttl)
+    facts = primary.server.live_status
+    unreadable = {"data_dir": DataDir.UNREADABLE, "system_identifier": ""}
+    primary.server.live_status = lambda **options: replace(facts(**options), **unreadable)
+    primary.power_on()
+    standby.power_on()
+    if pause:
+        world.run(world.ttl)
+        world.configure(pause=None)
+    assert until_led(world, 2 * int(world.ttl)) is None
+    assert until_led(world, 2 * int(world.ttl)) is standby

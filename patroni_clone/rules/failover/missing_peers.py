@@ -110,13 +110,16 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     # If the member key still shows a running server, the whole machine has failed.
     down = comes_back(answer) and (member.role == Role.DEMOTED or not member.running)
     recovers = was_primary and not member.trouble and (down or answer.replaying)
-    timeout = obs.dynamic.primary_start_timeout
+    timeout: float = obs.dynamic.primary_start_timeout
+    minimum = _LEASES_AFTER_POWER_FAILURE * obs.dynamic.timing.ttl
+    if answer.unreadable:  # A volume may be mounted late, but on a broken one no start is tried, so none fails.
+        timeout = min(timeout, minimum)
     if not _followed_nobody(obs):
         in_new_pod = member.replaced_pod and (answer.server_down or answer.replaying)
         return timeout if recovers and (memory.free_after_pause or in_new_pod) and clean_stop.last(obs) is None else 0.0
     if answer.replaying:
         return timeout
-    return max(timeout, _LEASES_AFTER_POWER_FAILURE * obs.dynamic.timing.ttl) if recovers else 0.0
+    return max(timeout, minimum) if recovers else 0.0
 
 
 def _published_more(obs: Observation, member: Member) -> bool:

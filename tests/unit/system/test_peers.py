@@ -88,6 +88,13 @@ def test_a_member_whose_start_has_failed_is_not_awaited(peers: Peers, state: PgS
     assert answer.server_down
 
 
+@pytest.mark.parametrize("identifier", ["7000", ""])
+def test_a_stopped_member_without_a_system_identifier_cannot_read_its_data(peers: Peers, identifier: str) -> None:
+    server = snapshot(state=PgState.STOPPED, in_recovery=None, postmaster_alive=False, system_identifier=identifier)
+    with running(GivenNode(node_status(server=server))) as (_, port):
+        assert peers.ask([at("n1", port)])["n1"].unreadable == (not identifier)
+
+
 def test_a_failure_is_reported_again_when_it_is_news(
     peers: Peers, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
