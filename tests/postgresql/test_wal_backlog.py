@@ -66,13 +66,13 @@ def archived(directory: Path) -> set[str]:
 
 def test_a_read_only_leader_removes_only_archived_wal_that_nothing_needs(tmp_path: Path) -> None:
     with archiving_primary(tmp_path) as member:
-        refused, unneeded = write_segments(member, 2)
+        unneeded, refused = write_segments(member, 2)
         member.query("CHECKPOINT")
         member.query("SELECT pg_create_physical_replication_slot('held', true)")
         for_slot = write_segments(member, 1)
         member.query("CHECKPOINT")
         for_recovery = write_segments(member, 2)
-        names, backlog = [refused, unneeded, *for_slot, *for_recovery], WalBacklog(member.server.runtime)
+        names, backlog = [unneeded, refused, *for_slot, *for_recovery], WalBacklog(member.server.runtime)
         restart_read_only(member)
         backlog.attempt()
         assert present(member, names) == names
@@ -84,7 +84,7 @@ def test_a_read_only_leader_removes_only_archived_wal_that_nothing_needs(tmp_pat
         assert not archived(tmp_path)
         member.reload(DYNAMIC)
         backlog.attempt()
-        assert set(names) - archived(tmp_path) == {refused}
+        assert set(names) & archived(tmp_path) == {unneeded}
         assert present(member, names) == [refused, *for_slot, *for_recovery]
 
         assert member.server.stop(StopMode.IMMEDIATE)  # The slot's position now comes from its file.
@@ -99,6 +99,19 @@ def test_a_read_only_leader_removes_only_archived_wal_that_nothing_needs(tmp_pat
         assert present(member, names) == for_recovery
         restart_read_only(member)
         assert member.query("SELECT count(*) FROM t") == [(5,)]
+
+
+def test_a_full_archive_gets_no_more_short_files_than_from_the_server(tmp_path: Path) -> None:
+    """A short copy of the newest segment makes a promotion fail, and the operator has to delete each short file."""
+    full = {"archive_mode": "on", "archive_command": f"touch {tmp_path}/archive/%f && false"}
+    (tmp_path / "archive").mkdir()
+    with primary(member_config(tmp_path, "n1", parameters=full), DYNAMIC) as member:
+        member.server._housekeeper.close()
+        member.query("CREATE TABLE t (n int)")
+        write_segments(member, 4)
+        restart_read_only(member)
+        WalBacklog(member.server.runtime).attempt()
+        assert os.listdir(tmp_path / "archive") == archive._ready_segments(member.settings.wal_dir)[:1]
 
 
 def test_a_file_is_marked_as_archived_even_if_the_daemon_stops_meanwhile(

@@ -35,7 +35,6 @@ logger = logging.getLogger(__name__)
 _FULL_SEGMENTS = 8  # A disk with space for fewer segments counts as full.
 _LARGEST_SEGMENT = 1 << 30
 _FULL_RETRY_SECONDS, _RETRY_SECONDS = 5.0, 60.0
-_FAILURES = 3  # The archive may refuse single files, such as one that it has received only in part.
 _BATCH = 8  # The disk space is freed after this many files, so that writes need not wait for all of them.
 _SAVED_LINK = "pgsql_tmp.unarchived"
 """Through this link in the WAL directory, `%p` is a relative path without special characters, as from the server."""
@@ -123,22 +122,22 @@ class WalBacklog:
     def _archive_files(self) -> Iterator[str]:
         """Archive the waiting files, the oldest first, and yield the name of each one that the archive has accepted.
 
-        If it refuses the oldest ones, for example because the operator has copied them, begin again with the newest."""
+        Like the server, this stops at a failure, because a command such as `cp` may leave a short file each time. A
+        short copy of the newest segment in the WAL directory would make promotions fail. Only the saved files are also
+        tried from the newest, because the operator may have copied the oldest ones to the archive."""
         settings = self._runtime.settings
         role, ready = self._runtime.role, archive._ready_segments(settings.wal_dir)
         left_to_server = set[str]() if self._daemon_archives() else set(ready)
-        files = {name: Path(settings.wal_dir, name) for name in ready if name not in left_to_server}
-        files |= {path.name: path for path in saved.own_files(settings) if path.name not in left_to_server}
-        if not files or not archive.archives_wal(settings):
+        kept = {path.name: path for path in saved.own_files(settings) if path.name not in left_to_server}
+        waiting = {name: Path(settings.wal_dir, name) for name in set(ready) - left_to_server - set(kept)}
+        if not (kept or waiting) or not archive.archives_wal(settings):
             return
-        for pick in (min, max):
-            failures = 0
-            while files and failures < _FAILURES and self._may_act() and self._runtime.role is role:
+        for files, pick in ((kept, min), (kept, max), (waiting, min)):
+            while files and self._may_act() and self._runtime.role is role:
                 path = files.pop(pick(files))
-                archived = self._archive_saved(path) if path.parent == saved.location(settings) else self._archive(path)
-                failures = 0 if archived else failures + 1
-                if archived:
-                    yield path.name
+                if not (self._archive_saved(path) if files is kept else self._archive(path)):
+                    break
+                yield path.name
 
     def _archive(self, path: Path) -> bool:
         ready, done = (str(saved.status_file(self._runtime.settings, path.name, each)) for each in ("ready", "done"))
