@@ -599,3 +599,4 @@ class ServerOptions(Struct, frozen=True):
     """A data directory that pg_rewind has left unusable is replaced with a new clone."""
     dcs_on_members: bool | None = None
     """Whether the servers of the DCS run on the members' machines, or None if the configuration does not say."""
+    has_pre_promote: bool = False

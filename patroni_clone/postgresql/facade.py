@@ -580,4 +580,5 @@ def _options(settings: PgSettings) -> ServerOptions:
         founding_members={str(n): str(url) for n, url in founders.items()} if isinstance(founders, Mapping) else {},
         removed_members=settings.removed_members,
         dcs_on_members=settings.dcs_on_members,
+        has_pre_promote=bool(settings.pre_promote),
     )

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from patroni_clone.domain._waiver import Waiver
 from patroni_clone.domain.failover_time import for_new_cluster
@@ -16,6 +17,7 @@ from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import candidate, leader, others, submit, until_led
 from tests.support.simulation.crashes import RECOVERY, assert_recovers, cluster, commit_locally, replicate
+from tests.support.simulation.faults import returning
 
 SIZES = [("async", 2), ("sync", 2), ("async", 3), ("strict", 3), ("quorum", 3)]
 
@@ -149,6 +151,15 @@ def test_a_primary_whose_port_is_closed_returns_if_no_standby_can_be_promoted(no
         assert leader(world) is first
         assert first.server.writable
         assert commit in first.server.data.wal
+
+
+def test_a_crashed_primary_with_pre_promote_recovers_in_place() -> None:
+    with cluster("quorum", crash_failover_send_wal=True) as (world, first):
+        first.server.options = returning(replace(first.server.options(), has_pre_promote=True))
+        attempts = fail_pre_promote(world, 40.0)
+        first.server.crash_backend()
+        assert_recovers(world, first)
+        assert attempts == []
 
 
 def test_the_next_crash_failover_is_tried_only_after_some_time(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -177,11 +177,13 @@ def _loss(obs: Observation, last: LastPrimary) -> str:
 
 
 def _harm(obs: Observation) -> str:
-    """Return why the cluster might not become whole again after a failover, or an empty string."""
+    """Return why a failover might end worse than crash recovery, or an empty string."""
     if not (obs.rewind_support.usable or obs.options.remove_on_diverged_timelines):
         return "this member could not rejoin without pg_rewind"
     if obs.tags.nofailover:
         return "this member has the tag nofailover, so it could not be the primary again if all promotions failed"
+    if obs.options.has_pre_promote:
+        return "pre_promote is set, and that script might take longer than the recovery, or fence this member"
     if obs.dynamic.unable_mode == "off":
         return "unable_primary.mode is off, so repeated crashes would not be noticed"
     others = (member.data.get("crashes") for member in _others(obs))
