@@ -129,10 +129,14 @@ def test_a_restore_records_a_repository_that_has_not_confirmed_the_end(
     assert _repositories.unanswered(settings, markers) == [2]
 
 
-def test_backups_are_read_from_the_second_repository_only_while_the_first_one_fails(repositories: Repositories) -> None:
-    (repositories.directory / "repo2/backup/main/20200101-000000F").mkdir()
+def test_backups_are_read_from_the_second_repository_only_if_the_first_one_cannot_supply_any(
+    repositories: Repositories,
+) -> None:
     unlisted = repositories.settings.of_repository(0)  # The DCS may be lost.
     assert _repositories.numbers(_repositories.with_reachable_repository(unlisted)) == (1, 2)
+    for number, order in ((2, (2, 1)), (1, (1, 2))):
+        (repositories.directory / f"repo{number}/backup/main/20200101-000000F").mkdir()
+        assert _repositories.numbers(_repositories.with_reachable_repository(unlisted)) == order
     with repositories.failing(1):
         assert _repositories.numbers(_repositories.with_reachable_repository(unlisted)) == (2, 1)
 

@@ -61,14 +61,14 @@ def _configured(settings: Settings) -> list[int]:
 def with_reachable_repository(settings: Settings) -> Settings:
     """Return settings that select a repository that answers, and that have all other ones in `further`.
 
-    The selected repository stays, unless it fails or is silent and another one has a full backup."""
+    Like `pgbackrest restore`, this prefers the first repository that has a full backup."""
     found = _configured(settings)
     if len(found) < 2:
         return settings.of_repository(found[0]) if found and settings.repository else settings
     chosen = found[0]
     for number in found:
         done = Commands().run(_listing(settings, number, "backup", _FULL_BACKUPS))
-        if done.ok and (done.stdout.strip() or number == found[0]):
+        if done.ok and done.stdout.strip():
             chosen = number
             break
     return replace(settings, repository=chosen, further=tuple(number for number in found if number != chosen))
@@ -77,7 +77,8 @@ def with_reachable_repository(settings: Settings) -> Settings:
 def fallback_note(settings: Settings) -> str:
     """Return a sentence if `with_reachable_repository` has passed over the first repository, or ''."""
     first = min(numbers(settings))
-    return "" if first == settings.repository else f"This reads repo{settings.repository}, because repo{first} fails."
+    note = f"This reads repo{settings.repository}, because repo{first} fails or has no backup."
+    return "" if first == settings.repository else note
 
 
 def silent_repositories(settings: Settings) -> Iterator[int]:

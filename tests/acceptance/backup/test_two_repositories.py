@@ -75,6 +75,27 @@ def test_the_schedule_includes_a_second_repository_only_after_enable_and_also_wh
             backups.directory.chmod(0o700)
 
 
+def test_a_verification_and_a_restore_read_the_second_repository_if_the_first_one_is_empty() -> None:
+    with backed_up_cluster(count=2) as backups:
+        cluster, leader = backups.cluster, backups.bootstrap()
+        for member in cluster.members:
+            backups.configure(member, {"repo2-path": cluster.where / "second", "repo2-bundle": "y"})
+        cluster.ctl("backup", "enable", timeout=300)
+        cluster.sql(leader, "CREATE TABLE earlier ()")
+        cluster.sql(leader, "SELECT pg_create_restore_point('good')")
+        cluster.sql(leader, "CREATE TABLE later ()")
+        segment = cluster.value(leader, "SELECT pg_walfile_name(pg_switch_wal())")
+        cluster.until_value(leader, f"SELECT last_archived_wal >= '{segment}' FROM pg_stat_archiver", True)
+
+        for name in ("archive", "backup"):  # This leaves what an unmounted file system leaves.
+            (backups.directory / name).rename(cluster.where / f"unmounted-{name}")
+        assert "Verified the backup" in cluster.ctl("backup", "verify", timeout=120)
+        assert "This reads repo2" in cluster.ctl("restore", "--to", "good", "--force", timeout=180)
+        cluster.ctl("restore", "--commit", "--force", timeout=180)
+        tables = "SELECT string_agg(relname, ' ') FROM pg_class WHERE relname IN ('earlier', 'later')"
+        assert cluster.value(cluster.leader(), tables) == "earlier"
+
+
 @pytest.mark.parametrize("silent", [1, 2])
 def test_a_silent_repository_delays_no_verification_restore_clone_or_promotion(silent: int) -> None:
     dynamic = {"postgresql": {"create_replica_methods": ["repository", "basebackup"]}}
