@@ -129,16 +129,19 @@ def test_a_restore_records_a_repository_that_has_not_confirmed_the_end(
     assert _repositories.unanswered(settings, markers) == [2]
 
 
-def test_backups_are_read_from_the_second_repository_only_if_the_first_one_cannot_supply_any(
-    repositories: Repositories,
-) -> None:
+def test_backups_are_read_from_the_second_repository_only_while_the_first_one_fails(repositories: Repositories) -> None:
+    (repositories.directory / "repo2/backup/main/20200101-000000F").mkdir()
     unlisted = repositories.settings.of_repository(0)  # The DCS may be lost.
     assert _repositories.numbers(_repositories.with_reachable_repository(unlisted)) == (1, 2)
-    for number, order in ((2, (2, 1)), (1, (1, 2))):
-        (repositories.directory / f"repo{number}/backup/main/20200101-000000F").mkdir()
-        assert _repositories.numbers(_repositories.with_reachable_repository(unlisted)) == order
     with repositories.failing(1):
         assert _repositories.numbers(_repositories.with_reachable_repository(unlisted)) == (2, 1)
+
+
+def test_a_first_repository_without_backups_is_passed_over_only_if_it_has_no_wal(repositories: Repositories) -> None:
+    (repositories.directory / "repo2/backup/main/20200101-000000F").mkdir()
+    assert _repositories.with_reachable_repository(repositories.settings).repository == 1
+    shutil.rmtree(repositories.directory / "repo1/archive")
+    assert _repositories.with_reachable_repository(repositories.settings).repository == 2
 
 
 def test_a_repository_that_was_removed_from_the_file_is_not_awaited(repositories: Repositories, tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ _TOO_MANY_ARGUMENTS = 96  # pgBackRest checks its arguments after `--repo`, and 
 _NOT_CONFIGURED = 32
 _TIMED_OUT = 137
 _KILL_AFTER = "timeout --foreground -s KILL"
-_NOTHING, _FULL_BACKUPS = "--filter=^$", "--filter=F$"
+_NOTHING, _FULL_BACKUPS, _ARCHIVES = "--filter=^$", "--filter=F$", "--filter=-[0-9]+$"
 
 
 def numbers(settings: Settings) -> tuple[int, ...]:
@@ -61,13 +61,16 @@ def _configured(settings: Settings) -> list[int]:
 def with_reachable_repository(settings: Settings) -> Settings:
     """Return settings that select a repository that answers, and that have all other ones in `further`.
 
-    Like `pgbackrest restore`, this prefers the first repository that has a full backup."""
+    The selected repository stays, unless it fails, is silent or is empty, and another one has a full backup. One that
+    has only WAL stays too, because a restore from another one would not see a timeline that only it has."""
     found = _configured(settings)
     if len(found) < 2:
         return settings.of_repository(found[0]) if found and settings.repository else settings
     chosen = found[0]
     for number in found:
         done = Commands().run(_listing(settings, number, "backup", _FULL_BACKUPS))
+        if done.ok and not done.stdout.strip() and number == found[0]:
+            done = Commands().run(_listing(settings, number, "archive", _ARCHIVES))
         if done.ok and done.stdout.strip():
             chosen = number
             break
@@ -77,7 +80,7 @@ def with_reachable_repository(settings: Settings) -> Settings:
 def fallback_note(settings: Settings) -> str:
     """Return a sentence if `with_reachable_repository` has passed over the first repository, or ''."""
     first = min(numbers(settings))
-    note = f"This reads repo{settings.repository}, because repo{first} fails or has no backup."
+    note = f"This reads repo{settings.repository}, because repo{first} fails or is empty."
     return "" if first == settings.repository else note
 
 
