@@ -23,6 +23,7 @@ from tests.support.certificates import make_ca, make_pair
 from tests.support.consul import MASTER, RULES, ConsulFixture, ConsulServer, new_token
 from tests.support.contract import SHORT, Changes, leads
 from tests.support.etcd import LONG_TIMEOUTS, wait_until
+from tests.support.overview import lasting_errors
 from tests.support.ports import free_ports
 from tests.support.proxy import Proxy
 from tests.support.stopwatch import Stopwatch
@@ -537,10 +538,12 @@ def test_a_renewal_that_is_denied_is_no_loss_of_the_lock(guarded: ConsulFixture)
     fix.join()
 
 
+@pytest.mark.ci
 def test_a_wrong_token_rolled_out_everywhere_costs_no_lock(
     guarded: ConsulFixture, caplog: pytest.LogCaptureFixture
 ) -> None:
-    dcs = leader_of(guarded, scope="batman-reload", token=new_token(guarded.server, "good", RULES)["SecretID"])
+    good = new_token(guarded.server, "good", RULES)["SecretID"]
+    dcs = leader_of(guarded, scope="batman-reload", token=good)
     reader = 'key_prefix "service/batman" {policy="read"} session_prefix "" {policy="write"}'
     for token in ("00000000-0000-0000-0000-000000000bad", new_token(guarded.server, "only-reads", reader)["SecretID"]):
         caplog.clear()
@@ -549,6 +552,9 @@ def test_a_wrong_token_rolled_out_everywhere_costs_no_lock(
         wait_until(lambda: "check consul.token" in caplog.text)
         assert dcs.update_leader(dcs.get_cluster().leader)
         assert token not in caplog.text
+        wait_until(lambda: lasting_errors(dcs) == ["unusable_settings"])
+    dcs.reload({"host": guarded.server.address, "token": good})
+    wait_until(lambda: lasting_errors(dcs) == [])
 
 
 def test_a_leader_does_not_follow_a_reload_into_another_data_centre(

@@ -20,6 +20,7 @@ from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.timing import Timing
 from tests.support.disk import Disk
 from tests.support.etcd import wait_until
+from tests.support.overview import lasting_errors
 from tests.support.raft import addresses, released_voter, section, voter
 from tests.support.raft_voters import Members, admin, config, full_disks, members, raft_store_of
 
@@ -249,6 +250,7 @@ def test_the_member_key_is_written_although_the_status_has_timed_out(tmp_path: P
         wait_until(lambda: alone.get_cluster().member("n1"), 30, "the member key")
 
 
+@pytest.mark.ci
 def test_a_dump_on_a_full_disk_is_reported_once_and_written_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -260,5 +262,7 @@ def test_a_dump_on_a_full_disk_is_reported_once_and_written_later(
                 assert alone.set_config_value({"number": number})
             assert caplog.text.count("Failed to store full dump") == 1
             assert ["No space left on device" in remark for remark in alone.remarks] == [True]
+            assert lasting_errors(alone) == ["raft_files"]
         wait_until(lambda: not alone.remarks, 60)
+        assert lasting_errors(alone) == []
         assert (tmp_path / "raft0" / f"{cluster.addresses[0]}.dump").exists()

@@ -9,7 +9,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from patroni_clone.dcs import Dcs
 from patroni_clone.demo.members import Member
+from patroni_clone.reports._inspector import _lasting_errors
+from patroni_clone.system.remarks import Remarks
 
 from .book import TOP
 from .cluster import TestCluster
@@ -60,3 +63,8 @@ def troubleshooting_section(message: str) -> str | None:
             if re.search(".*".join(map(re.escape, re.split(r" ?\.\.\. ?", quoted))), message):
                 return str(heading)
     return None
+
+
+def lasting_errors(dcs: Dcs) -> list[str]:
+    """Return the IDs of the findings that a daemon with this DCS client would publish about it."""
+    return [found.id for found in _lasting_errors.findings(Remarks(), dcs, "patroni.yml", standby=False)]
