@@ -41,15 +41,11 @@ def test_a_member_reports_its_log_files_and_the_origin_of_its_rules(tmp_path: Pa
         assert "absent" not in found.daemon_log
 
 
-def test_a_daemon_in_the_background_does_not_report_the_unit_that_has_started_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(locations, "_unit_of", lambda pid: "cron")
-    with primary(member_config(tmp_path), NO_SLOTS) as member, monkeypatch.context() as patch:
-        patch.setattr(os, "getppid", lambda: 1)
-        for session, unit in ((os.getpid(), "cron"), (os.getpid() + 1, "")):
-            patch.setattr(os, "getsid", lambda pid, session=session: session)
-            assert located(member, tmp_path).unit == unit
+def test_a_daemon_that_a_job_has_started_does_not_claim_its_unit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "getppid", lambda: 1)
+    for session, expected in ((os.getpid(), True), (os.getpid() + 1, False)):
+        monkeypatch.setattr(os, "getsid", lambda pid, session=session: session)
+        assert locations._started_by_init() is expected
 
 
 @pytest.mark.parametrize("elsewhere", [False, True])

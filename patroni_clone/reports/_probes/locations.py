@@ -20,8 +20,7 @@ _SERVICE = re.compile(r":/system\.slice/(?:[^/\n]+\.slice/)*([^/\n]+)\.service$"
 
 def examine(config: Config, runtime: ServerRuntime) -> Inspection:
     """Return the locations that are certain. Only the unit and the daemon's output are found without the disk."""
-    # A daemon that a script or a cron job has started is in the control group of a unit that does not manage it.
-    unit = _unit_of(os.getpid()) if os.getppid() == 1 and os.getsid(0) == os.getpid() else ""
+    unit = _unit_of(os.getpid()) if _started_by_init() else ""
     output = _output_of(os.getpid())
     directory = lookup(config.effective, "log.dir")
     if runtime.disk_silent():
@@ -29,6 +28,11 @@ def examine(config: Config, runtime: ServerRuntime) -> Inspection:
     file = os.path.abspath(os.path.join(str(directory), FILE)) if directory else ""
     daemon_log = file if os.access(file, os.W_OK) else output
     return Inspection(locations=Locations(unit, daemon_log, _server_logs(runtime, output), *_rules(config, runtime)))
+
+
+def _started_by_init() -> bool:
+    """A daemon that a script or a cron job has started is in the control group of a unit that does not manage it."""
+    return os.getppid() == 1 and os.getsid(0) == os.getpid()
 
 
 def _read(path: str) -> str:
