@@ -18,7 +18,17 @@ from .domain._wal_tail import WalPiece, WalReceipt
 from .domain.cluster import HISTORY, MEMBERS, STATUS, Cluster, Member
 from .domain.dynamic import Dynamic
 from .domain.health import Vitals
-from .domain.model import Consent, DataDir, FailsafePing, PeerAnswer, PgState, Role, ServerSnapshot, Unfinished
+from .domain.model import (
+    PRIMARY_ROLES,
+    Consent,
+    DataDir,
+    FailsafePing,
+    PeerAnswer,
+    PgState,
+    Role,
+    ServerSnapshot,
+    Unfinished,
+)
 from .domain.node import Answer, NodeStatus, Request
 from .domain.parameter import Catalogue
 from .domain.upgrading import Examination
@@ -206,7 +216,7 @@ class HaLoop:
     def _dcs_deadline(self, *, in_cycle: bool = False) -> float:
         """Return the time by which a primary needs the DCS's response, because it must be demoted afterwards."""
         lease, last = self._state.lease, self._state.last
-        is_primary = self._parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and lease.left > 0
+        is_primary = self._parts.server.current()[1] in PRIMARY_ROLES and lease.left > 0
         if not is_primary or last is None or self._enforcer.exempt():
             return float("inf")
         if in_cycle and failsafe.in_background(self._dynamic):  # Each failed cycle collects the members' answers.
@@ -223,10 +233,10 @@ class HaLoop:
         pg_state, role = self._parts.server.current()
         if self._enforcer.acted:
             self._enforcer.acted = False
-            if role in (Role.PRIMARY, Role.PROMOTED) and state.last is not None:
+            if role in PRIMARY_ROLES and state.last is not None:
                 self._carry_out(Demote(offline=True), state.last)
             return
-        if role not in (Role.PRIMARY, Role.PROMOTED) or pg_state not in MAY_WRITE:
+        if role not in PRIMARY_ROLES or pg_state not in MAY_WRITE:
             return
         if self._enforcer.exempt() or state.lease.left > 0 or state.last is None:
             return
@@ -289,9 +299,7 @@ class HaLoop:
                     self._parts.server.apply_slots(slots.plan(view))
             return message
         if obs.server.unfinished is Unfinished.KEY and obs.cluster.initialize == obs.server.system_identifier != "":
-            with (
-                log_and_continue
-            ):  # a stale note would let this member become the leader after the DCS has lost its keys
+            with log_and_continue:  # A stale note would make this member the leader after the DCS has lost its keys.
                 self._parts.server.initialize_key_settled()
         if (action is None or action.is_promote) and obs.server.running and obs.server.in_recovery is not None:
             with log_and_continue:
@@ -463,7 +471,7 @@ class HaLoop:
         alive = pg_state not in (PgState.STOPPED, PgState.CRASHED)
         return (
             state.lease.left > 0
-            or (alive and (role in (Role.PRIMARY, Role.PROMOTED) or (obs is not None and obs.server.primary)))
+            or (alive and (role in PRIMARY_ROLES or (obs is not None and obs.server.primary)))
             or (action is not None and (action.is_promote or (action.starts_primary and role is not Role.REPLICA)))
         )
 

@@ -53,6 +53,10 @@ class Role(StrEnum):
     UNINITIALIZED = "uninitialized"
 
 
+PRIMARY_ROLES = (Role.PRIMARY, Role.PROMOTED)
+"""The roles in which a server accepts writes, or may begin to do so at any time."""
+
+
 class DataDir(Enum):
     EMPTY = "empty"
     PRESENT = "present"
@@ -338,7 +342,7 @@ class ServerSnapshot(Struct, frozen=True):
         """True if the server is not in recovery. If the query failed, a live postmaster counts as a primary if it was
         one or was being promoted."""
         if self.in_recovery is None:
-            return self.postmaster_alive and self.role in (Role.PRIMARY, Role.PROMOTED)
+            return self.postmaster_alive and self.role in PRIMARY_ROLES
         return not self.in_recovery
 
     @property

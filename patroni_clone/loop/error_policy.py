@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ..domain.model import Role
+from ..domain.model import PRIMARY_ROLES
 from ..rules import model as m
 from ..rules import steps as s
 from ..rules.memory import election_memory, promotion_memory
@@ -58,7 +58,7 @@ class FailedCycles:
     def _give_up(self) -> bool:
         """Let another member become the leader. Return False if none can, so that this member carries on."""
         state = self._state
-        if self._parts.server.current()[1] not in (Role.PRIMARY, Role.PROMOTED):
+        if self._parts.server.current()[1] not in PRIMARY_ROLES:
             logger.error("Releasing the leader lock, because errors keep this member from being promoted")
             state.apply(election_memory.yielded(self._parts.runtime.monotonic()) | promotion_memory.POSTPONEMENT_ENDED)
             state.lease.release(None, role=None)

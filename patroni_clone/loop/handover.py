@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ..domain.cluster import Status
 from ..domain.health import Fault
-from ..domain.model import PgState, Role, ShutdownLsns, StartResult, StopMode
+from ..domain.model import PRIMARY_ROLES, PgState, Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..domain.replay import CHECKPOINT_SECONDS, ReplayRefusal
 from ..rules.failover import candidates, readiness
@@ -413,7 +413,7 @@ def report_promoted(state: LoopState) -> None:
 
 def is_primary(state: LoopState) -> bool:
     """Return True if the server runs as the primary, or did so before it stopped."""
-    return state.parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED)
+    return state.parts.server.current()[1] in PRIMARY_ROLES
 
 
 def held_by_pause(state: LoopState) -> bool:

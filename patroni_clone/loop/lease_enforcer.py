@@ -19,7 +19,7 @@ this thread is too. The watchdog and the guardian cover that case.
 
 from __future__ import annotations
 
-from ..domain.model import PgState, Role, StopMode
+from ..domain.model import PRIMARY_ROLES, PgState, StopMode
 from ..rules.reason_codes import Code
 from ..rules.replication import sync
 from ..rules.steps import Demote, Reason, done
@@ -94,7 +94,7 @@ class LeaseEnforcer:
         """Stop the server if that is due, and return the seconds until the next check."""
         lease, (pg_state, role) = self._state.lease, self._parts.server.current()
         stopping = pg_state is PgState.STOPPING
-        if role not in (Role.PRIMARY, Role.PROMOTED) or not (stopping or pg_state in MAY_WRITE):
+        if role not in PRIMARY_ROLES or not (stopping or pg_state in MAY_WRITE):
             return _IDLE_SECONDS
         if stopping and self._state.drained:
             return _IDLE_SECONDS

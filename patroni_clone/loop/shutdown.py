@@ -7,7 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from ..domain.cluster import Status
-from ..domain.model import PgState, Role, ShutdownLsns, StopMode
+from ..domain.model import PRIMARY_ROLES, PgState, ShutdownLsns, StopMode
 from ..rules import protected_commits
 from ..rules.failover import candidates
 from ..rules.health import assessment, step_down
@@ -230,7 +230,7 @@ class Shutdown:
         if state.lease.renew_while_stopping(state.view.leader):
             return
         pg_state, role = parts.server.current()
-        if role in (Role.PRIMARY, Role.PROMOTED) and not state.drained:
+        if role in PRIMARY_ROLES and not state.drained:
             if pg_state not in (PgState.STOPPED, PgState.CRASHED):  # it may have stopped while the DCS was being asked
                 logger.error(
                     "The leader lock could not be renewed during the shutdown. Stopping PostgreSQL immediately"

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ..domain.cluster import Status
 from ..domain.health import Fault, Outlook
-from ..domain.model import Role, ShutdownLsns, StartResult, StopMode
+from ..domain.model import PRIMARY_ROLES, Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.health import assessment, step_down
@@ -165,7 +165,7 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
     state.forget_checkpoint()
     state.lease.begin_hand_over()
     snapshot = parts.server.live_status()
-    starting = snapshot.starting and snapshot.role not in (Role.PRIMARY, Role.PROMOTED)  # already as a standby
+    starting = snapshot.starting and snapshot.role not in PRIMARY_ROLES  # already as a standby
     running = starting or (snapshot.running and snapshot.in_recovery is True)
     if not running and not parts.server.stop(StopMode.IMMEDIATE, timeout=_STOP_SECONDS):
         raise _CancelledError("the remaining server processes could not be stopped")

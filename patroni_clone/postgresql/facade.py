@@ -15,6 +15,7 @@ from ..domain._waiver import Waiver
 from ..domain.diagnosis import SUPERUSER_REFUSED, RefusedLogin
 from ..domain.kept_data import PROTECTED, Disposal
 from ..domain.model import (
+    PRIMARY_ROLES,
     ControlData,
     HistoryLine,
     LocalPosition,
@@ -366,7 +367,7 @@ class Postgresql:
         if self.runtime.commands.cancelled or not self.check_restart():
             return StartResult.FAILED
         role = self.runtime.role
-        if role in (Role.PRIMARY, Role.PROMOTED):
+        if role in PRIMARY_ROLES:
             return self._follower.restart(Role.PRIMARY, wanted=None, timeout=timeout, task=task)
         upstream = self._follower.upstream
         known = None if upstream else self.configuration.recovery or recovery.last_written(self.settings)
@@ -549,7 +550,7 @@ class Postgresql:
 
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
         done = self.configuration.set_synchronous_standby_names(value, prevail=prevail)
-        if self.runtime.role in (Role.PRIMARY, Role.PROMOTED) and self.runtime.state is PgState.RUNNING:
+        if self.runtime.role in PRIMARY_ROLES and self.runtime.state is PgState.RUNNING:
             self._generate_wal()
         return done
 

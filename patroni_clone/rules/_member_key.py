@@ -12,7 +12,7 @@ from ..domain._pods import predecessor_name
 from ..domain.diagnosis import RefusedLogin
 from ..domain.health import Fault
 from ..domain.kept_data import KeptDirectory
-from ..domain.model import LocalCommitter, PendingChange, PgState, Role
+from ..domain.model import PRIMARY_ROLES, LocalCommitter, PendingChange, PgState
 from . import data_version
 from .failover import readiness
 from .health import _unreachable, assessment
@@ -64,7 +64,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
     if identity.kept:
         data["kept"] = to_builtins(sorted(identity.kept, key=lambda each: -each.size)[:_MOST_KEPT])
     # This applies even without the lock, because others still see the earlier key just after it is taken.
-    if server.role in (Role.PRIMARY, Role.PROMOTED) and obs.memory.promotion.checkpoint is not Checkpoint.DONE:
+    if server.role in PRIMARY_ROLES and obs.memory.promotion.checkpoint is not Checkpoint.DONE:
         data["checkpoint_after_promote"] = False
     if obs.memory.handover.shutting_down:
         data["leaving"] = True

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..domain.model import RecoveryChange, Role
+from ..domain.model import PRIMARY_ROLES, RecoveryChange, Role
 from .asking import asks
 from .failover import leader_on_request
 from .failover.candidates import check_candidates, requested
@@ -69,7 +69,7 @@ def _without_lock(obs: Observation, running: RunningAction) -> Decision | None:
     """End an action that must not continue while this member does not hold the leader lock."""
     lost = f"lost leader lock during {running.name}"
     if running.is_promote:
-        too_late = obs.server.role in (Role.PRIMARY, Role.PROMOTED)
+        too_late = obs.server.role in PRIMARY_ROLES
         return _cancel(obs, "lost leader before promote") or (done(lost, Demote()) if too_late else None)
     if running.is_slot_copy and obs.cluster.unlocked and obs.server.running:
         # Without a leader there is no source, and this member may have to be promoted.

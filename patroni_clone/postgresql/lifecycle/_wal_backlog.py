@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from ...domain.model import PgState, Role
+from ...domain.model import PRIMARY_ROLES, PgState
 from ...domain.timing import Deadline
 from ...system.free_space import disk_space
 from ...system.log_once import LogOnce
@@ -106,7 +106,7 @@ class WalBacklog:
     def _daemon_archives(self) -> bool:
         """Return True if files are marked as ready, and the server runs no archiver for them."""
         runtime = self._runtime
-        if runtime.role in (Role.PRIMARY, Role.PROMOTED) and runtime.state is not PgState.START_FAILED:
+        if runtime.role in PRIMARY_ROLES and runtime.state is not PgState.START_FAILED:
             return False
         waiting = archive._ready_segments(runtime.settings.wal_dir)
         return bool(waiting) and value_after_restart(runtime.settings, "archive_mode") == "on"

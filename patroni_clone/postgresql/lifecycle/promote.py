@@ -14,7 +14,7 @@ from threading import Event
 
 import psutil
 
-from ...domain.model import PgState, Role, ServerSnapshot, StopMode
+from ...domain.model import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopMode
 from ...domain.ports import CriticalTask
 from ...system.threads import start_thread, try_start_thread
 from ..configuration import Configuration
@@ -42,7 +42,7 @@ def promote(
     runtime: ServerRuntime, wait_seconds: float, task: CriticalTask | None, attempt: PromotionAttempt | None = None
 ) -> bool:
     """See `Server.promote`."""
-    if runtime.role in (Role.PRIMARY, Role.PROMOTED):
+    if runtime.role in PRIMARY_ROLES:
         return True
     attempt = attempt or PromotionAttempt(Configuration(runtime), ServerSnapshot())
     if problem := _pre_promote(runtime):

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct
 
 from ...domain._waiver import Waiver
-from ...domain.model import PendingChange, PgState, Progress, Role, Unfinished
+from ...domain.model import PRIMARY_ROLES, PendingChange, PgState, Progress, Role, Unfinished
 from ...system.remarks import Remarks
 from . import address, controldata, postmaster
 from .callbacks import Action, Callbacks
@@ -182,7 +182,7 @@ class ServerRuntime:
     @property
     def config_role(self) -> str:
         """The role that selects the role-specific sections of the configuration."""
-        if self._role in (Role.PRIMARY, Role.PROMOTED):
+        if self._role in PRIMARY_ROLES:
             return "primary"
         return "standby_leader" if self._role is Role.STANDBY_LEADER else "replica"
 

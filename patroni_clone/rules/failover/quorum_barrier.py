@@ -16,7 +16,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import PeerAnswer, Role
+from ...domain.model import PRIMARY_ROLES, PeerAnswer
 from ..memory import election_memory
 from ..model import Observation
 from ..reason_codes import Code
@@ -147,7 +147,7 @@ def vote(obs: Observation) -> Decision | None:
         return None
     if obs.answers.detached is not None or (given is not None and given.candidate == request.candidate):
         return None
-    standby = server.running and server.in_recovery and server.role not in (Role.PRIMARY, Role.PROMOTED)
+    standby = server.running and server.in_recovery and server.role not in PRIMARY_ROLES
     if not standby or server.replaying or obs.action is not None:
         return None
     if obs.dcs_error is None and obs.cluster.leader_name != request.candidate:

@@ -103,8 +103,12 @@ def start_timeout(obs: Observation, timeout: float) -> float:
     left = seconds_left(obs)
     if left is None:
         return timeout
-    skips = skips_recovery(_estimate(obs), (obs.dynamic.crash_failover_after or 0) / 1000)
+    skips = skips_recovery(_estimate(obs), _recovery_limit(obs))
     return min(timeout, _FIRST_WAIT_SECONDS if skips else max(left, _FIRST_WAIT_SECONDS))
+
+
+def _recovery_limit(obs: Observation) -> float:
+    return (obs.dynamic.crash_failover_after or 0) / 1000
 
 
 def _estimate(obs: Observation) -> float:
@@ -126,7 +130,7 @@ def decide(obs: Observation) -> Decision | None:
     left, last = seconds_left(obs), obs.memory.recovery.last_primary
     if left is None or last is None:
         return None
-    estimate, limit = _estimate(obs), (obs.dynamic.crash_failover_after or 0) / 1000
+    estimate, limit = _estimate(obs), _recovery_limit(obs)
     if left > 0 and not skips_recovery(estimate, limit):
         return None
     sends = obs.dynamic.crash_failover_send_wal

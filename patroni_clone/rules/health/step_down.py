@@ -25,7 +25,7 @@ from __future__ import annotations
 from functools import partial
 
 from ...domain.health import DISKS, PLACES, SCARCE, Ability, Fault, Health, Outlook, Probe
-from ...domain.model import DataDir, Role, ServerSnapshot
+from ...domain.model import PRIMARY_ROLES, DataDir, Role, ServerSnapshot
 from ...domain.node import NodeStatus
 from ..asking import asks
 from ..failover import leader_on_request
@@ -215,7 +215,7 @@ def may_decide(obs: Observation) -> bool:
 
 def _standby_leader(obs: Observation) -> bool:
     """Return True in a standby cluster, unless this server is still the primary that it was before the demotion."""
-    return remote.configured(obs) and obs.server.role not in (Role.PRIMARY, Role.PROMOTED)
+    return remote.configured(obs) and obs.server.role not in PRIMARY_ROLES
 
 
 def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) -> str:

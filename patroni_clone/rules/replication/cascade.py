@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...domain.cluster import Cluster, Member
-from ...domain.model import Role
+from ...domain.model import PRIMARY_ROLES
 from ...domain.tags import Tags
 
 
@@ -22,7 +22,7 @@ def _named(cluster: Cluster, name: str, tags: Tags) -> Member | None:
     found = cluster.member(tags.replicatefrom)
     if found is None or found.name in (name, cluster.leader_name) or not found.conn_kwargs:
         return None
-    return None if found.feeds_nobody or found.role in (Role.PRIMARY, Role.PROMOTED) else found
+    return None if found.feeds_nobody or found.role in PRIMARY_ROLES else found
 
 
 def forms_cycle(cluster: Cluster, name: str, tags: Tags) -> bool:

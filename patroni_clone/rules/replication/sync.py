@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member
-from ...domain.model import PgState, Role
+from ...domain.model import PRIMARY_ROLES, PgState, Role
 from ...domain.syncnames import parse_standby_names, standby_name, standby_names
 from ...domain.upgrading import Phase
 from ..memory import replication_memory
@@ -355,7 +355,7 @@ def restore_previous(obs: Observation) -> tuple[Step, ...]:
     former = memory.former
     if former is None or not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
         return ()
-    ordered = server.role in (Role.PRIMARY, Role.PROMOTED)
+    ordered = server.role in PRIMARY_ROLES
     if ordered or server.in_recovery is not True or server.postmaster_start_time != former.server:
         return ()
     return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)

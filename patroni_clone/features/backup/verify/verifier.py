@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec import DecodeError, json
 from msgspec.structs import replace
 
-from ....domain.model import PgState, Role
+from ....domain.model import PRIMARY_ROLES, PgState
 from ....domain.values import slot_name
 from ....postgresql.directory import note_names
 from ....postgresql.directory.sidecar_notes import Note
@@ -78,7 +78,7 @@ class Verifier:
     def _obstacle(self) -> str:
         """Return why this member must not verify a backup now, or ''."""
         server, view = self._context.server, self._context.state.view
-        if view.leader_name == server.settings.name or server.role in (Role.PRIMARY, Role.PROMOTED):
+        if view.leader_name == server.settings.name or server.role in PRIMARY_ROLES:
             return f"{server.settings.name} is now the leader, and only a standby verifies backups"
         if (view.restore and view.restore.pending) or (view.upgrade and view.upgrade.pending):
             return "A restore or a major upgrade is in progress"
