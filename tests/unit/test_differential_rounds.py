@@ -29,6 +29,7 @@ GOOD = Outcome(
     archive_gaps=0,
 )
 SLOW = replace(GOOD, outage=26)
+LOSS = replace(GOOD, lost_rows=1, two_primaries=True)
 WORSE_VALUES = [
     ("outage", 26),
     ("haproxy_outage", 28),
@@ -63,7 +64,10 @@ def test_every_field_of_an_outcome_is_compared() -> None:
         ({"lost_rows": 6}, {}, True, {"lost_rows"}),
         ({"lost_rows": 25}, {"lost_rows": 10}, True, set()),
         ({"lost_rows": 1}, {"lost_rows": None}, False, {"lost_rows"}),
-        ({"archive_gaps": 9}, {"archive_gaps": 1}, False, set()),
+        ({"archive_gaps": 4}, {"archive_gaps": 1}, False, set()),
+        ({"archive_gaps": 5}, {"archive_gaps": 1}, False, {"archive_gaps"}),
+        ({"archive_gaps": None}, {}, False, {"archive_gaps"}),
+        ({"archive_gaps": 1}, {"archive_gaps": None}, False, set()),
     ],
 )
 def test_what_timing_decides_has_a_margin(
@@ -82,6 +86,9 @@ def test_what_timing_decides_has_a_margin(
         ([SLOW, SLOW], GOOD, SLOW, "FAILED: outage 26 and 26 (patroni: 10)"),
         ([SLOW, SLOW], None, GOOD, "FAILED: outage 26 and 26 (release: 10); NO RECORD: patroni"),
         ([SLOW, GOOD], GOOD, SLOW, "ok; worse only once: outage 26 and 10 (patroni: 10)"),
+        ([GOOD, SLOW], GOOD, SLOW, "NOT REPEATED YET: outage 10 and 26 (patroni: 10)"),
+        ([GOOD, GOOD, GOOD, SLOW], GOOD, SLOW, "FAILED: outage 10 and 10 and 10 and 26 (patroni: 10)"),
+        ([LOSS], GOOD, LOSS, "FAILED: lost_rows 1 (patroni: 0), two_primaries True (patroni: False)"),
     ],
 )
 def test_a_round_passes_only_with_both_records_and_no_repeated_difference(
@@ -136,6 +143,12 @@ def test_the_records_have_one_line_for_each_round() -> None:
         lines = records.read(file)
         assert {records.file_name(line.program, line.postgresql) for line in lines} == {file.name}
         assert len({line.round for line in lines} & ROUNDS.keys()) == len(lines)
+
+
+def test_the_outcomes_of_other_source_code_are_not_reused(tmp_path: Path) -> None:
+    for program, outcome in (("earlier", SLOW), ("current", GOOD)):
+        records.append(tmp_path / "results", records.Line(str(ROUND), program, "15.18", 60, outcome))
+    assert records.attempts(tmp_path / "results", ROUND, "current") == [GOOD]
 
 
 def test_the_archive_needs_each_segment_from_the_timeline_on_which_it_was_completed() -> None:

@@ -49,8 +49,8 @@ class Run:
         self.interrupted = threading.Event()
 
     def verdict(self, each: Round) -> Verdict:
-        recorded = {name: next(iter(records.attempts(file, each)), None) for name, file in self._records.items()}
-        return judge(each, records.attempts(self.results, each), recorded)
+        recorded = {name: next(iter(records.attempts(file, each, name)), None) for name, file in self._records.items()}
+        return judge(each, records.attempts(self.results, each, self._version), recorded)
 
     def complete(self, each: Round) -> None:
         """Play a round until it has a verdict, unless an attempt ends without a result."""
@@ -62,7 +62,7 @@ class Run:
     def row(self, each: Round) -> list[object]:
         """Return a round's row of the table, with the figures of its last attempt."""
         figures: list[object] = [""] * (len(_COLUMNS) - 2)
-        for last in records.attempts(self.results, each)[-1:]:
+        for last in records.attempts(self.results, each, self._version)[-1:]:
             figures = [last.outage, last.haproxy_outage, last.lost_rows, last.lost_sessions]
             figures += [last.standbys, last.archive_gaps]
         return [each, *("unknown" if figure is None else figure for figure in figures), self.verdict(each)]

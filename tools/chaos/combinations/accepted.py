@@ -34,12 +34,15 @@ ACCEPTED = (
         reason="The former primary can serve as a standby again, which ends the outage of a strict pair.",
         quote="[gives that WAL up](docs/incidents.md#a-failing-archive-has-filled-the-disk) if copies do not fit",
     ),
-    Accepted(
-        rounds="*/hanging-archive/long-recovery",
-        reference="patroni-*",
-        fields=("standbys",),
-        reason="The crash failover ends the outage without waiting for the recovery.",
-        quote="A hanging archive then delays the rejoin of the former primary",
+    *(
+        Accepted(
+            rounds=f"{site}/hanging-archive/long-recovery",
+            reference="patroni-*",
+            fields=("standbys",),
+            reason="The crash failover ends the outage without waiting for the recovery.",
+            quote="A hanging archive then delays the rejoin of the former primary",
+        )
+        for site in ("quorum", "async-pair")
     ),
     *(
         Accepted(
@@ -47,7 +50,7 @@ ACCEPTED = (
             reference="patroni-*",
             fields=("lost_sessions",),
             reason="The step-down ends the idle sessions, but writes resume even if the port stays closed.",
-            quote="In a strict synchronous mode, the primary [sends its WAL through the REST API and steps down]",
+            quote="That step-down also ends the sessions that were open before the port was closed.",
         )
         for site in ("quorum", "strict-pair")
     ),

@@ -6,6 +6,7 @@ import fcntl
 import os
 import shutil
 import signal
+import socket
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -117,13 +118,19 @@ def _grow_log_and_write(primary: Machine) -> bool:
 def close_port(cluster: Cluster, primary: Machine, observer: Observer) -> None:
     chain = "chain input { type filter hook input priority 0; iif eth0 tcp dport 5432 reject with tcp reset; }"
     run(*primary.inside, "nft", f"table ip port {{ {chain}; }}")
+    _fail_to_connect(primary, ConnectionRefusedError, _CLOSED_PORT_SECONDS)
     time.sleep(_CLOSED_PORT_SECONDS)
     run(*primary.inside, "nft", "delete table ip port")
 
 
 def lose_packets(cluster: Cluster, primary: Machine, observer: Observer) -> None:
     with primary.dropping("iif eth0"):
-        time.sleep(_PACKET_LOSS_SECONDS)
+        _fail_to_connect(primary, TimeoutError, _PACKET_LOSS_SECONDS)
+
+
+def _fail_to_connect(machine: Machine, expected: type[OSError], seconds: float) -> None:
+    with suppress(expected), socket.create_connection((machine.address, 5432), seconds):
+        raise RuntimeError("the primary's port can still be reached")
 
 
 def reset_while_paused(cluster: Cluster, primary: Machine, observer: Observer) -> None:

@@ -31,8 +31,8 @@ def read(file: Path) -> list[Line]:
     return [msgspec.json.decode(line, type=Line) for line in lines]
 
 
-def attempts(file: Path, each: Round) -> list[Outcome]:
-    return [line.outcome for line in read(file) if line.round == str(each)]
+def attempts(file: Path, each: Round, program: str) -> list[Outcome]:
+    return [line.outcome for line in read(file) if (line.round, line.program) == (str(each), program)]
 
 
 def append(file: Path, line: Line) -> None:

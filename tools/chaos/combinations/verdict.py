@@ -10,6 +10,8 @@ from .tables import SITES, Round
 
 OUTAGE_MARGIN = 15
 _ASYNC_ROWS_MARGIN = 5  # Timing decides whether the last asynchronous commits survive a failover.
+_FILES_MARGIN = 2
+_MOST_ATTEMPTS = 4
 
 
 @dataclass(frozen=True)
@@ -36,8 +38,10 @@ def worse(ours: Outcome, theirs: Outcome, *, asynchronous: bool) -> set[str]:
     """Return the fields in which `ours` is worse than `theirs`.
 
     Timing decides how many rows or archived files are missing. If `theirs` has such losses too, only more than twice as
-    many rows count, and no number of files does."""
+    many count."""
     allowed_rows = 2 * (theirs.lost_rows or 0) + (_ASYNC_ROWS_MARGIN if asynchronous else 0)
+    allowed_gaps = 2 * theirs.archive_gaps + _FILES_MARGIN if theirs.archive_gaps else 0
+    more_gaps = ours.writable if ours.archive_gaps is None else ours.archive_gaps > allowed_gaps
     fields = {
         "outage": theirs.writable and ours.outage > theirs.outage + OUTAGE_MARGIN,
         "haproxy_outage": theirs.writable and ours.haproxy_outage > theirs.haproxy_outage + OUTAGE_MARGIN,
@@ -47,7 +51,7 @@ def worse(ours: Outcome, theirs: Outcome, *, asynchronous: bool) -> set[str]:
         "two_primaries": ours.two_primaries and not theirs.two_primaries,
         "promoted_despite_refusal": ours.promoted_despite_refusal and not theirs.promoted_despite_refusal,
         "standbys": ours.standbys < theirs.standbys,
-        "archive_gaps": bool(ours.archive_gaps) and theirs.archive_gaps == 0,
+        "archive_gaps": more_gaps and theirs.archive_gaps is not None,
     }
     return {name for name, is_worse in fields.items() if is_worse}
 
@@ -85,9 +89,14 @@ def judge(
     references: Mapping[str, Outcome | None],
     accepted: Sequence[Accepted] = ACCEPTED,
 ) -> Verdict:
-    """Compare the attempts at a round with the record of each reference. A difference fails if it appears twice."""
+    """Compare the attempts at a round with the record of each reference.
+
+    A difference fails if it appears twice, and is harmless only if a later attempt lacks it. Two primaries and lost
+    synchronous commits fail at once, because a race seldom repeats itself."""
     verdict = Verdict(played=bool(attempts))
     asynchronous = SITES[each.site].replication == "async"
+    fatal = {"two_primaries"} if any(ours.two_primaries for ours in attempts) else set()
+    fatal |= {"lost_rows"} if not asynchronous and any(ours.lost_rows for ours in attempts) else set()
     for program, theirs in references.items():
         if theirs is None:
             verdict.no_record.append(program)
@@ -98,8 +107,10 @@ def judge(
             text = f"{name} {values} ({program}: {getattr(theirs, name)})"
             if any(entry.covers(each, program, name) for entry in accepted):
                 verdict.accepted.append(text)
-            elif sum(name in names for names in found) > 1:
+            elif sum(name in names for names in found) > 1 or name in fatal:
                 verdict.failed.append(text)
+            elif name not in found[-1]:
+                verdict.only_once.append(text)
             else:
-                (verdict.only_once if len(attempts) > 1 else verdict.to_repeat).append(text)
+                (verdict.to_repeat if len(attempts) < _MOST_ATTEMPTS else verdict.failed).append(text)
     return verdict
