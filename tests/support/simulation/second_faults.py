@@ -25,6 +25,7 @@ from .crashes import commit_locally
 
 Fault = Callable[[World, SimNode], object]
 
+_DCS = "the DCS"
 _HAND_OVER_SECONDS = 60.0
 _OUTAGE_SECONDS = 70.0
 _STEADY_SECONDS = 12.0  # Commits that continue for longer than ttl do not depend on a lease that is about to end.
@@ -164,7 +165,7 @@ def _steps(seed: int, first: str) -> list[float]:
 
 
 def cases(seed: int, first: str, second: str) -> list[Case]:
-    victims = ["n1"] if second == "dcs_outage" else ["n1", "n2", "n3"]
+    victims = [_DCS] if second == "dcs_outage" else ["n1", "n2", "n3"]
     return [Case(seed, first, delay, second, victim) for delay in _steps(seed, first) for victim in victims]
 
 
@@ -187,6 +188,20 @@ def _port_stays_closed(world: World) -> bool:
     return primary.disk.kind == "full" or not all(follow)
 
 
+def _must_step_down(case: Case, primary: SimNode) -> bool:
+    """Return True if a closed port must not block the commits. Call this when the second fault occurs.
+
+    A daemon that is stopped must complete its step-down, and a new one must avoid a standby with a closed port."""
+    if case.victim == primary.name:
+        return case.second == "daemon_restart" and _steps_down(primary)
+    return case.first == case.second == "closed_port" and primary.server.role == "primary" and not _steps_down(primary)
+
+
+def _steps_down(node: SimNode) -> bool:
+    action = node.loop and node.loop._action.current
+    return bool(action and action.is_step_down)
+
+
 def _may_lose_local_commit(case: Case, primary: SimNode) -> bool:
     """Return True if the primary's machine fails, or if the primary has a further fault while it cannot stream.
 
@@ -194,8 +209,7 @@ def _may_lose_local_commit(case: Case, primary: SimNode) -> bool:
     faults = {case.first, case.second} if case.victim == primary.name else {case.first}
     if case.second == "reboot_of_all" or faults & {"lost_machine", "long_reboot", "reboot"}:
         return True
-    action = primary.loop and primary.loop._action.current
-    if case.second == "daemon_restart" and action and action.is_step_down:
+    if case.second == "daemon_restart" and _steps_down(primary):
         return False
     cannot_stream = faults & {"closed_port", "hung_disk", "long_recovery"} or faults == {"daemon_stop", "server_crash"}
     return len(faults) > 1 and bool(cannot_stream)
@@ -218,32 +232,34 @@ def _commits_resume(world: World, steady: float) -> bool:
     return since <= deadline
 
 
-def _expect_commits(world: World, when: str, steady: float = _STEADY_SECONDS) -> None:
+def _expect_commits(world: World, when: str, steady: float = _STEADY_SECONDS, *, excusable: bool = False) -> None:
     if sum(map(_works, world.nodes.values())) < 2:
         world.run(2 * world.ttl)
-    elif not _commits_resume(world, steady) and not _port_stays_closed(world):
+    elif not _commits_resume(world, steady) and not (excusable and _port_stays_closed(world)):
         raise Violation(f"no commit is acknowledged {when}")
 
 
 def run(case: Case, *, trace: bool = False) -> tuple[str, list[str]]:
     """Return what has gone wrong in this history, or an empty string, and the history's timeline."""
     with _hand_over(case.seed, case.first, trace=trace) as (world, primary, commit):
-        victim, may_lose = world.nodes[case.victim], list[bool]()
+        victim, may_lose, may_block = world.nodes.get(case.victim, primary), list[bool](), list[bool]()
 
         def strike() -> None:
-            world.note(f"second fault: {case.second} on {victim.name}")
-            may_lose.append(_may_lose_local_commit(case, primary))
+            world.note(f"second fault: {case.second} on {case.victim}")
+            replicated = all(commit in node.server.data.wal for node in world.nodes.values())
+            may_lose.append(_may_lose_local_commit(case, primary) and not replicated)
+            may_block.append(not _must_step_down(case, primary))
             SECOND_FAULTS[case.second](world, victim)
 
         try:
             world.kernel.after(case.delay, strike)
             world.run(int(case.delay) + 1)
-            _expect_commits(world, "after the second fault")
+            _expect_commits(world, "after the second fault", excusable=may_block[0])
             if case.second == "lost_machine":
                 world.note(f"{victim.name} returns")
                 victim.lost = False
                 victim.power_on()
-                _expect_commits(world, "after the machine has returned")
+                _expect_commits(world, "after the machine has returned", excusable=True)
             world.note("the faults are over")
             primary.lost = False
             world.heal()
