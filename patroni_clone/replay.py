@@ -136,7 +136,6 @@ def journals(paths: Sequence[Path]) -> list[dict[str, Any]]:
 
 
 def _print_entry(entry: Mapping[str, Any]) -> None:
-    """Print one entry of a decision log."""
     names = entry.get("steps")
     steps = f"  [{', '.join(map(str, names))}]" if isinstance(names, list) and names else ""
     print(f"{entry.get('time')}  {entry.get('member')}  {entry.get('message') or '...'}{steps}")

@@ -203,7 +203,6 @@ def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:
 
 
 def _after(config: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
-    """Return the configuration after a step."""
     return {key: value for key, value in {**config, **step}.items() if key not in step or value is not None}
 
 

@@ -285,7 +285,6 @@ def _progress(status: MemberStatus) -> str:
 def flush_restart(
     session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool
 ) -> None:
-    """Cancel the scheduled restarts of the members."""
     dcs = session.store(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
     confirm_members("flush", chosen, force)

@@ -44,8 +44,6 @@ class Entry(Struct, frozen=True):
 
 
 class Column(Struct, frozen=True):
-    """The definition of one column of the member table."""
-
     name: str
     """The heading, which is also the key in JSON and YAML."""
     value: Callable[[Entry], Any]
@@ -152,7 +150,6 @@ def _pending_restart_reason(entry: Entry) -> str:
 
 
 def scheduled_restart(member: Member) -> Mapping[str, Any] | None:
-    """Return the scheduled restart that a member has published, if any."""
     value = mapping_at(member.data, "scheduled_restart")
     return value if value.get("schedule") else None
 
@@ -313,7 +310,6 @@ def render_groups(
     site: str | None = None,
     width: int = 0,
 ) -> str:
-    """Return one member table for all groups of a Citus cluster."""
     columns, rows = _table(name, sorted(groups.items()), output, extended, site)
     if output not in ("pretty", "topology"):
         return _serialize(output, [c.name for c in columns], rows)

@@ -297,7 +297,6 @@ class Session:
         return {ADDRESSEE: quote(member.name), **({CLUSTER: quote(names.pop())} if len(names) == 1 else {})}
 
     def close(self) -> None:
-        """Close the DCS connections."""
         for target in self._stores.values():
             target.dcs.close()
 

@@ -456,7 +456,6 @@ def _describe_syntax_error(error: yaml.MarkedYAMLError, text: str) -> tuple[str,
 
 
 def duplicate_messages(document: Document) -> list[str]:
-    """Return a message for each key that a file sets twice."""
     return [
         f"{path} is set twice in {first.file}. Line {last.line} is used, and line {first.line} is ignored"
         for path, first, last in document.duplicates

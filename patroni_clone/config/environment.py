@@ -46,7 +46,6 @@ def for_scripts(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def looks_secret(name: str, value: str) -> bool:
-    """Return True if the name or the value of a variable suggests a secret."""
     return bool(_SECRET_NAME.search(name) or _SECRET_VALUE.search(value))
 
 

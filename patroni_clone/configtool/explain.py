@@ -42,8 +42,6 @@ class Explained(Struct, frozen=True):
 
 
 class Dynamic(Struct, frozen=True):
-    """The dynamic configuration and its origin."""
-
     data: Mapping[str, Any]
     origin: str
 

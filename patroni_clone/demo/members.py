@@ -163,7 +163,6 @@ class Member:
             return None
 
     def log_size(self) -> int:
-        """Return the size of the daemon's log in bytes."""
         return self.log_file.stat().st_size if self.log_file.exists() else 0
 
     def log_text(self, since: int = 0) -> str:

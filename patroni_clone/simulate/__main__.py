@@ -100,7 +100,6 @@ def _plan(options: argparse.Namespace) -> Plan:
 
 
 def _replay_command(plan: Plan, seed: int) -> str:
-    """Return the command that replays a seed."""
     words = [f"--seeds 1 --seed {seed} --nodes {plan.nodes} --mode {plan.mode} --minutes {plan.minutes:g}"]
     words += [f"--{name.replace('_', '-')} {seconds}" for name, seconds in plan.timers.items()]
     words += ["--kubernetes"] if plan.kubernetes else []

@@ -106,7 +106,6 @@ class Plan(Struct, frozen=True):
         return {**CHOICES[10], **TIMERS, **self.timers} if short else dict(self.timers)
 
     def configuration(self, seed: int) -> dict[str, Any]:
-        """Return the dynamic configuration for one history."""
         if self.mode == "crash":
             turn, mode = divmod(seed, len(_REPLICATION_MODES))
             sends = {"crash_failover_send_wal": True} if turn % 2 else {}

@@ -117,7 +117,6 @@ def _remove_nofailover_if_needed(world: World) -> None:
 
 
 def _log_to_timeline(world: World, trace: bool) -> AbstractContextManager[None]:
-    """Redirect the program's log to the world's timeline."""
     return captured(_Capture(world), logging.INFO if trace else logging.ERROR)
 
 

@@ -341,7 +341,6 @@ class World:
             invariants.electable(self, self.commits.newest)
 
     def sync_state(self, raw: RawKey) -> SyncState:
-        """Return the parsed content of `/sync`."""
         return _parse_sync(raw)[0]
 
     def tick(self) -> None:

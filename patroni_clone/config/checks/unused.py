@@ -108,7 +108,6 @@ def _correct_parameter_path(path: str, value: object, local: Mapping[str, Any]) 
 
 
 def replica_methods(local: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the names in `postgresql.create_replica_methods`."""
     names = ("postgresql.create_replica_methods", "postgresql.create_replica_method")
     given = next((value for name in names if (value := schema.lookup(local, name))), ())
     items = given.split(",") if isinstance(given, str) else given if isinstance(given, list) else ()

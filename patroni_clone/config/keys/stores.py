@@ -39,7 +39,6 @@ class Store(Struct, frozen=True):
     """Unknown keys in the section are no mistake. Spilo copies every `KUBERNETES_*` variable into its section."""
 
     def has(self, key: str) -> bool:
-        """Return True if the section has a key of this name."""
         return any(row[0] == key for row in self.rows)
 
 

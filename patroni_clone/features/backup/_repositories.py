@@ -128,7 +128,6 @@ def _fetch_function(settings: Settings, data_dir: str, markers: str) -> str:
 
 
 def standby_restore_command(settings: Settings, data_dir: str) -> str:
-    """Return the `restore_command` of a standby."""
     if not settings.further:
         return pgbackrest.limited_restore_command(settings, data_dir)
     calls = (f"get {number} {answer_seconds(settings)} {settings.fetch_timeout}" for number in numbers(settings))

@@ -49,7 +49,6 @@ _LIBPQ_VARIABLES = {
 
 
 def archive_command(settings: Settings, data_dir: str) -> str:
-    """Return the `archive_command` of the server in `data_dir`."""
     command = f"{_wal_command(settings, data_dir)} archive-push %p"
     path = shlex.quote(permission_file(settings, data_dir)).replace("%", "%%")
     return f"test {'-e' if settings.needs_permission else '! -e'} {path} && {command}" if settings.scope else command
@@ -65,7 +64,6 @@ def permission_file(settings: Settings, data_dir: str) -> str:
 
 
 def restore_command(settings: Settings, data_dir: str) -> str:
-    """Return the `restore_command` of the server in `data_dir`."""
     return f'{_wal_command(settings, data_dir)} archive-get %f "%p"'
 
 

@@ -88,7 +88,6 @@ class Hold(Struct, frozen=True, omit_defaults=True):
 
 
 def hold_of(member: Member) -> Hold | None:
-    """Return the hold that a member has published."""
     try:
         return convert(member.data[HOLD], Hold) if HOLD in member.data else None
     except ValidationError:

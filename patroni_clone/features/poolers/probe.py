@@ -59,7 +59,6 @@ class Identity(Struct, frozen=True):
 
 
 def member_addresses(cluster: Cluster) -> dict[str, Address]:
-    """Return the address that each member has published for its server."""
     published = {member.name: member.conn_kwargs for member in cluster.members}
     return {
         name: Address(str(conn["host"]).partition(",")[0], int(conn.get("port") or 5432))

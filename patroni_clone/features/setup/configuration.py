@@ -285,7 +285,6 @@ def step_label(plan: Plan) -> str:
 
 
 def replication_settings(plan: Plan) -> dict[str, Any]:
-    """Return the dynamic settings of the plan's replication mode."""
     mode, _, strict = plan.replication.partition("-")
     if mode == "async":
         return {}

@@ -55,7 +55,6 @@ class FinishUpgrade(Request, frozen=True):
 
 
 def request_handlers(state: LoopState, action: LongAction, wake: Callable[[], None]) -> RequestHandlers:
-    """Return the handler of each request."""
     handlers = _Handlers(state, action, wake)
     return {
         StartUpgrade: handlers.start,

@@ -302,7 +302,6 @@ def must_yield(obs: Observation, upgrade: Upgrade) -> bool:
 
 
 def _other_standbys(obs: Observation) -> list[Member]:
-    """Return the other standbys."""
     return [m for m in obs.cluster.members if m.name not in (obs.name, obs.cluster.leader_name)]
 
 

@@ -55,7 +55,6 @@ def _fatal(step: s.Fatal, _: Observation) -> s.Reason:
 
 
 def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
-    """Describe the requested switchover or failover."""
     request = obs.cluster.failover
     if request is None or request.empty:
         return None

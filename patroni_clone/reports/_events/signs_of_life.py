@@ -33,7 +33,6 @@ class Signs(Struct, frozen=True):
 
 
 def advance(signs: Signs, obs: Observation, contact: LeaderContact | None) -> Signs:
-    """Return the signs after this observation."""
     if obs.server.running and obs.server.in_recovery is False:
         return Signs(obs.name, obs.now) if obs.memory.faults.health.since is None else signs
     if contact is not None and contact.name:

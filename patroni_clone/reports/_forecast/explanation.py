@@ -141,7 +141,6 @@ class Explanation(Struct, frozen=True):
         return tuple(c.name for c in self.candidates if c.able)
 
     def document(self) -> dict[str, Any]:
-        """Return the explanation as a JSON document."""
         content: dict[str, Any] = msgspec.to_builtins(self)
         for optional in ("trouble", "sites", "slot_warnings", "unchecked", "advice"):
             if not content[optional]:

@@ -93,7 +93,6 @@ def dcs_majority(config: Mapping[str, Any], cluster: Cluster, site: str) -> Majo
 
 
 def _dcs_hosts(config: Mapping[str, Any]) -> list[str]:
-    """Return the host of each DCS server that the configuration names."""
     name = section_of(config)
     if name != "raft":
         return [host for host, _ in dcs_servers(config[name], name)]

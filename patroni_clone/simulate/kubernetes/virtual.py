@@ -139,8 +139,6 @@ class Queue:
 
 
 class VirtualBudget(Budget):
-    """A `Budget` on the virtual clock."""
-
     def __init__(self, seconds: float, *, quick: bool = False) -> None:
         super().__init__(seconds, quick=quick)
         self._clock, self.at = monotonic, monotonic() + seconds

@@ -30,7 +30,6 @@ RECORDED_TYPES = RecordedTypes(
 
 
 def restore_feature(port: Restorer) -> Feature:
-    """Return the feature for one daemon."""
     watcher = _Watcher(port)
     return Feature(
         start=watcher.load_notes,

@@ -31,8 +31,6 @@ _KEPT_COMMITS = 20
 
 
 class _Stop(Struct, frozen=True):
-    """The result of stopping this member's server."""
-
     failure: str = ""
     """Why the server is still running, if it is."""
     end: ShutdownLsns | None = None

@@ -58,7 +58,6 @@ def postgresql_section(layout: Layout) -> Mapping[str, Any]:
 
 
 def has_data(layout: Layout) -> bool:
-    """Return True if the member has a data directory of PostgreSQL."""
     return os.path.exists(os.path.join(postgresql_section(layout)["data_dir"], "global", "pg_control"))
 
 

@@ -86,7 +86,6 @@ class Upgrader(port.Upgrader):
         """True if the old server's archiver has passed the check. Otherwise the operator has accepted a gap."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
-        """See `port.Upgrader`."""
         return self._examine(to, bin_dir, Commands())
 
     def _examine(self, to: int, bin_dir: str | None, commands: Commands) -> Examination:
@@ -103,7 +102,6 @@ class Upgrader(port.Upgrader):
             self._one_at_a_time.release()
 
     def examine_again(self, to: int, bin_dir: str | None) -> Examination:
-        """See `port.Upgrader`."""
         return self._checker(to, bin_dir, Commands()).examine_again()
 
     def _checker(self, to: int, bin_dir: str | None, commands: Commands) -> Checker:
@@ -116,13 +114,11 @@ class Upgrader(port.Upgrader):
         return Target.of(self._runtime.settings, int(version) * 10000, section, None)
 
     def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
-        """See `port.Upgrader`."""
         self._hold_wal(upgrade.wal_waits(system_identifier))
         given_up = system_identifier == upgrade.identifier and self._runtime.settings.name not in upgrade.holders
         self._runtime.inventory.without_rollback = system_identifier if given_up else ""
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
-        """See `port.Upgrader`."""
         script = mapping_at(self._runtime.settings.raw, "upgrade").get(moment)
         if not script:
             return moment != "archive"
@@ -145,7 +141,6 @@ class Upgrader(port.Upgrader):
     # -- the primary
 
     def prepare(self, to: int, bin_dir: str | None) -> Examination:
-        """See `port.Upgrader`."""
         examined = self._examine(to, bin_dir, self._runtime.commands)  # so that it can be cancelled
         if examined.errors:
             raise UpgradeError("; ".join(examined.errors))
@@ -161,7 +156,6 @@ class Upgrader(port.Upgrader):
         return examined
 
     def convert(self, upgrade: Upgrade) -> str:
-        """See `port.Upgrader`."""
         assert self._begun
         keep = self._runtime.settings.name in upgrade.holders
         conversion, target, examined, options = self._begun
@@ -240,14 +234,12 @@ class Upgrader(port.Upgrader):
         carry_over.expect(self._files, old, made)
 
     def undo(self) -> None:
-        """See `port.Upgrader`."""
         self._begun = None
         with _as_upgrade_error(ConversionError, OSError):
             if found := Conversion.noted(self._runtime.settings.data_dir):
                 found.undo()
 
     def switch_to_new_data(self, upgrade: Upgrade) -> None:
-        """See `port.Upgrader`."""
         assert self._begun
         conversion = self._begun[0]
         with _as_upgrade_error(OSError):
@@ -256,11 +248,9 @@ class Upgrader(port.Upgrader):
         self._switch(conversion.version, upgrade.wal_waits(upgrade.new))
 
     def remove_old_data(self) -> None:
-        """See `port.Upgrader`."""
         remove_former(self._runtime)
 
     def await_commit(self) -> bool:
-        """See `port.Upgrader`."""
         try:
             run_once(self._runtime.long_conn_kwargs(), _COMMIT, timeout=None)
         except QueryError as error:
@@ -269,7 +259,6 @@ class Upgrader(port.Upgrader):
         return True
 
     def analyze(self) -> str:
-        """See `port.Upgrader`."""
         settings, major = self._runtime.settings, self._runtime.major
         login = {key: value for key, value in self._runtime.long_conn_kwargs().items() if key != "options"}
         variables = {"host": "PGHOST", "port": "PGPORT", "user": "PGUSER", "sslmode": "PGSSLMODE"}
@@ -298,7 +287,6 @@ class Upgrader(port.Upgrader):
     # -- a standby
 
     def save_local_settings(self) -> None:
-        """See `port.Upgrader`."""
         try:
             self._record_local_settings()
         except QueryError as error:
@@ -306,13 +294,11 @@ class Upgrader(port.Upgrader):
             logger.warning("The settings in the old server's own configuration files could not be read: %s", error)
 
     def catch_up(self, leader: Upstream) -> str:
-        """See `port.Upgrader`."""
         settings = self._runtime.settings
         first = controldata.read_control_data(settings).labels.get(_REDO_FILE, "")
         return self._fetch_from(leader, lambda query: seed.fetch_wal(query, settings.wal_dir, first))
 
     def awaits_wal(self) -> bool:
-        """See `port.Upgrader`."""
         if self._runtime.major < 100000:
             return True  # these versions do not show the startup process
         try:
@@ -322,7 +308,6 @@ class Upgrader(port.Upgrader):
         return [row[0] for row in rows] in _AWAITING_WAL
 
     def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
-        """See `port.Upgrader`."""
         settings, target = self._runtime.settings, self._target(upgrade.to_version)
         if target.missing:
             raise UpgradeError(f"{target.bin_dir} lacks {', '.join(target.missing)}")
@@ -363,14 +348,12 @@ class Upgrader(port.Upgrader):
         return ""
 
     def read_upgrade_of(self, source: Upstream) -> Upgrade:
-        """See `port.Upgrader`."""
         found: list[Upgrade] = []
         if reason := self._fetch_from(source, lambda query: found.append(seed.described(query))):
             raise UpgradeError(reason)
         return found[0]
 
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
-        """See `port.Upgrader`."""
         target = self._target(upgrade.to_version)
         conversion = Conversion.planned(self._runtime.settings.data_dir, target)
         keep = self._runtime.settings.name in upgrade.holders and not self._no_space
@@ -423,7 +406,6 @@ class Upgrader(port.Upgrader):
             raise seed.SeedError(f"its table files have a different format from the primary's: {difference}")
 
     def switch_binaries(self, upgrade: Upgrade) -> None:
-        """See `port.Upgrader`."""
         old, target = carry_over.Places.of(self._runtime.settings), self._target(upgrade.version)
         with _as_upgrade_error(OSError, what="the configuration cannot be written: "):
             if target.config_dir and not os.path.exists(os.path.join(target.config_dir, f"{old.base_name}.base.conf")):
@@ -436,18 +418,15 @@ class Upgrader(port.Upgrader):
             raise UpgradeError(f"{directory} holds the remains of an earlier upgrade, and could not be removed")
 
     def has_kept_data(self, system_identifier: str) -> bool:
-        """See `port.Upgrader`."""
         return kept.identifier(self._runtime.settings.data_dir) == system_identifier
 
     def missing_binaries(self, version: str) -> str:
-        """See `port.Upgrader`."""
         directory = os.path.expanduser(str(self._section_for(version).get("bin_dir") or ""))
         names = self._runtime.settings.bin_name
         paths = [os.path.join(directory, str(names.get(name) or name)) for name in TO_SERVE]
         return ", ".join(path for path in paths if shutil.which(path) is None)
 
     def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:
-        """See `port.Upgrader`."""
         with _as_upgrade_error(ConversionError, OSError):
             if directory := kept.location(self._runtime.settings.data_dir):
                 rollback_slots.drop(directory)
@@ -455,12 +434,10 @@ class Upgrader(port.Upgrader):
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
 
     def logical_slots(self, system_identifier: str) -> list[str]:
-        """See `port.Upgrader`."""
         data_dir = self._runtime.settings.data_dir
         return rollback_slots.names(kept.location(data_dir) if self.has_kept_data(system_identifier) else data_dir)
 
     def drop_logical_slots(self) -> None:
-        """See `port.Upgrader`."""
         with _as_upgrade_error(OSError, what="the logical slots could not be dropped: "):
             rollback_slots.drop(self._runtime.settings.data_dir)
 
