@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import re
 import threading
@@ -86,8 +85,7 @@ def run(session: Session, name: str | None, group: int | None, output: str, verb
     if output == "pretty":
         click.echo(as_text(result, verbose))
     else:
-        document = json.dumps(to_builtins(result), indent=2)
-        click.echo(document if output == "json" else table.dump_yaml(json.loads(document)).rstrip())
+        click.echo(table.dump_document(to_builtins(result), as_yaml=output != "json", indent=2))
     return EXIT_STATUS[result.state]
 
 
