@@ -170,7 +170,7 @@ def _restoring_member(obs: Observation, key: Restore) -> Decision | None:
     if key.phase == RestorePhase.FAILED:
         return done("the restore has failed; waiting for another target or for patronictl restore --cancel", idle=True)
     if key.phase == RestorePhase.READY:
-        return _await_commit(obs, key) if _finished(obs, key) else _fail(key, _data_lost(key))
+        return _await_commit(obs) if _finished(obs, key) else _fail(key, _data_lost(key))
     return _advance(obs, key, data)
 
 
@@ -202,7 +202,7 @@ def _advance(obs: Observation, key: Restore, data: RestoredData) -> Decision:
     return done("the restore is prepared; waiting for patronictl restore --commit or --cancel", idle=True)
 
 
-def _await_commit(obs: Observation, key: Restore) -> Decision:
+def _await_commit(obs: Observation) -> Decision:
     """Wait for the leader's commit. Without a leader, take the lock in order to commit."""
     if not obs.cluster.unlocked:
         return done(f"waiting for {obs.cluster.leader_name} to commit the restore")
