@@ -331,13 +331,9 @@ def _cancel_switchover(dcs: Store, cluster: Cluster, planned: Failover) -> None:
             click.echo("Failed: no switchover is scheduled")
             return
         click.echo(f"Failed: member={member.name}, status_code={answer.status}, ({answer.text})")
-    _cancel_in_dcs(dcs, planned)
-
-
-def _cancel_in_dcs(target: Store, planned: Failover) -> None:
     logger.warning("Failing over to DCS")
-    click.echo(f"{timestamp()} Could not find any accessible member of cluster {target.name}")
-    if not target.dcs.manual_failover(None, None, revision=planned.revision):
+    click.echo(f"{timestamp()} Could not find any accessible member of cluster {dcs.name}")
+    if not dcs.dcs.manual_failover(None, None, revision=planned.revision):
         raise click.ClickException(
             "The scheduled switchover was not deleted, because it has changed or the DCS did not respond. Try again"
         )

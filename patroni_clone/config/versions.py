@@ -114,7 +114,7 @@ def present(section: Mapping[str, Any]) -> str:
     """
     data_dir = os.path.abspath(os.path.expanduser(str(section.get("data_dir") or "")))
     if MARK not in data_dir:
-        return _read_pg_version(data_dir)
+        return read_or_empty(os.path.join(data_dir, "PG_VERSION"))[:16].strip()
     # While an upgrade is being completed or rolled back, a note beside the old data directory marks it.
     noted = [v for v in _matching_versions(data_dir, "") if _is_upgrade_note(data_dir.replace(MARK, v) + ".upgrade")]
     if len({read_or_empty(data_dir.replace(MARK, version) + ".upgrade") for version in noted}) == 1:
@@ -186,10 +186,6 @@ def program_version(program: str, directory: str) -> int:
         return 0
     found = re.search(r"\s(\d+)(?:\.(\d+))?", answer)
     return int(found[1]) * 10000 + int(found[2] or 0) * (1 if int(found[1]) >= 10 else 100) if found else 0
-
-
-def _read_pg_version(data_dir: str) -> str:
-    return read_or_empty(os.path.join(data_dir, "PG_VERSION"))[:16].strip()
 
 
 def _matching_versions(template: str, inside: str) -> list[str]:

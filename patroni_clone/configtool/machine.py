@@ -389,15 +389,9 @@ def _existing_cluster(local: Mapping[str, Any], path: str, value: str, directory
         message = f'data dir for the cluster is not empty, but doesn\'t contain "{wal}" directory'
         yield error(path, value, message)
         return
-    program = _server_version(local)
-    if program and program != version:
+    installed = program_version(_program(local, "postgres"), _bin_dir(local))
+    if installed and format_major(installed) != version:
         message = f"data_dir directory postgresql version ({version}) doesn't match with 'postgres --version' output"
-        yield error(path, value, f"{message} ({program})")
+        yield error(path, value, f"{message} ({format_major(installed)})")
     if directory.stat().st_mode & (stat.S_IRWXO | stat.S_IWGRP):
         yield error(path, value, "has permissions that PostgreSQL refuses", f"chmod 700 {value}")
-
-
-def _server_version(local: Mapping[str, Any]) -> str | None:
-    """Return the major version of the installed `postgres`, or None if it cannot be run."""
-    version = program_version(_program(local, "postgres"), _bin_dir(local))
-    return format_major(version) if version else None

@@ -124,12 +124,6 @@ def _format_duration(seconds: float) -> str:
     return f"{seconds / 3600:.1f} simulated hours" if seconds >= 3600 else f"{seconds / 60:.1f} simulated minutes"
 
 
-def _replay(plan: Plan, seed: int) -> None:
-    """Run a failed seed again, and print the end of its timeline."""
-    again = run(replace(plan, trace=True), seed)
-    print("\n".join(again.timeline[-_SHOWN_LINES:]), flush=True)
-
-
 def _write_stories(directory: Path) -> int:
     from . import stories
 
@@ -182,7 +176,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             print(text, file=sys.stderr, flush=True)
     wall = time.monotonic() - begun
     if broken and not options.trace:
-        _replay(plan, broken[0])
+        again = run(replace(plan, trace=True), broken[0])
+        print("\n".join(again.timeline[-_SHOWN_LINES:]), flush=True)
     kind = f"{options.mode} with sites" if plan.sites else options.mode
     print(
         f"{options.seeds} seeds, {options.nodes} nodes, {kind}: {_format_duration(simulated)} in "

@@ -44,13 +44,9 @@ def logins(config: Mapping[str, Any]) -> tuple[dict[str, Credentials], list[str]
     """Return the configured logins by purpose, and warnings about secrets that are unreadable or world-readable."""
     given = {"postgresql": config["postgresql"]} if isinstance(config.get("postgresql"), Mapping) else {}
     found, complaints = resolved(given, lenient=("postgresql",))
-    return _read_credentials(found), complaints
-
-
-def _read_credentials(config: Mapping[str, Any]) -> dict[str, Credentials]:
-    given = {who: lookup(config, f"postgresql.authentication.{who}") for who in LOGINS}
-    found = {who: Credentials.read(part) for who, part in given.items() if isinstance(part, Mapping)}
-    return {who: login for who, login in found.items() if login.username}
+    sections = {who: lookup(found, f"postgresql.authentication.{who}") for who in LOGINS}
+    known = {who: Credentials.read(part) for who, part in sections.items() if isinstance(part, Mapping)}
+    return {who: login for who, login in known.items() if login.username}, complaints
 
 
 def collect(session: Session, cluster: Cluster, known: Mapping[str, Credentials], scope: str = "") -> list[MemberFacts]:

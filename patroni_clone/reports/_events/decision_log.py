@@ -46,14 +46,6 @@ def _server(obs: Observation) -> s.Reason:
     return s.Reason(Code.SERVER, f"the state of PostgreSQL is {obs.server.state}")
 
 
-def _logged(step: s.Log, _: Observation) -> s.Reason:
-    return s.Reason(Code.LOG, step.text)
-
-
-def _fatal(step: s.Fatal, _: Observation) -> s.Reason:
-    return s.Reason(Code.FATAL, step.text)
-
-
 def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
     request = obs.cluster.failover
     if request is None or request.empty:
@@ -114,8 +106,8 @@ def _because(test: Code, text: str) -> Callable[[s.Step, Observation], s.Reason]
 
 
 _SENTENCES: Mapping[type[s.Step], Callable[[Any, Observation], s.Reason | None]] = {
-    s.Log: _logged,
-    s.Fatal: _fatal,
+    s.Log: lambda step, _: s.Reason(Code.LOG, step.text),
+    s.Fatal: lambda step, _: s.Reason(Code.FATAL, step.text),
     s.ClearFailover: _requested,
     s.Begin: _begun,
     s.Demote: _demoted,

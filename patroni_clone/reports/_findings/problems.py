@@ -39,7 +39,8 @@ def all_findings(now: Situation) -> list[CheckResult]:
 def find_problems(now: Situation) -> Iterator[CheckResult]:
     """Yield the results of all checks. Causes come before their effects."""
     yield from _dcs(now)
-    yield from _primaries(now)
+    if len(now.primaries) > 1:
+        yield _SPLIT_BRAIN(members=" and ".join(now.primaries))
     yield from quotes.missing_data(now)
     yield from threats.waiting_commits(now)
     yield from checks.disk_space(list(now.facts.values()), now.cluster.leader_name)
@@ -86,11 +87,6 @@ def _dcs(now: Situation) -> Iterator[CheckResult]:
         lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
         remedy = checks.DCS_REMEDY + (_RECOVERY if lost else "")
         yield _DCS_OUTAGE(outage=now.dcs_outage, error=now.dcs_error, remedy=remedy)
-
-
-def _primaries(now: Situation) -> Iterator[CheckResult]:
-    if len(now.primaries) > 1:
-        yield _SPLIT_BRAIN(members=" and ".join(now.primaries))
 
 
 _LOOP_STOPPED = _MEMBERS.error(

@@ -23,16 +23,13 @@ _COMPARISONS = (Code.POSITION, Code.TIMELINE, Code.PRIORITY, Code.ABLE, Code.SIT
 """The tests that concern another member."""
 
 
-def _answers(facts: Facts, members: tuple[str, ...], *, failed: str | None) -> dict[str, PeerAnswer]:
+def _answers(facts: Facts, *, failed: str | None) -> dict[str, PeerAnswer]:
     """Return an answer for every member, so that the rules need not ask. `failed` is assumed to be down."""
+    members = (*facts.cluster.by_name, *(facts.cluster.failsafe or {}))
     known = {n: facts.answers.get(n) or PeerAnswer(n, "no answer") for n in members}
     if failed is not None:
         known[failed] = PeerAnswer(failed, "assumed to be down")
     return known
-
-
-def _names(facts: Facts) -> tuple[str, ...]:
-    return (*facts.cluster.by_name, *(facts.cluster.failsafe or {}))
 
 
 def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Cluster, failed: str | None) -> Observation:
@@ -54,7 +51,7 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
     # While paused, the election asks the former primary's server. A leader whose daemon responds will have stopped it.
     stops = failed is not None and facts.request is not None and not facts.answer_of(failed).error
     answers = Answers(
-        peers=_answers(facts, _names(facts), failed=failed),
+        peers=_answers(facts, failed=failed),
         history=timeline_ends(cluster),
         divergence=DivergenceFacts(None, None) if stops else None,
     )

@@ -219,7 +219,7 @@ def examine(
         remedy = "Give -c a member's own configuration file, which has the logins in postgresql.authentication"
         yield hint("servers", "they were not checked, because the configuration has no superuser login", remedy)
         return
-    rewinds = _uses_pg_rewind(config, settings)
+    rewinds = any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
     asked = {m.name: m for m in facts if m.server is not None}
     if any(int(m.server.settings.get("server_version_num") or 110000) < 110000 for m in asked.values() if m.server):
         known = {who: login for who, login in known.items() if who != "rewind"}  # pg_rewind 10 needs the superuser.
@@ -266,10 +266,6 @@ def connections(name: str, server: ServerFacts, *, primary: bool = True) -> Iter
             yield FAILURES[Need.CONNECTIONS](name, remedy=_CONNECTIONS_REMEDY)
         elif used >= limit * _BUSY_FRACTION:
             yield _FEW_CONNECTIONS(name, used=used, limit=limit)
-
-
-def _uses_pg_rewind(config: Mapping[str, Any], settings: Dynamic) -> bool:
-    return any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
 
 
 # ---------------------------------------------------------------- logins and pg_hba
