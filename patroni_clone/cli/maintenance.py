@@ -285,6 +285,7 @@ def _progress(status: MemberStatus) -> str:
 def flush_restart(
     session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool
 ) -> None:
+    """Cancel the scheduled restarts of the members."""
     dcs = session.store(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
     confirm_members("flush", chosen, force)
@@ -331,9 +332,13 @@ def _cancel_switchover(dcs: Store, cluster: Cluster, planned: Failover) -> None:
             click.echo("Failed: no switchover is scheduled")
             return
         click.echo(f"Failed: member={member.name}, status_code={answer.status}, ({answer.text})")
+    _cancel_in_dcs(dcs, planned)
+
+
+def _cancel_in_dcs(target: Store, planned: Failover) -> None:
     logger.warning("Failing over to DCS")
-    click.echo(f"{timestamp()} Could not find any accessible member of cluster {dcs.name}")
-    if not dcs.dcs.manual_failover(None, None, revision=planned.revision):
+    click.echo(f"{timestamp()} Could not find any accessible member of cluster {target.name}")
+    if not target.dcs.manual_failover(None, None, revision=planned.revision):
         raise click.ClickException(
             "The scheduled switchover was not deleted, because it has changed or the DCS did not respond. Try again"
         )

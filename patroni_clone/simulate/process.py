@@ -96,8 +96,8 @@ class SimProcess:
         """The checkpointer does not reload the configuration until `mend`."""
         self._unread = False  # synchronous_standby_names has become non-empty meanwhile
         self.replay_stuck = False
-        self.replay_held_at = 0  # if set, the replay of a streaming standby does not pass this LSN
         """After a start, the standby does not reach the end of its own WAL until `mend` is called."""
+        self.replay_held_at = 0  # if set, the replay of a streaming standby does not pass this LSN
         self.redo_seconds = 0.0
         """The additional seconds that crash recovery of a primary takes."""
         self.orphan = False

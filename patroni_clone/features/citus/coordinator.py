@@ -91,7 +91,7 @@ class Coordinator:
         cooldown = timing.retry_timeout if event.cooldown is None else event.cooldown
         request = _Request(event, timeout, cooldown, Deadline(timeout))
         # The check comes first, because an event of a former leader must not displace that of the current one.
-        if self._context.state.parts.dcs.read_group(event.group).leader_name != event.leader:
+        if self._read_group(event.group).leader_name != event.leader:
             logger.info("Ignoring %s of %r, which is not the leader of group %d", event.type, event.leader, event.group)
             return
         with self._lock:
@@ -145,6 +145,10 @@ class Coordinator:
         self._hold = None
         self._table.roll_back()
 
+    def _read_group(self, group: int) -> Cluster:
+        """Raises DcsError."""
+        return self._context.state.parts.dcs.read_group(group)
+
     def _read_groups(self) -> dict[int, Cluster]:
         """Return all groups, or none if the DCS is unreachable."""
         try:
@@ -185,7 +189,7 @@ class Coordinator:
 
     def _act_on(self, request: _Request) -> None:
         event, hold = request.event, self._hold
-        leader = self._context.state.parts.dcs.read_group(event.group).leader_member
+        leader = self._read_group(event.group).leader_member
         address = rules.address_of(leader)
         if leader is None or leader.name != event.leader or address is None:
             return

@@ -75,7 +75,7 @@ class Upgrader(port.Upgrader):
         self._runtime, self._section_for, self._switch, self._own_slot = runtime, section_for, switch, own_slot
         self._hold_wal = hold_wal
         self._no_space = False
-        """True if there is no disk space to keep those data."""
+        """True if there is no disk space to keep the old data for a rollback."""
         self._one_at_a_time = threading.Lock()
         self._begun: tuple[Conversion, Target, Examination, Sequence[str]] | None = None
         self._base: Mapping[str, str] = {}
