@@ -6,6 +6,7 @@ Both have the original's notes, but only the member still has the original's RES
 from __future__ import annotations
 
 import logging
+import os
 
 from ..postgresql.directory import note_names
 from ..postgresql.directory.sidecar_notes import Note
@@ -19,7 +20,9 @@ class LastScope:
     def __init__(self, data_dir: str, api_url: str) -> None:
         self._saved = data_dir, Note(data_dir, note_names.SCOPE).read() or ""
         address, _, scope = self._saved[1].partition("\n")
-        self.at_start = scope if address == api_url else ""
+        # The note outlives the data directory. A base backup, which may have replaced it, lacks this file.
+        has_run = os.path.exists(os.path.join(data_dir, "postmaster.opts"))
+        self.at_start = scope if address == api_url and has_run else ""
         """The scope in which a daemon with this address last used the data, or an empty string."""
 
     def save(self, data_dir: str, api_url: str, scope: str) -> None:

@@ -183,7 +183,8 @@ def _election(now: Situation, cluster: str) -> Wait | None:
         return Wait(
             vetoes[Code.LOCK],
             f"Correct the DCS section, the namespace and the scope of {best.name}, and restart its daemon. If that "
-            "primary is permanently down, only restart the daemon.",
+            "primary is permanently down, only restart the daemon. To split this member off as a new cluster, stop the "
+            "daemon, remove <data_dir>.members, and start it again.",
         )
     if best.name in (now.cluster.failsafe or ()):  # The consent that a listed member may have given expires.
         vetoes = {code: text for code, text in vetoes.items() if code != Code.FAILSAFE}

@@ -18,6 +18,7 @@ from ...domain.model import PeerAnswer
 from ..memory import election_memory
 from ..model import Observation
 from ..reason_codes import Code
+from ..remote_cluster import remote
 from ..steps import Acquire, AskUnlistedPeers, Decision, DeclineLock, Reason, ask
 
 
@@ -45,7 +46,8 @@ def last_finding(obs: Observation) -> tuple[Reason, ...]:
 
 
 def _applies(obs: Observation) -> bool:
-    return obs.memory.election.last_led_view is None and not obs.pause
+    """A standby leader accepts no writes, so it cannot become a second primary."""
+    return obs.memory.election.last_led_view is None and not (obs.pause or remote.configured(obs))
 
 
 def _reason(primary: str) -> Reason:

@@ -146,6 +146,11 @@ def test_a_known_member_that_the_dcs_does_not_list_is_asked_before_the_lock_is_t
     assert not steps(unlisted_primary.apply_veto(answered(obs, unlisted=peers(primary)), decision), Acquire)
 
 
+def test_a_standby_leader_is_elected_beside_an_unlisted_primary() -> None:
+    obs = unlocked(memory={"unlisted_primary": "n9"}, dynamic={"standby_cluster": {"host": "n9"}})
+    assert steps(unlisted_primary.apply_veto(obs, Decision((Acquire(),))), Acquire)
+
+
 def test_a_daemon_that_has_seen_a_leader_does_not_look_for_an_unlisted_one() -> None:
     obs, decision = unlocked(memory={"unlisted_primary": "n9"}), Decision((Acquire(),))
     assert not steps(unlisted_primary.apply_veto(obs, decision), Acquire)
