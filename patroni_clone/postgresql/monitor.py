@@ -116,6 +116,7 @@ class Monitor:
         self._at_end = _Position()  # the WAL has no complete record after it
         self._replayed = _Position()  # from the last observation
         self._latest_timeline = _Timeline()  # the latest of which the server has had WAL
+        self._unidentified = 0  # the postmaster for which IDENTIFY_SYSTEM has last failed
         self._control: _ControlFile | None = None
         self._identifier = _Identifier()
         self._directory = _Directory(DataDir.UNREADABLE, "its disk has not responded yet")
@@ -481,10 +482,11 @@ class Monitor:
         if snapshot.timeline or not snapshot.in_recovery:
             self._latest_timeline = _Timeline(self._pid(), snapshot.timeline)
             return snapshot
-        identified = self._with_own_timeline(snapshot, deadline)  # `live_status` reuses the result.
-        if snapshot.role is Role.STANDBY_LEADER and snapshot.control_timeline:
-            return replace(snapshot, timeline=snapshot.control_timeline)
-        return identified
+        if snapshot.role is not Role.STANDBY_LEADER or not snapshot.control_timeline:
+            return self._with_own_timeline(snapshot, deadline)
+        if self._unidentified != self._pid():  # Each refused login would appear in the server's log.
+            self._with_own_timeline(snapshot, deadline)  # `live_status` reuses the result.
+        return replace(snapshot, timeline=snapshot.control_timeline)
 
     def _with_own_timeline(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
         """Add the timeline that the standby itself reports, and remember it."""
@@ -503,6 +505,7 @@ class Monitor:
                 last = self._identified = _Identified(here, snapshot.control_timeline, int(rows[0][1]))
             except (QueryError, ValueError, IndexError) as error:
                 logger.debug("IDENTIFY_SYSTEM on the local server: %s", error)
+                self._unidentified = self._pid()
                 return replace(snapshot, timeline=max(snapshot.control_timeline, self._known_timeline()))
         timeline = max(last.timeline, self._known_timeline())
         self._latest_timeline = _Timeline(self._pid(), timeline)

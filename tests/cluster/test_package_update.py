@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres import member_config, primary
+from patroni_clone.domain.model import ServerSnapshot
+from patroni_clone.postgresql.health._libraries import LibraryCheck
+from patroni_clone.postgresql.server.installed import InstalledVersion
+from tests.support.postgres import eventually, member_config, primary
 from tests.support.rules import mentions
 from tests.support.setup_cluster import setup_cluster
 from tests.support.versions import BINARIES
@@ -85,6 +88,29 @@ def test_a_standby_that_cannot_load_its_wal_receiver_is_reported_and_restarted_o
         assert [old == new for old, new in zip(before, starts(), strict=True)] == [True] + [False] * len(standbys)
         assert writer.missing(leader.pg_port) == []
         assert not any("Waiting for primary to release us" in member.log_text() for member in standbys)
+
+
+def test_a_standby_that_receives_no_wal_tries_the_libraries_of_a_harmless_update_once(tmp_path: Path) -> None:
+    with primary(member_config(tmp_path, "db1")) as member:
+        log = Path(member.settings.data_dir, "loads", "postgresql.log")
+        settings = {
+            "logging_collector": "on",
+            "log_directory": "loads",
+            "log_filename": log.name,
+            "log_statement": "all",
+        }
+        for name, value in settings.items():
+            member.query(f"ALTER SYSTEM SET {name} = '{value}'")
+        member.server.restart()
+        installed = InstalledVersion(lambda: member.settings.program("postgres"))
+        seen = ServerSnapshot(in_recovery=True, server_version=installed.now() - 1, installed_version=installed.now())
+        check = LibraryCheck(member.server.runtime, installed, lambda: None)
+        for _ in range(3):
+            assert check.unloadable(seen) == ()
+            eventually(lambda: not check._busy)
+        member.query("SELECT 'the end'")
+        eventually(lambda: "the end" in log.read_text())
+        assert log.read_text().count("LOAD '$libdir/plpgsql'") == 1
 
 
 def test_new_synchronous_standbys_are_made_to_reply_without_plpgsql(tmp_path: Path) -> None:

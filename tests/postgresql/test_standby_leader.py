@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import filecmp
+import logging
 from pathlib import Path
 
 import pytest
@@ -87,6 +88,25 @@ def test_a_standby_leader_that_has_received_no_wal_reports_its_timeline(tmp_path
             seen = member.server.observe()
             assert (seen.role, seen.received_timeline) == (Role.STANDBY_LEADER, 0)
             assert member.server.live_status().timeline == 1
+        finally:
+            member.end()
+
+
+@pytest.mark.ci
+def test_a_standby_leader_does_not_repeat_a_refused_login_for_its_timeline(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with primary(member_config(tmp_path), NO_SLOTS) as source:
+        config = member_config(tmp_path, "n2")
+        config["postgresql"]["pg_hba"] = ["local all all trust", "host all all all trust"]
+        member, remote = Member.of(config, NO_SLOTS), replace(source.upstream, remote=True)
+        try:
+            assert member.server.clone(remote)
+            assert source.server.stop(StopMode.FAST)
+            with caplog.at_level(logging.DEBUG):
+                assert member.server.follow(remote, Role.STANDBY_LEADER) is StartResult.UP
+                assert [member.server.observe().timeline for _ in range(3)] == [1, 1, 1]
+            assert caplog.text.count("IDENTIFY_SYSTEM on the local server") == 1
         finally:
             member.end()
 

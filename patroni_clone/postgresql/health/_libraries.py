@@ -37,7 +37,7 @@ class LibraryCheck:
         A standby that receives nothing looks for an update in every cycle, because commits may be waiting for it."""
         versions, found = self._result
         known = versions == (seen.server_version, seen.installed_version)
-        urgent = seen.in_recovery and not seen.receiving and not (known and found)
+        urgent = seen.in_recovery and not seen.receiving and not known
         due = seen.outdated and (not known or time.monotonic() >= self._ended + SELDOM_SECONDS)
         if (urgent or due) and seen.in_recovery is not None and not self._busy:
             self._busy = True
