@@ -36,7 +36,13 @@ class Outage(Struct, frozen=True):
 
 
 def expected(
-    cluster: Cluster, dynamic: Dynamic, wall: datetime, recovery_seconds: float | None, dcs_seconds: int = 0
+    cluster: Cluster,
+    dynamic: Dynamic,
+    wall: datetime,
+    recovery_seconds: float | None,
+    dcs_seconds: int = 0,
+    *,
+    pre_promote: bool = False,
 ) -> tuple[Outage, ...]:
     """Return the outages, provided that a standby can be promoted. A standby cluster has no writes to interrupt.
 
@@ -50,10 +56,12 @@ def expected(
         seconds += GIVE_UP_SECONDS
     longest, cause = seconds + _QUERY_SECONDS + dcs_seconds, " with an election in the DCS" if dcs_seconds else ""
     machine = Outage("machine", longest, f"if the primary's machine fails: about {seconds} s, up to {longest} s{cause}")
-    crash = _crash(dynamic, recovery_seconds)
-    keeps_slots = not dynamic.unable_may_lose and bool(slot_copies.before_promotion(cluster, dynamic, None, None))
+    crash = _crash(dynamic, recovery_seconds, pre_promote)
+    obstacle = "pre_promote is set" if pre_promote else ""
+    if slot_copies.before_promotion(cluster, dynamic, None, None):
+        obstacle = "a failover could lose a replication slot"
     changes = leader_changes.count(cluster, dynamic, wall)
-    return machine, crash, *_cannot_write(dynamic, changes, synchronous, keeps_slots)
+    return machine, crash, *_cannot_write(dynamic, changes, synchronous, obstacle)
 
 
 def after_wait_for_healthier(outage: Outage, ttl: int) -> Outage:
@@ -70,10 +78,10 @@ def _awaits_former_primary(cluster: Cluster, dynamic: Dynamic) -> bool:
     return takes_place and bool(sync.voters) and not sync.quorum and not dynamic.timing.short
 
 
-def _crash(dynamic: Dynamic, estimate: float | None) -> Outage:
+def _crash(dynamic: Dynamic, estimate: float | None, pre_promote: bool) -> Outage:
     seconds = None if estimate is None else ceil(estimate) + _START_SECONDS
     recovery = "an unknown time" if seconds is None else f"currently about {seconds} s"
-    limit, fast = dynamic.crash_failover_after, _CRASH_FAILOVER_SECONDS
+    limit, fast = None if pre_promote else dynamic.crash_failover_after, _CRASH_FAILOVER_SECONDS
     if not dynamic.primary_start_timeout:
         seconds, text = fast, f"up to {fast} s, because primary_start_timeout is 0"
     elif limit is None or dynamic.unable_mode == "off" or (estimate is not None and estimate * 1000 <= limit):
@@ -87,20 +95,20 @@ def _crash(dynamic: Dynamic, estimate: float | None) -> Outage:
     return Outage("crash", seconds, f"if PostgreSQL crashes: {text}")
 
 
-def _cannot_write(dynamic: Dynamic, changes: int, synchronous: bool, keeps_slots: bool) -> list[Outage]:
+def _cannot_write(dynamic: Dynamic, changes: int, synchronous: bool, obstacle: str) -> list[Outage]:
     timeout = leader_changes.doubled_timeout(dynamic, changes)
     interval = Watch(True, timeout, often=assessment.probes_often(dynamic)).leader_interval
     noticed = max(2 * dynamic.timing.loop_wait, min(interval, 3))  # Two cycles show that no WAL is flushed.
     hand_over = _STOP_SECONDS + _START_SECONDS
     all_wal = "" if synchronous else ", provided that a standby has received all WAL"
     doubled = f" (longer than usual because of {changes} leader change{'s' * (changes > 1)} in the past hour)"
-    hang, slots = timeout, ""
-    if keeps_slots and dynamic.primary_start_timeout > timeout:
-        hang, slots = dynamic.primary_start_timeout, " because a failover could lose a replication slot"
+    hang, reason = timeout, ""
+    if obstacle and not dynamic.unable_may_lose and dynamic.primary_start_timeout > timeout:
+        hang, reason = dynamic.primary_start_timeout, f" because {obstacle}"
     rows = (
         ("full_disk", "its disk is full", 1 + min(timeout / 2, dynamic.unable_after) + hand_over, ""),
         ("broken_disk", "its disk is broken", interval + timeout / 2 + hand_over, all_wal),
-        ("hang", "its disk or server hangs", noticed + hang + _FROZEN_SECONDS + hand_over, slots + all_wal),
+        ("hang", "its disk or server hangs", noticed + hang + _FROZEN_SECONDS + hand_over, reason + all_wal),
     )
     if dynamic.unable_mode != "on":
         text = f"until it is repaired, because unable_primary.mode is {dynamic.unable_mode}"

@@ -8,7 +8,7 @@ from ...domain.cluster import Cluster, ClusterConfig, Failover, Member
 from ...domain.demotion import SWAP_ID_KEY, YIELDS_KEY, YIELDS_TO_KEY
 from ...domain.diagnosis import MemberFacts
 from ...domain.dynamic import Dynamic
-from ...domain.inspection import DcsServer, Inspection
+from ...domain.inspection import DcsServer, Inspection, Need
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_size, is_true
 from ...rules.reason_codes import Code
@@ -152,8 +152,10 @@ def _of_election(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
         return Guarantees(0, seconds, ("no commit is lost, because the primary cluster has all of them", *timing[:1]))
     if dynamic.crash_failover_after is not None:
         timing = timing[:1]  # The second case applies only if the leader's daemon awaits every recovery.
+    own = (each.inspection for each in facts.members if each.name == facts.cluster.leader_name)
+    script = any(probe.need == Need.PRE_PROMOTE for each in own for probe in each.probes)
     expected = (
-        outages.expected(facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds=dcs_seconds)
+        outages.expected(facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds, pre_promote=script)
         if leader and running
         else ()
     )

@@ -106,6 +106,8 @@ OBSTACLES: Sequence[tuple[set[str], Callable[[Observation], object], str]] = (
         "this member has the tag {[0]}, so commits might not resume after its step-down"),
     ({_CRASHED, _UNREACHABLE, _CRASH_LOOP}, lambda obs: obs.options.has_pre_promote,
         "pre_promote is set, and that script might refuse, take longer than the fault lasts, or fence this member"),
+    ({_FENCE}, lambda obs: obs.options.has_pre_promote and _hung_server_may_recover(obs),
+        "pre_promote is set, and that script might refuse or take longer than the hang lasts"),
     ({_CRASHED}, lambda obs: obs.dynamic.unable_mode == "off",
         "unable_primary.mode is off, so repeated crashes would not be noticed"),
     ({_CRASHED}, _others_crash, "the other servers have crashed repeatedly, too"),

@@ -108,6 +108,13 @@ def test_status_advises_a_failover_if_no_member_reaches_the_primary(cut_off: tup
     assert found.advice.endswith(command)
 
 
+@pytest.mark.parametrize(("member", "waits"), [("db1", True), ("db2", False)])
+def test_the_forecast_allows_for_the_script_of_the_primary(member: str, waits: bool) -> None:
+    probe = member, ProbeResult(Need.PRE_PROMOTE).skip("only a promotion may run the script", permanent=True)
+    _, crash, *_, hang = forecast(strict(crash_failover_after=1500), probe).guarantees.outages
+    assert ("pre_promote" in hang.text, hang.seconds > 300, "if a standby" not in crash.text) == (waits,) * 3
+
+
 def test_status_names_the_missing_commits_before_it_advises_reinit() -> None:
     cluster = with_key(strict(), "db2", diverged=True, keeps_commits=True)
     found = report(cluster, measured={"commit_wait": CommitWait(60.0)}, db2={"state": "stopped", "role": "replica"})

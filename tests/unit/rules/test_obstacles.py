@@ -124,7 +124,9 @@ ROWS = {
     "nofailover": ([having(tags=Tags({"nofailover": True}))], {"crashed", "unreachable"}),
     "nosync": ([having(tags=Tags({"nosync": True}))], {"unreachable"}),
     "nostream": ([having(tags=Tags({"nostream": True}))], {"unreachable"}),
-    "pre_promote": ([with_pre_promote], {"crashed", "unreachable", *LOOPS}),
+    "pre_promote": ([with_pre_promote], {"crashed", "unreachable", "hung", *LOOPS}),
+    "a script, after the timeout": (
+        [with_pre_promote, configured(primary_start_timeout=30)], {"crashed", "unreachable", *LOOPS}),
     "no probes": ([configured(unable_primary={"mode": "off"})], set(CASES)),
     "others crash": ([n3_publishes(crashes=[NOON.timestamp()] * 4)], {"crashed"}),
     "one possible voter": ([server_with(archiving=True), n3_publishes(tags={"nosync": True})], {"crashed", *LOOPS}),
