@@ -52,6 +52,8 @@ class KeptDirectory(Struct, frozen=True):
         if self.expires is not None:
             expiry = time.strftime("expires on %Y-%m-%d", time.gmtime(min(self.expires, _LATEST_TIME)))
         space = "is deleted if disk space is short" if self.expendable else "is never deleted to free disk space"
+        if self.path.endswith(".unarchived"):
+            space = "is deleted if a clone needs its disk space"
         size = format_size(self.size)
         return f"{member} keeps {self.path} ({size}), because {self.reason}. It {expiry}, and {space}."
 

@@ -179,6 +179,8 @@ def _stop_standby(state: LoopState, mode: StopMode) -> bool:
 def _reclone(procedure: Reclone, state: LoopState, task: CriticalTask) -> bool:
     if not _stop_standby(state, StopMode.IMMEDIATE) or task.cancelled:
         return False
+    if state.memory.divergence.rewind is rewind_memory.Rewind.NEED:  # Foreign WAL must never reach the archive.
+        state.parts.server.archive_complete_segments(only_save=True)
     if not make_room(state, procedure.source, None, cause="it has diverged from the leader"):
         return task.cancelled
     state.apply(rewind_memory.RESET)

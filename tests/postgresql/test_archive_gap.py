@@ -96,8 +96,11 @@ def test_no_lost_timeline_is_archived_before_the_one_that_followed(leader: PgSet
     assert not list((Path(leader.data_dir).parent / "archive").iterdir())
 
 
-def test_a_leader_does_not_archive_again_what_its_successor_has_archived_for_it(leader: PgSettings) -> None:
+@pytest.mark.parametrize("mode", ["on", "always"])
+def test_a_leader_does_not_archive_again_what_the_archive_has(leader: PgSettings, mode: str) -> None:
     """It leads once more. The command refuses what is there, and all later files would wait behind."""
+    with open(Path(leader.data_dir, "postgresql.conf"), "a") as file:
+        file.write(f"archive_mode = {mode}\n")
     status = Path(leader.data_dir, "pg_wal", "archive_status")
     names = [f"{1:08X}{number:016X}" for number in (5, 6)]
     for name in names:

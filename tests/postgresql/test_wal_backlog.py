@@ -332,6 +332,21 @@ def test_no_gap_is_reported_for_wal_that_is_archived_before_the_standby_removes_
         assert note.exists() is earlier_gap
 
 
+def test_the_gap_stays_reported_if_the_standby_removes_the_wal_during_an_upload(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archive, "_SPARE_BYTES", 1 << 60)
+    with archiving_primary(tmp_path) as member:
+        write_segments(member, 2)
+        assert member.server.stop(StopMode.IMMEDIATE)
+        member.server.archive_complete_segments(only_save=True)
+        names = archive._ready_segments(member.settings.wal_dir)
+        for name in names:  # A restartpoint does this.
+            os.unlink(f"{member.settings.wal_dir}/{name}")
+        archive._mark_archived(member.settings, names[0])
+        assert Path(f"{member.settings.data_dir}.archive-gap").exists()
+
+
 @pytest.mark.parametrize(
     ("needs_space", "keep", "deleted"), [(True, "", True), (False, "", False), (True, "it has more commits", False)]
 )

@@ -27,6 +27,7 @@ from patroni_clone.features.backup.restore.requests import CancelRestore, Commit
 from patroni_clone.features.backup.restore.steps import CommitData, PrepareData, RejoinAfterRestore
 from patroni_clone.features.rebuild._procedure import rebuild
 from patroni_clone.postgresql._streaming import Segment
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.steps import Clone, Reclone, ReinitializeFromMember, ReinitializeFromRemote, RewindFrom
 from patroni_clone.simulate import restores
 from patroni_clone.simulate.machine import SimNode
@@ -165,6 +166,16 @@ def test_cancelled_work_changes_no_data() -> None:
     for procedure in (Reclone(source), RewindFrom(source), ReinitializeFromRemote(source, False)):
         carry_out(standby, procedure, cancelled_task())
     assert removals == []
+
+
+@pytest.mark.parametrize(("found", "saved"), [(Rewind.NEED, 1), (Rewind.FOREIGN, 0)])
+def test_a_clone_first_saves_the_unarchived_wal_unless_that_is_foreign(found: Rewind, saved: int) -> None:
+    _, leader, standby = pair()
+    occupy(standby)
+    state, calls = standby.loop._state, record_calls(standby.server, "archive_complete_segments")
+    state.memory = state.memory.updated({"rewind": found})
+    carry_out(standby, Reclone(upstream(leader)))
+    assert len(calls) == saved
 
 
 def test_no_server_starts_after_a_failed_clone(faults: Patch) -> None:

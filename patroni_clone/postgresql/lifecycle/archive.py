@@ -111,7 +111,9 @@ def _mark_archived(settings: PgSettings, name: str) -> None:
     status = os.path.join(settings.wal_dir, "archive_status", name)
     with contextlib.suppress(FileNotFoundError):  # The archiver was faster.
         os.rename(f"{status}.ready", f"{status}.done")
-    if (note := Note(settings.data_dir, ARCHIVE_GAP)).read() == name:
+    note = Note(settings.data_dir, ARCHIVE_GAP)
+    # A restartpoint that has removed this file meanwhile may have removed the following ones too.
+    if note.read() == name and os.path.exists(os.path.join(settings.wal_dir, name)):
         rest = _ready_segments(settings.wal_dir)
         note.write(min(rest)) if rest else note.remove()
 

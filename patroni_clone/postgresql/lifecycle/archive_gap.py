@@ -99,8 +99,10 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
     """
     directory, checkable = settings.wal_dir, archive.has_restore_command(settings)
     newest = newest_segment(directory)
-    skipped = reserved_before(directory, newest)
-    if not (checkable or skipped) or value_after_restart(settings, "archive_mode") != "on":
+    skipped, mode = reserved_before(directory, newest), value_after_restart(settings, "archive_mode")
+    if mode == "always":  # There is no gap, but a power failure may have lost the status of an archived file.
+        archive.mark_already_archived(settings, commands, newest, go_on)
+    if not (checkable or skipped) or mode != "on":
         return []
     own = file_name(newest)
     # The current history goes first. A standby that found only the history of a lost timeline would not start.

@@ -52,7 +52,7 @@ def has_unfinished_backup(data_dir: str, major: int) -> bool:
 def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     """Bring a crashed server to a clean shutdown state. Return False, and log why, if that fails or is not allowed.
 
-    This archives nothing, because the cluster may have no primary meanwhile. A promotion or a rewind does that later.
+    This archives nothing, because the cluster may have no primary meanwhile. The member does that when it rejoins.
     """
     major = major_version(settings.data_dir)
     if not major:

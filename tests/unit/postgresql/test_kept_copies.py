@@ -141,16 +141,17 @@ def test_reinit_is_refused_if_protected_data_are_a_mount_point(disk: Disk, monke
 
 def test_every_kept_directory_is_listed_with_its_size_reason_and_expiry(disk: Disk) -> None:
     disk.keep(PROTECTED)
-    for suffix in (".replaced", ".before-recovery-1", ".of-the-operator"):
+    for suffix in (".replaced", ".before-recovery-1", ".unarchived", ".of-the-operator"):
         shutil.copytree(disk.data, f"{disk.data}{suffix}")
     Note(str(disk.data), "before").write(f"{disk.data}.replaced")
     listed = KeptListing().read(disk.settings())
     assert all(each.size >= SIZE for each in listed)
-    copy, rollback, recovered = (each.describe("n1") for each in listed)
+    copy, rollback, recovered, unarchived = (each.describe("n1") for each in listed)
     assert f"because {WHY}. It expires on" in copy
     assert "never deleted to free disk space" in copy
     assert "is deleted if disk space is short" in rollback
     assert "does not expire" in recovered
+    assert "is deleted if a clone needs its disk space" in unarchived
 
 
 def test_an_empty_directory_is_not_listed_as_kept_wal(disk: Disk) -> None:
