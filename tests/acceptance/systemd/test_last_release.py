@@ -28,6 +28,7 @@ _KEPT = "find /var/lib/postgresql/batman -path '*.kept-*' -type f | sort | xargs
 """A major upgrade moves the kept directories, so the paths omit the version's directory."""
 _LOGIN = "dbname=shop user=shop password=robin sslmode=verify-full sslrootcert=/share/ca.pem"
 _SERVERS = "pgrep --oldest -x postgres; pgrep -x etcd; pgrep pgbouncer"
+_UNARCHIVED_SEGMENTS = 14
 _LONGEST_PAUSE = 5.0
 """The seconds that may pass between two commits on a busy host. A failover would take longer."""
 
@@ -146,6 +147,38 @@ def upgrade_standby(cluster: Cluster, name: str, left: int) -> None:
     assert len(re.findall(rf"db\d: .*{re.escape(RELEASE)}", versions)) == len(cluster.members) - left
 
 
+def upgrade_with_moved_wal(cluster: Cluster, name: str, successor: str) -> None:
+    """Let release 1.8.0 move unarchived WAL aside on a full disk. After the upgrade, that WAL must be archived."""
+    machine, saved = cluster.members[name], f"{cluster.data_dir}.unarchived"
+
+    def missing(segments: list[str]) -> list[str]:
+        listing = cluster.members[successor].run("find /backup/archive -type f")
+        return [segment for segment in segments if f"/{segment}-" not in listing]
+
+    make_primary(cluster, name)
+    machine.run("mv /usr/bin/pgbackrest /root; ln -s /bin/false /usr/bin/pgbackrest")
+    for _ in range(_UNARCHIVED_SEGMENTS):
+        cluster.sql(machine, "CHECKPOINT; SELECT pg_switch_wal()")
+        for standby in cluster.members.values():
+            cluster.sql(standby, "CHECKPOINT")  # Otherwise the successor could archive these segments itself.
+    machine.run(f"rm -rf {cluster.data_dir}/pg_wal/pgsql_tmp.upgrade")  # The daemon would free this space itself.
+    machine.run("fallocate --length $(($(df --output=avail -B1 /var | tail -n 1) - (100 << 20))) /var/filler")
+    cluster.run(f"patronictl switchover --candidate {successor} --force")
+    machine.wait_for("journalctl -u patroni | grep 'unarchived WAL segments .* were moved'", 60)
+    machine.run("rm /var/filler")
+    moved = machine.run(f"ls {saved} | grep -v '[.]'").split()
+
+    machine.run(f"apt-get install -y {PACKAGE}; sync --file-system /", 900)
+    with undisturbed_application(cluster):
+        machine.run("systemctl restart patroni")
+        cluster.wait_for(f"patronictl version batman --release | grep '{name}: .*{RELEASE}'")
+        cluster.note(f"The archive lacks {len(missing(moved))} of the {len(moved)} segments that were moved.")
+        assert missing(moved)
+        machine.run("mv /root/pgbackrest /usr/bin")
+        wait_until(lambda: not missing(moved), 180, "the moved WAL in the archive", interval=1)
+        machine.wait_for(f'[ -z "$(ls -A {saved} 2>/dev/null)" ]')
+
+
 def make_primary(cluster: Cluster, name: str) -> None:
     assert_healthy(cluster)
     if cluster.primary() != name:
@@ -260,8 +293,11 @@ def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_
             survive_crash(cluster)
             make_primary(cluster, primary)
             assert_fails_over(cluster)
-        make_primary(cluster, keeper)
-        upgrade_standby(cluster, second, 1)
+        if release == "1.8.0":
+            upgrade_with_moved_wal(cluster, second, keeper)
+        else:
+            make_primary(cluster, keeper)
+            upgrade_standby(cluster, second, 1)
         upgrade_standby(cluster, last, 0)
 
         if release == "1.6.0":
