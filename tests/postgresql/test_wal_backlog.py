@@ -332,6 +332,21 @@ def test_no_gap_is_reported_for_wal_that_is_archived_before_the_standby_removes_
         assert note.exists() is earlier_gap
 
 
+@pytest.mark.parametrize("hangs", [True, False])
+def test_a_former_primary_with_free_space_saves_its_wal_only_if_the_archiver_has_hung(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hangs: bool
+) -> None:
+    """A command that fails does not hold up the shutdown, so a copy would be the only delay of the rejoin."""
+    monkeypatch.setattr(_wal_backlog, "_FULL_SEGMENTS", 0)
+    archiving = {"archive_mode": "on", "archive_command": "sleep 60" if hangs else "false"}
+    with primary(member_config(tmp_path, parameters=archiving), DYNAMIC) as member:
+        member.query("CREATE TABLE t (n int)")
+        [name] = write_segments(member, 1)
+        assert member.set_limits(stalled_shutdown=0.5 if hangs else 60).server.stop(StopMode.FAST)
+        assert member.server.follow(NO_SERVER, Role.REPLICA) is StartResult.UP
+        assert Path(f"{member.settings.data_dir}.unarchived", name).exists() is hangs
+
+
 def test_the_gap_stays_reported_if_the_standby_removes_the_wal_during_an_upload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

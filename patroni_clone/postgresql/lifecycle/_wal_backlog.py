@@ -48,12 +48,12 @@ def _disk_is_full(settings: PgSettings) -> bool:
     return False
 
 
-def keep_before_following(settings: PgSettings, *, may_copy: bool) -> None:
-    """Save the unarchived WAL that fills a former primary's disk, because its first restartpoint would remove it.
+def keep_before_following(settings: PgSettings, *, may_copy: bool, hung: bool = False) -> None:
+    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver has `hung` during the shutdown.
 
-    Copies take too long for the HA loop, which must not set `may_copy`."""
+    The first restartpoint would remove it. Copies take too long for the HA loop, which must not set `may_copy`."""
     unsaved = saved.unsaved(settings)
-    if unsaved and _disk_is_full(settings) and value_after_restart(settings, "archive_mode") == "on":
+    if unsaved and (hung or _disk_is_full(settings)) and value_after_restart(settings, "archive_mode") == "on":
         if may_copy:
             saved.save_unarchived(settings)
         elif archive._has_archive(settings):

@@ -251,7 +251,7 @@ class Stopping:
                 )
                 with contextlib.suppress(psutil.Error):
                     archiver.process.terminate()
-                self.impatient = 1
+                self.impatient, self.runtime.archiver_terminated = 1, True
                 self._interrupt_archiving()
         return True
 

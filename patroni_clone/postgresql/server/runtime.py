@@ -90,6 +90,8 @@ class ServerRuntime:
         # -- owned by `facade`
         self.settings = settings
         self.waiver = Waiver.NONE
+        # -- set by `lifecycle.stop`, and reset by `follow`
+        self.archiver_terminated = False
         # -- owned by `provisioning`; `monitor` also fills it in if the volume is mounted late
         self.unfinished: Unfinished | None = None
         # -- owned by `copies.bootstrap`
