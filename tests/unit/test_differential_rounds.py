@@ -142,7 +142,7 @@ def test_the_records_have_one_line_for_each_round() -> None:
     for file in Path(records.__file__).with_name("records").iterdir():
         lines = records.read(file)
         assert {records.file_name(line.program, line.postgresql) for line in lines} == {file.name}
-        assert len({line.round for line in lines} & ROUNDS.keys()) == len(lines)
+        assert sorted(line.round for line in lines) == sorted(ROUNDS), f"Record each round once in {file.name}."
 
 
 def test_the_outcomes_of_other_source_code_are_not_reused(tmp_path: Path) -> None:
