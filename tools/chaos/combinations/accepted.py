@@ -54,4 +54,21 @@ ACCEPTED = (
         )
         for site in ("quorum", "strict-pair")
     ),
+    *(
+        Accepted(
+            rounds=f"{site}/hanging-archive/closed-port",
+            reference="patroni-*",
+            fields=fields,
+            reason="With the step-down, the outage ends even if the port stays closed.",
+            quote="If the archive hangs too, the former primary needs about a minute to rejoin",
+        )
+        for site, fields in (("quorum", ("standbys",)), ("strict-pair", ("standbys", "outage", "haproxy_outage")))
+    ),
+    Accepted(
+        rounds="*/refusing-pre-promote/full-disk",
+        reference="*",
+        fields=("standbys", "outage", "haproxy_outage"),
+        reason="A former primary that ignored the refusal could become a second primary, whose commits would be lost.",
+        quote="A primary that has stepped down for a full disk is promoted again only if its `pre_promote` succeeds",
+    ),
 )
