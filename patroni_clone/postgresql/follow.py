@@ -135,7 +135,7 @@ class Follower:
         if upstream is not None:
             runtime.set_without_archive(False)
             keep_before_following(runtime.settings, may_copy=not running, hung=runtime.archiver_terminated)
-            runtime.archiver_terminated = False
+            runtime.set_archiver_terminated(False)
         if runtime.without_archive or (runtime.waiver is not Waiver.NONE and upstream is None and not running):
             wanted.pop("restore_command", None)
         with runtime.remarks.attempt("password file"):

@@ -251,7 +251,8 @@ class Stopping:
                 )
                 with contextlib.suppress(psutil.Error):
                     archiver.process.terminate()
-                self.impatient, self.runtime.archiver_terminated = 1, True
+                self.impatient = 1
+                self.runtime.set_archiver_terminated(True)
                 self._interrupt_archiving()
         return True
 

@@ -84,14 +84,14 @@ class ServerRuntime:
         """True if the daemon is killing this server, so its exit does not count as a crash."""
         self.without_archive = False
         """True if a promotion has given up the archive. The next start without an upstream omits restore_command."""
+        self.archiver_terminated = False
+        """True if a shutdown has terminated a hung archiver, and the server has not followed an upstream since."""
         self.converting = False
         """True while pg_upgrade or a restore works on the data directory. The daemon must not adopt their servers."""
         self.progress: Progress | None = None
         # -- owned by `facade`
         self.settings = settings
         self.waiver = Waiver.NONE
-        # -- set by `lifecycle.stop`, and reset by `follow`
-        self.archiver_terminated = False
         # -- owned by `provisioning`; `monitor` also fills it in if the volume is mounted late
         self.unfinished: Unfinished | None = None
         # -- owned by `copies.bootstrap`
@@ -173,6 +173,9 @@ class ServerRuntime:
 
     def set_without_archive(self, without: bool) -> None:
         self.without_archive = without
+
+    def set_archiver_terminated(self, terminated: bool) -> None:
+        self.archiver_terminated = terminated
 
     def set_converting(self, converting: bool) -> None:
         self.converting = converting
