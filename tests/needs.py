@@ -53,6 +53,11 @@ class Listing:
     def __init__(self) -> None:
         self._found: set[str] = set()
 
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection(self, session: pytest.Session) -> None:
+        """Collect whole modules. A test that is not found would end the collection before any marker has been read."""
+        session.config.args = [argument.partition("::")[0] for argument in session.config.args]
+
     def pytest_make_collect_report(self, collector: pytest.Collector) -> pytest.CollectReport | None:
         if not isinstance(collector, pytest.Module):
             return None

@@ -27,6 +27,10 @@ def run_pytest(arguments: str) -> str:
     [
         ("tests/simulation", "unprivileged"),
         ("tests/cluster/test_core_set.py::test_of_a_missing_version[99]", "servers unprivileged"),
+        (
+            "tests/cluster/test_core_set.py::test_x tests/acceptance/backup/test_repositories.py",
+            "s3 servers unprivileged",
+        ),
         ("--ignore=tests/acceptance/systemd tests/acceptance/systemd/test_btrfs.py", "btrfs machines"),
     ],
 )
