@@ -187,6 +187,7 @@ def test_a_primary_does_not_lose_the_race_to_its_own_late_renewal(use_endpoints:
                 expired = annotations("leader")["renewTime"]
             cluster.wait(lambda: annotations("leader")["renewTime"] != expired, 60, "the late renewal")
             returned = leader.log_size()
+        assert "demoting self" not in leader.log_text(), f"{leader.log_text()}\n{standby.log_text()}"
         cluster.until_logged(leader, "the leader with the lock", since=returned)
         assert leader.postmaster() == postmaster
 
