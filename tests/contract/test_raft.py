@@ -547,7 +547,9 @@ def test_with_two_controllers_patronictl_works_while_all_daemons_are_stopped(tmp
     with controller(homes[0], parts[0]), controller(homes[1], parts[1]):
         file = homes[0] / "controller.yml"
         follow = ("edit-config", "batman", "-q", "--force", "-s", "standby_cluster.host=10.1.0.1")
-        assert run(file, *follow).stdout == "Configuration changed\n"
+        warning, *others = run(file, *follow).output.splitlines()
+        assert warning.startswith("Warning: standby_cluster: the primary is demoted")
+        assert others == ["Configuration changed"]
         assert "host: 10.1.0.1" in run(file, "show-config", "batman").output
         done = run(file, "remove", "batman", typed="batman\nYes I am aware\n")
         assert (done.exit_code, run(file, "show-config", "batman").output) == (0, "")
