@@ -34,7 +34,7 @@ ACCEPTED = (
         reason="The former primary can serve as a standby again, which ends the outage of a strict pair.",
         quote="[gives that WAL up](docs/incidents.md#a-failing-archive-has-filled-the-disk) if copies do not fit",
     ),
-    Accepted(  # Timing decides whether Patroni's reinit deletes that WAL too: one run lost no file, and another 28.
+    Accepted(  # Patroni can leave the same gap, although its record of this round has none.
         rounds="async-pair/hanging-archive/full-disk",
         reference="patroni-*",
         fields=("archive_gaps",),
