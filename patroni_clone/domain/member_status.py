@@ -84,7 +84,7 @@ class MemberStatus(dict[str, Any]):
         """The application name and the state of each WAL sender."""
 
         self.watchdog_failed = is_true(get("watchdog_failed"))
-        self.waits_for_archive = is_true(get("waits_for_archive"))
+        self.stored_commit_end = _number(get("stored_commit_end"))
         self.vetoes = {code: _string(text) for code, text in _mapping(get("election_vetoes")).items()}
         self.able = is_true(self["able"]) if "able" in self else None
         self.fault = _fault(get("unable") or get("doubtful"), "unable" in self)

@@ -313,8 +313,8 @@ class ServerSnapshot(Struct, frozen=True):
     """The bytes per second that the standby replayed when it last had a backlog; 0 if unknown."""
     archiving: bool = False
     """`archive_mode` was enabled when the server last answered."""
-    waits_for_archive: bool = False
-    """The standby has not reached the end of its own WAL, and its `restore_command` hangs. Only in a live status."""
+    stored_commit_end: int = 0
+    """No commit in `pg_wal` ends later. Only a live status has this, while `restore_command` holds up the replay."""
     unloadable_libraries: tuple[str, ...] = ()
     """The libraries of the installed version that the running server has failed to load, such as `WAL_RECEIVER`."""
 
@@ -562,7 +562,7 @@ class PeerAnswer(Struct, frozen=True):
     """Its daemon has answered, but its server reports no position."""
     unreadable: bool = False
     """Its server is down, and its daemon cannot read pg_control, so no recovery is running."""
-    waits_for_archive: bool = False
+    stored_commit_end: int = 0
 
 
 class FailsafePing(Struct, frozen=True):

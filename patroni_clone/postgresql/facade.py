@@ -46,7 +46,7 @@ from .directory.kept_copies import Keeper
 from .feature import ServerFeature, ServerFeatures
 from .follow import Follower
 from .health._libraries import LibraryCheck
-from .health.wal_end import has_record_after
+from .health.wal_end import has_record_after, stored_commit_end
 from .housekeeping import Cleanup, Housekeeper
 from .lifecycle import _restore_commands, archive, stop
 from .lifecycle import crash_recovery as single_user
@@ -186,7 +186,8 @@ class Postgresql:
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
         seen, limit = self._monitor.live_status(published=published), self.settings.limits.needless_restore_command
         waits = (seen.starting or seen.replaying) and _restore_commands.command_seconds(self.runtime) >= limit
-        return replace(seen, installed_version=self._installed.now(), waits_for_archive=waits)
+        commits = stored_commit_end(self.settings) if waits and not self.runtime.disk_silent() else 0
+        return replace(seen, installed_version=self._installed.now(), stored_commit_end=commits)
 
     def conn_url(self) -> str:
         """Return the URL at which other members reach the server. After a change of `listen`, that is the previous

@@ -88,7 +88,7 @@ STATUS = object_of(
             "capabilities": {"type": "array", "items": TEXT}}, "version", "scope", "name"),
         "scheduled_restart": OBJECT,
         "watchdog_failed": _FLAG,
-        "waits_for_archive": _FLAG,
+        "stored_commit_end": INTEGER,
         "logger_queue_size": INTEGER,
         "logger_records_lost": INTEGER,
         "progress": OBJECT,

@@ -234,7 +234,7 @@ class Facts:
             result["crash_recovery_seconds"] = round(status.server.recovery_seconds, 1)
         if self.known:
             result |= _nonempty(logical_slots=usable_slots(status.server))
-        result |= _nonempty(watchdog_failed=status.watchdog_failed, waits_for_archive=status.server.waits_for_archive)
+        result |= _nonempty(watchdog_failed=status.watchdog_failed, stored_commit_end=status.server.stored_commit_end)
         if self._queued > QUEUED_RECORDS:
             result |= _nonempty(logger_queue_size=self._queued, logger_records_lost=self._lost)
         result |= _nonempty(stale=self.silent, dcs_error=status.dcs_error)

@@ -180,7 +180,7 @@ class SimPeers:
                 start_failed=snapshot.state is PgState.START_FAILED,
                 server_down=True,
                 unreadable=not snapshot.system_identifier,
-                waits_for_archive=snapshot.waits_for_archive,
+                stored_commit_end=snapshot.stored_commit_end,
             )
         status = loop.status()
         return PeerAnswer(

@@ -407,7 +407,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
             start_failed=own.state in (PgState.START_FAILED, PgState.RESTART_FAILED),
             server_down=True,
             unreadable=not own.system_identifier,
-            waits_for_archive=own.waits_for_archive,
+            stored_commit_end=own.stored_commit_end,
         )
     primary = own.writes_wal or primary_role(own.role)
     # Patroni before 3.0 does not report whether a standby streams.
@@ -419,7 +419,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
         timeline=own.timeline,
         watchdog_failed=own.watchdog_failed,
         replaying=own.replaying,
-        waits_for_archive=own.waits_for_archive,
+        stored_commit_end=own.stored_commit_end,
         streaming=own.streaming if reports_streaming and not primary else None,
         begun=own.timeline_begun,
         system_identifier=own.system_identifier,

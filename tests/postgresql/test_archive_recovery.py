@@ -364,7 +364,9 @@ def test_a_former_primary_recovers_without_the_archive_and_reports_when_it_waits
     parameters = {"archive_mode": "on", "archive_command": f"test -e {down} && touch {archived}; false"}
     recovery = {"restore_command": f"while test -e {down}; do sleep 0.1; done; false"}
     with primary(member_config(tmp_path, parameters=parameters, recovery_conf=recovery), NO_SLOTS) as one:
+        before = one.server.observe().flush_lsn
         one.query("CREATE TABLE t ()")
+        committed = one.server.observe().flush_lsn
         [(segment,)] = one.query("SELECT pg_walfile_name(pg_switch_wal())")
         assert one.server.stop(StopMode.IMMEDIATE)
         down.touch()
@@ -374,12 +376,13 @@ def test_a_former_primary_recovers_without_the_archive_and_reports_when_it_waits
 
         assert one.server.follow(None, Role.REPLICA, timeout=0.5) is StartResult.STARTING
         with one.limited(needless_restore_command=600):
-            assert not one.server.live_status().waits_for_archive
+            assert not one.server.live_status().stored_commit_end
         one.set_limits(needless_restore_command=0.1)
-        eventually(lambda: one.server.live_status().waits_for_archive)
+        eventually(lambda: one.server.live_status().stored_commit_end)
+        assert before < one.server.live_status().stored_commit_end <= committed
         down.unlink()
         eventually(lambda: one.server.observe().in_recovery)
-        assert not one.server.live_status().waits_for_archive
+        assert not one.server.live_status().stored_commit_end
 
 
 @pytest.mark.ci

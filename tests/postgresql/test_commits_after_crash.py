@@ -14,9 +14,13 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
+from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.health.checker import HealthChecker
-from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after
+from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, stored_commit_end
 from patroni_clone.postgresql.server import processes
+from patroni_clone.postgresql.server.controldata import read_control_data
+from patroni_clone.postgresql.server.cut_off import segment_name
+from patroni_clone.postgresql.server.last_commit import WalReader
 from tests.support.postgres import eventually, member_config, primary
 
 _MESSAGE = "SELECT pg_logical_emit_message(true, 'test', repeat('x', {}))"
@@ -49,6 +53,37 @@ def test_only_a_position_after_the_last_commit_suffices(tmp_path: Path) -> None:
         assert not any(map(lacks_commits, (*range(last, last + 100_000, 9973), last // 8192 * 8192 + 8192, end)))
         assert lacks_commits(end + (1 << 30)), "a position that this server never reached proves nothing"
         assert lacks_commits(last, timeline=2)
+
+
+@pytest.mark.ci
+def test_the_last_stored_commit_is_found_wherever_the_wal_ends(tmp_path: Path) -> None:
+    with primary(member_config(tmp_path, parameters={"autovacuum": "off"})) as member:
+        member.query("CREATE TABLE t (n text)")
+        for _ in range(3):  # Later segments are recycled ones.
+            member.query("INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, 1000); SELECT pg_switch_wal()")
+        member.query("CHECKPOINT")
+        aborted = "BEGIN; INSERT INTO t SELECT repeat('y', 1000) FROM generate_series(1, 100); ROLLBACK"
+        for size in (1, 8000, 40_000):  # The commit is on the same page, on the next one and several pages later.
+            before = member.server.observe().flush_lsn
+            member.query(_MESSAGE.format(size))
+            committed = member.server.observe().flush_lsn
+            for statement in ("SELECT", aborted, "SELECT pg_switch_wal()"):
+                member.query(statement)
+                assert before + size < stored_commit_end(member.settings) <= committed
+        assert member.server.stop(StopMode.IMMEDIATE)
+        assert member.server.crash_recovery()
+        assert before + size < stored_commit_end(member.settings) <= committed
+
+        segments = list(Path(member.settings.wal_dir).glob("0" * 7 + "*"))
+        checkpoint = parse_lsn(read_control_data(member.settings).labels["Latest checkpoint location"])
+        with Path(member.settings.wal_dir, segment_name(1, checkpoint, 1 << 24)).open("r+b") as file:
+            file.seek(WalReader(member.settings.wal_dir, 1, 1 << 24, 8192).end_of(checkpoint) % (1 << 24))
+            file.write(b"old content of a recycled page on a standby")
+        assert before + size < stored_commit_end(member.settings) <= committed
+
+        for segment in segments:
+            segment.write_bytes(bytes(range(1, 256)) * 100)
+        assert stored_commit_end(member.settings) == 0
 
 
 def test_a_crash_during_an_observation_is_reported_with_the_control_data(tmp_path: Path) -> None:

@@ -113,15 +113,16 @@ def test_the_wait_for_an_endless_recovery_ends(act, seconds):
 
 
 @pytest.mark.parametrize("pause", [True, False], ids=["after a pause", "after a power failure"])
-@pytest.mark.parametrize("published", [False, True])
-def test_a_primary_that_waits_for_its_archive_is_not_awaited(pause, published):
-    """The exception is a standby that lacks WAL which the primary has published."""
+@pytest.mark.parametrize("lacks", ["nothing", "unpublished commits", "published commits"])
+def test_a_primary_whose_archive_hangs_is_awaited_only_for_its_commits(pause, lacks):
     world, primary, standby = with_lagging_standby(pause)
     world.run(world.ttl)
-    if not published:
-        del standby.server.stream
-        standby.server.stream()
+    if lacks != "published commits":
+        type(standby.server).stream(standby.server)
+    if lacks == "unpublished commits":
+        assert world.run_until(lambda: primary.server.data.commit_end > standby.server.end, 60)
     primary.power_off()
+    commits = primary.server.data.commit_end
     if not pause:
         standby.power_off()
     world.run(2 * world.ttl)
@@ -133,8 +134,8 @@ def test_a_primary_that_waits_for_its_archive_is_not_awaited(pause, published):
         world.configure(pause=None)
     assert until_led(world, 2 * int(world.ttl)) is None
     facts = primary.server.live_status
-    primary.server.live_status = lambda **options: replace(facts(**options), waits_for_archive=True)
-    assert until_led(world, 15) is (None if published else standby)
+    primary.server.live_status = lambda **options: replace(facts(**options), stored_commit_end=commits)
+    assert until_led(world, 15) is (standby if lacks == "nothing" else None)
 
 
 @pytest.mark.parametrize("pause", [True, False], ids=["after a pause", "after a power failure"])

@@ -11,7 +11,7 @@ from ...domain.values import format_lsn, parse_lsn
 from ..server import controldata, timelines
 from ..server.cut_off import segment_name
 from ..server.flushed_wal import wal_ends_before
-from ..server.last_commit import WalReader, commits_after, ends_before
+from ..server.last_commit import WalReader, commits_after, ends_before, final_commit_end
 from ..server.settings import PgSettings
 
 _SMALLEST_SEGMENT = 1 << 20
@@ -50,6 +50,17 @@ def crashed_with_commits_after(settings: PgSettings, timeline: int, position: in
     if not (size and page and checkpoint):
         return True
     return commits_after(settings.wal_dir, timeline, position, parse_lsn(checkpoint), size, page)
+
+
+def stored_commit_end(settings: PgSettings) -> int:
+    """Return a position after which `pg_wal` contains no commit, or 0 if that is unknown."""
+    control = controldata.read_control_data(settings)
+    size, page = control.segment_size, control.number("WAL block size")
+    checkpoint = control.labels.get("Latest checkpoint location")
+    if not (size and page and checkpoint):
+        return 0
+    timeline = timelines.newest_segment(settings.wal_dir)
+    return final_commit_end(settings.wal_dir, timeline, parse_lsn(checkpoint), size, page)
 
 
 def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:

@@ -44,6 +44,17 @@ def commit_end(wal_dir: str, timeline: int, checkpoint: int, segment_size: int, 
     return start if position - start == wal.header_size(start) else position  # a record ends before a page header
 
 
+def final_commit_end(wal_dir: str, timeline: int, checkpoint: int, segment_size: int, page_size: int) -> int:
+    """Return `commit_end` for all written WAL, which may continue long after `checkpoint`, or 0 if that is unknown."""
+    wal = WalReader(wal_dir, timeline, segment_size, page_size)
+    with suppress(OSError, ValueError, struct.error):
+        last = wal.last_record(checkpoint)
+        if _is_durable(*wal.header(last)[1:]):
+            return wal.end_of(last)
+        return commit_end(wal_dir, timeline, last, segment_size, page_size)
+    return 0
+
+
 def commits_after(
     wal_dir: str, timeline: int, position: int, checkpoint: int, segment_size: int, page_size: int
 ) -> bool:
@@ -169,6 +180,19 @@ class WalReader:
             end = self.end_of(start)
             start = self.next_start(end)
         return end or self.last_end(start)
+
+    def last_record(self, since: int) -> int:
+        """Return the start of the last record in the written pages that follow `since`. It may be incomplete."""
+        page = since - since % self._segment_size
+        for step in (self._segment_size, self._page_size):
+            with suppress(FileNotFoundError, _RecycledError):
+                while self._page(page + step):
+                    page += step
+        last = self.record_before(page + self._page_size)
+        with suppress(ValueError):  # A WAL receiver leaves the old content in the rest of a recycled page.
+            while self.record(following := self.next_start(self.end_of(last)), last):
+                last = following
+        return last
 
     def check_readable(self, position: int) -> None:
         """Raise an error if an unreadable page follows `position` within one segment's length and before the WAL ends.

@@ -98,14 +98,14 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
 
     A former primary whose server is down, and a standby that replays its own WAL, get as much time as a crashed primary
     that keeps the lock. After a power failure the former primary also has a minimum, because a short
-    `primary_start_timeout` is meant for standbys that were streaming until the crash.
+    `primary_start_timeout` is meant for standbys that were streaming until the crash. A member whose archive hangs is
+    awaited only if it may have a commit that this one lacks.
 
     A standby that has followed the last primary waits only for that member, and only after a pause or in a new
     Kubernetes pod. Otherwise the primary would have kept the lock during its recovery. The key of a failed pod does not
     expire, so its daemon must answer."""
     answer, memory = obs.answers.peers.get(member.name), obs.memory.election
-    lacks_wal = obs.server.position < obs.cluster.status.optime  # A slow archive must not cost known commits.
-    if answer is None or (answer.waits_for_archive and not lacks_wal) or obs.cluster.member(member.name) is None:
+    if answer is None or 0 < answer.stored_commit_end <= obs.server.position or obs.cluster.member(member.name) is None:
         return 0.0
     was_primary = member.role == Role.DEMOTED or member.name == memory.note.leader
     # If the member key still shows a running server, the whole machine has failed.

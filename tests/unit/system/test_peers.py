@@ -96,12 +96,12 @@ def test_a_stopped_member_without_a_system_identifier_cannot_read_its_data(peers
 
 
 @pytest.mark.parametrize("in_recovery", [None, True], ids=["starting", "replaying"])
-def test_a_member_reports_that_it_waits_for_its_archive(peers: Peers, in_recovery: bool | None) -> None:
-    for waits in (True, False):
+def test_a_member_reports_the_end_of_its_stored_commits(peers: Peers, in_recovery: bool | None) -> None:
+    for end in (1 << 40, 0):
         state = PgState.RUNNING if in_recovery else PgState.STARTING
-        server = snapshot(state=state, in_recovery=in_recovery, waits_for_archive=waits)
+        server = snapshot(state=state, in_recovery=in_recovery, stored_commit_end=end)
         with running(GivenNode(node_status(server=server))) as (_, port):
-            assert peers.ask([at("n1", port)])["n1"].waits_for_archive is waits
+            assert peers.ask([at("n1", port)])["n1"].stored_commit_end == end
 
 
 def test_a_failure_is_reported_again_when_it_is_news(
