@@ -21,7 +21,7 @@ from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.controldata import read_control_data
 from patroni_clone.postgresql.server.cut_off import segment_name
 from patroni_clone.postgresql.server.last_commit import WalReader
-from tests.support.postgres import eventually, member_config, primary
+from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 _MESSAGE = "SELECT pg_logical_emit_message(true, 'test', repeat('x', {}))"
 _SEGMENT = (
@@ -62,7 +62,7 @@ def test_the_last_stored_commit_is_found_wherever_the_wal_ends(tmp_path: Path) -
         for _ in range(3):  # Later segments are recycled ones.
             member.query("INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, 1000); SELECT pg_switch_wal()")
         member.query("CHECKPOINT")
-        aborted = "BEGIN; INSERT INTO t SELECT repeat('y', 1000) FROM generate_series(1, 100); ROLLBACK"
+        aborted = "BEGIN; INSERT INTO t SELECT g FROM generate_series(1, 10000) AS g; ROLLBACK"
         for size in (1, 8000, 40_000):  # The commit is on the same page, on the next one and several pages later.
             before = member.server.observe().flush_lsn
             member.query(_MESSAGE.format(size))
@@ -84,6 +84,27 @@ def test_the_last_stored_commit_is_found_wherever_the_wal_ends(tmp_path: Path) -
         for segment in segments:
             segment.write_bytes(bytes(range(1, 256)) * 100)
         assert stored_commit_end(member.settings) == 0
+
+
+@pytest.mark.ci
+def test_the_last_stored_commit_is_found_if_the_checkpoint_is_on_an_earlier_timeline(tmp_path: Path) -> None:
+    with (
+        primary(member_config(tmp_path), NO_SLOTS) as one,
+        standby(member_config(tmp_path, "n2"), one, NO_SLOTS) as two,
+    ):
+        for _ in range(3):
+            one.query(_MESSAGE.format(1))
+            [(switched,)] = one.query("SELECT pg_switch_wal()::text")
+        eventually(lambda: two.server.observe().position >= parse_lsn(switched))
+        control = Path(two.settings.data_dir, "global", "pg_control")
+        outdated = control.read_bytes()
+        assert two.server.promote(wait_seconds=30)
+        before = two.server.observe().flush_lsn
+        two.query(_MESSAGE.format(1))
+        committed = two.server.observe().flush_lsn
+        assert two.server.stop(StopMode.IMMEDIATE)
+        control.write_bytes(outdated)  # The checkpoint after the promotion may have finished already.
+        assert before < stored_commit_end(two.settings) <= committed
 
 
 def test_a_crash_during_an_observation_is_reported_with_the_control_data(tmp_path: Path) -> None:

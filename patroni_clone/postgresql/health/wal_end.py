@@ -60,7 +60,8 @@ def stored_commit_end(settings: PgSettings) -> int:
     if not (size and page and checkpoint):
         return 0
     timeline = timelines.newest_segment(settings.wal_dir)
-    return final_commit_end(settings.wal_dir, timeline, parse_lsn(checkpoint), size, page)
+    begun = max((line.lsn for line in timelines.local_history(settings.wal_dir, timeline)), default=0)
+    return final_commit_end(settings.wal_dir, timeline, max(parse_lsn(checkpoint), begun), size, page)
 
 
 def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:

@@ -12,6 +12,7 @@ import os
 import struct
 import sys
 from contextlib import suppress
+from functools import lru_cache
 
 from .cut_off import segment_name
 
@@ -25,6 +26,7 @@ _OPERATION = 0x70
 _NOT_DURABLE = (0x20, 0x50, 0x60)  # transaction records that promise nothing: abort, assignment, invalidations
 _MAX_RECORDS = 2000  # clients wait while this runs
 _MAX_RECORDS_AFTER_CRASH = 50_000  # the alternative is a long recovery
+_MAX_BYTES = 64 << 20  # besides the segment that a shutdown may have skipped
 
 
 def commit_end(wal_dir: str, timeline: int, checkpoint: int, segment_size: int, page_size: int) -> int:
@@ -44,15 +46,24 @@ def commit_end(wal_dir: str, timeline: int, checkpoint: int, segment_size: int, 
     return start if position - start == wal.header_size(start) else position  # a record ends before a page header
 
 
-def final_commit_end(wal_dir: str, timeline: int, checkpoint: int, segment_size: int, page_size: int) -> int:
-    """Return `commit_end` for all written WAL, which may continue long after `checkpoint`, or 0 if that is unknown."""
+def final_commit_end(wal_dir: str, timeline: int, since: int, segment_size: int, page_size: int) -> int:
+    """Return `commit_end` for all written WAL, which may continue long after `since`, or 0 if that is unknown."""
     wal = WalReader(wal_dir, timeline, segment_size, page_size)
     with suppress(OSError, ValueError, struct.error):
-        last = wal.last_record(checkpoint)
+        last = wal.last_record(since)
         if _is_durable(*wal.header(last)[1:]):
             return wal.end_of(last)
-        return commit_end(wal_dir, timeline, last, segment_size, page_size)
+        return _distant_commit_end(wal_dir, timeline, last, segment_size, page_size)
     return 0
+
+
+@lru_cache(maxsize=1)  # Every status request asks, and the search can take a second.
+def _distant_commit_end(wal_dir: str, timeline: int, last: int, segment_size: int, page_size: int) -> int:
+    """Continue the search of `commit_end` through the records of a long transaction."""
+    wal, end, limit = WalReader(wal_dir, timeline, segment_size, page_size), last, last - segment_size - _MAX_BYTES
+    while end > limit and (found := commit_end(wal_dir, timeline, wal.next_start(end), segment_size, page_size)) < end:
+        end = found
+    return end
 
 
 def commits_after(
@@ -184,7 +195,7 @@ class WalReader:
     def last_record(self, since: int) -> int:
         """Return the start of the last record in the written pages that follow `since`. It may be incomplete."""
         page = since - since % self._segment_size
-        for step in (self._segment_size, self._page_size):
+        for step in (self._segment_size, 128 * self._page_size, self._page_size):
             with suppress(FileNotFoundError, _RecycledError):
                 while self._page(page + step):
                     page += step
