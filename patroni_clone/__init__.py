@@ -21,7 +21,7 @@ __version__ = "4.1.6"
 Readers of member keys compare it as dotted integers and switch to legacy behaviour for small numbers.
 """
 
-RELEASE = "1.8.1"
+RELEASE = "2.0.0"
 """The version of this program and of its packages."""
 
 __all__ = [

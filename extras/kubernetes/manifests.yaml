@@ -249,7 +249,7 @@ spec:
             weight: 100
       containers:
         - name: postgres
-          image: "patroni-clone:1.8.1"
+          image: "patroni-clone:2.0.0"
           imagePullPolicy: IfNotPresent
           ports:
             - {name: postgresql, containerPort: 5432}

@@ -36,8 +36,12 @@ from tests.support.interface import keyword_faults, offered, order_changed
 from tests.support.released import RELEASES
 
 RECORDS = Path(__file__).parents[1] / "released"
-RELEASED = {release: json.loads((RECORDS / f"interface-{release}.json").read_text()) for release in RELEASES}
-"""The modules, names and signatures that each release introduced."""
+RELEASED = {
+    release: json.loads(record.read_text())
+    for release in RELEASES
+    if (record := RECORDS / f"interface-{release}.json").exists()
+}
+"""The modules, names and signatures that each release up to 1.8.0 introduced. Later releases have no such record."""
 
 RELEASED_DISK_PROGRAM = "postgresql/fitness/disk_program.py"
 

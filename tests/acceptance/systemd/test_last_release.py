@@ -269,7 +269,7 @@ def survive_dcs_outage(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(2400)
-@pytest.mark.parametrize("release", ["1.6.0", "1.7.0", "1.8.0"])
+@pytest.mark.parametrize("release", ["1.6.0", "1.7.0", "1.8.0", "1.8.1"])
 def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_upgraded_in_turn(release: str) -> None:
     with released_template(release) as template, Machines() as machines:
         cluster = Cluster(machines, template, 1)
