@@ -193,7 +193,7 @@ class Applications:
         install = "".join(text for _, text in fenced_blocks("start.md", "1. Install the packages", "sh"))
         on_all(self.members, f"{INSTALL_SSH}cd /share; {install}\napt-get install -y keepalived curl", 600)
         members = " ".join(f"{member.name}={member.address}" for member in self.members)
-        self.change(f"create batman {members} --dcs new-etcd --replication quorum-strict {options}")
+        self.change(f"create batman {members} --dcs new-etcd {options}")
         self.primary().run(
             PSQL,
             stdin="CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE DATABASE app OWNER app;\n\\c app\n"

@@ -14,7 +14,7 @@ COMMANDS = {
     "patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 "
     "--dcs new-etcd --replication quorum-strict": (
         "docs/start.md",
-        "db3=10.0.0.3 --dcs new-etcd --replication quorum-strict",
+        "db3=10.0.0.3 --dcs new-etcd\n",
     ),
     "patronictl setup apply": ("docs/start.md", "patronictl setup apply"),
 }

@@ -135,7 +135,8 @@ COMMANDS = _setup.commands
 @click.option(
     "--replication",
     type=click.Choice(("async", "sync", "sync-strict", "quorum", "quorum-strict")),
-    help="Choose the replication mode (default: async). The strict modes lose no acknowledged commit in a failover.",
+    help="Choose the replication mode (default: quorum-strict, or sync with fewer than three members). With async, "
+    "commits do not wait for a standby, so a failover can lose acknowledged commits.",
 )
 @click.option(
     "--clients",
@@ -225,6 +226,7 @@ def create(directory: Path, **given: Any) -> None:
 
     if "=" in (given["cluster_name"] or ""):
         raise click.UsageError("The name of the cluster must come before the members")
+    given = options.with_stored_modes(given, setup_directory.read_plan(directory))
     if not given["members"]:
         if not sys.stdin.isatty():
             raise click.UsageError("Name the cluster and its members: batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3")

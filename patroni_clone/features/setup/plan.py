@@ -180,6 +180,7 @@ class Plan(Struct, frozen=True):
     serial: int = 1
     """Increases with every change, so that an outdated bundle can be refused."""
     replication: Replication = "async"
+    """The mode with which the cluster is created. A stored plan without this field describes an asynchronous one."""
     bin_dir: str = ""
     """Where all members have PostgreSQL's programs. If it is empty, each member searches the usual places."""
     password_serial: int = 0
@@ -540,7 +541,7 @@ def _check_dcs(plan: Plan) -> None:
         return  # The cluster grows again from its survivor.
     single_copy = plan.source is not None and len(plan.members) == 1
     if single_copy and plan.replication.endswith("-strict"):
-        raise SetupError("A single member cannot commit in a strict mode. Omit --replication")
+        raise SetupError("A single member cannot commit in a strict mode. Use --replication sync")
     if plan.dcs != "etcd" and len(plan.machines) < DCS_SERVERS and not single_copy:
         raise SetupError(
             f"The DCS {plan.dcs} needs at least three members, because it works only while a majority of them runs. "

@@ -32,6 +32,18 @@ def _words(values: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(word for value in values for word in value.replace(",", " ").split()))
 
 
+def with_stored_modes(options: Mapping[str, Any], stored: Plan | None) -> dict[str, Any]:
+    """Return the options of a repeated `create`, in which an omitted mode is the stored one and not the default."""
+    if stored is None:
+        return dict(options)
+    return {**options, "replication": options["replication"] or stored.replication}
+
+
+def _default_replication(members: int) -> Replication:
+    """Return the safest mode in which the cluster still accepts writes after the loss of one member."""
+    return "quorum-strict" if members >= 3 else "sync"
+
+
 def to_plan(options: Mapping[str, Any]) -> Plan:
     """Return the plan, which `plan.check` has yet to check as a whole. Raises SetupError."""
     etcd_options = [name for name in ("etcd_url", "etcd_username", *_ETCD_FILES) if options[name]]
@@ -66,7 +78,7 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         etcd_servers=(*members, *witnesses) if dcs == "new-etcd" else (),
         etcd_peers_by_ip=dcs == "new-etcd",
         own_rules_first=True,
-        replication=options.get("replication") or "async",
+        replication=options.get("replication") or _default_replication(len(members)),
         bin_dir=os.path.abspath(options["bin_dir"]) if options.get("bin_dir") else "",
         repository=repository.from_options(options),
         source=repository.source_from_options(options),
@@ -140,7 +152,7 @@ def ask(given: Mapping[str, Any]) -> dict[str, Any]:
         options["replication"] = click.prompt(
             "Replication mode",
             type=click.Choice(get_args(Replication)),
-            default="sync" if options.get("witness") and len(members) == 2 else "quorum-strict",
+            default=_default_replication(len(members)),
         )
     question = "Networks of the applications (samenet means those of the members)"
     if not options["clients"] and not options.get("follow"):

@@ -67,7 +67,8 @@ def test_openssl_accepts_the_certificates_in_strict_mode() -> None:
 @pytest.mark.parametrize(
     ("options", "mode", "strict"),
     [
-        ((), None, None),
+        ((), "quorum", True),
+        (("--replication", "async"), None, None),
         (("--replication", "sync"), True, False),
         (("--replication", "sync-strict"), True, True),
         (("--replication", "quorum"), "quorum", False),
@@ -81,6 +82,29 @@ def test_the_replication_mode_reaches_the_members(options: tuple[str, ...], mode
     dynamic = config["bootstrap"]["dcs"]
     assert (dynamic.get("synchronous_mode"), dynamic.get("synchronous_mode_strict")) == (mode, strict)
     assert "raft" in config
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        (*CREATE[:-1], "--witness", "small=192.0.2.20"),
+        (*CREATE[:-1], "--etcd-url", "https://127.0.0.1:1"),
+        (*CREATE[:-2], "--source-stanza", "prod", "--source-repository", "/backup"),
+    ],
+)
+def test_fewer_than_three_members_are_synchronous_but_not_strict_by_default(arguments: tuple[str, ...]) -> None:
+    assert "Warning: with two members" not in run(*arguments).output
+    assert read("db1").plan.replication == "sync"
+
+
+def test_the_replication_mode_changes_only_when_the_option_names_another() -> None:
+    run(*CREATE, "--replication", "async")
+    for command in (CREATE, (*CREATE, "--force", "--clients", "all"), ("renew",), ("add-clients", "10.0.0.0/8")):
+        run(*command)
+        assert read("db1").plan.replication == "async"
+    assert "replication" in run(*CREATE, "--replication", "quorum-strict", code=1).output
+    run(*CREATE, "--replication", "quorum-strict", "--force")
+    assert read("db1").plan.replication == "quorum-strict"
 
 
 def test_a_repetition_changes_nothing() -> None:
@@ -303,7 +327,7 @@ def test_a_terminal_is_asked_until_the_answers_are_usable() -> None:
         ("User of etcd", "batman"),
         ("user's password", "password"),
         ("Failover time", "5"),
-        ("[quorum-strict]", "sync"),
+        ("[sync]", "quorum"),
         ("Networks", "192.0.2.0/24, 2001:db8::/32"),
     ):
         terminal.expect_exact(question)
@@ -312,7 +336,7 @@ def test_a_terminal_is_asked_until_the_answers_are_usable() -> None:
     assert terminal.wait() == 0, terminal.before
     plan = json.loads(files()["plan.json"])
     assert (plan["etcd_urls"], plan["failover_time"]) == (["https://192.0.2.5:2379"], 5)
-    assert plan["replication"] == "sync"
+    assert plan["replication"] == "quorum"
     assert (plan["clients"], read("db2").secrets["etcd"]) == (["192.0.2.0/24", "2001:db8::/32"], "robin\n")
 
 
