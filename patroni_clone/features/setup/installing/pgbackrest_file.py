@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -211,7 +212,8 @@ def _check_options(program: str, bundle: Bundle, repository: Repository, user: p
     """Raise SetupError if pgBackRest rejects or ignores an option. `help` parses those of a command, and runs none."""
     for command in ("archive-push", "archive-get", "backup", "restore"):
         done = _ask_repository(program, bundle, repository, user, "help", command, level="warn")
-        if done is not None and (found := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", done.stderr)):
+        messages = done.stderr + done.stdout.removesuffix(without_warnings(done.stdout)) if done else ""
+        if found := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", messages):
             raise SetupError(
                 f"pgBackRest rejects its configuration: {found[1].partition(' at line ')[0]}. Correct "
                 f"{_pgbackrest_options.FILE} in the setup directory, which must not repeat an option of set-repository"
@@ -230,7 +232,7 @@ def reason_to_wait(record: Record, user: pwd.struct_passwd) -> str:
         return f"The members are waiting for their data. To restore them, run: {layout.ctl} restore --to latest"
     done = _attempt(user, program, f"--stanza={plan.cluster}", "--io-timeout=10", "--output=json", "info")
     with suppress(ValueError, LookupError, TypeError):
-        if done is not None and json.loads(done.stdout)[0]["backup"]:
+        if _stanzas(done)[0]["backup"]:
             return (
                 f"No member has data, but the repository has backups of {plan.cluster}, so no new cluster is created. "
                 f"To restore them, run: {layout.ctl} restore --to latest"
@@ -238,16 +240,19 @@ def reason_to_wait(record: Record, user: pwd.struct_passwd) -> str:
     return ""
 
 
+def _stanzas(done: _Result) -> Any:
+    """Parse the result of `info`. Raises ValueError if there is none."""
+    return json.loads(without_warnings(done.stdout) if done else "")
+
+
 def _attempt(user: pwd.struct_passwd, *command: str) -> _Result:
     """Run a program as the daemon's OS user. Return None if it does not finish in time."""
     try:
-        done = machine.run_as(user, *command, timeout=_CHECK_SECONDS)
+        return machine.run_as(user, *command, timeout=_CHECK_SECONDS)
     except subprocess.TimeoutExpired:
         return None
     except OSError as error:
         raise SetupError(f"The OS user {user.pw_name} cannot run {command[0]}: {error.strerror}") from None
-    done.stdout = without_warnings(done.stdout)
-    return done
 
 
 def _directory_problem(path: str, user: pwd.struct_passwd) -> str:
@@ -316,7 +321,7 @@ def _check_source(program: str, bundle: Bundle, source: Source, user: pwd.struct
     done = _source_info(program, bundle, source, user)
     reason = f"no answer in {_CHECK_SECONDS} s" if done is None else done.stderr
     with suppress(ValueError, LookupError, TypeError):
-        stanza = json.loads(done.stdout if done else "")[0]
+        stanza = _stanzas(done)[0]
         if stanza["backup"]:
             return
         reason = stanza["repo"][0]["status"]["message"]

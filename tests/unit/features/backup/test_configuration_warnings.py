@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import pwd
 import shutil
@@ -45,5 +44,4 @@ def test_an_empty_repository_is_passed_over(settings: Settings) -> None:
 def test_setup_parses_the_result(settings: Settings) -> None:
     command = settings.program, f"--config={settings.config}", "--repo=1", "--output=json", "info"
     done = pgbackrest_file._attempt(pwd.getpwuid(os.geteuid()), *command)
-    assert done is not None
-    assert json.loads(done.stdout) == []
+    assert pgbackrest_file._stanzas(done) == []

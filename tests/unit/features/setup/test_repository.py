@@ -144,6 +144,19 @@ def test_a_repository_option_needs_a_repository() -> None:
     assert "needs --repository" in run(*CREATE, "--keep-days", "3", code=1).output
 
 
+@pytest.mark.parametrize("program", ["pgbackrest", "pgbackrest-sid"])
+def test_install_refuses_a_mistyped_option(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for directory in ("bin", "shared"):
+        Path(directory).mkdir()
+    Path("bin/pgbackrest").symlink_to(os.path.realpath(needed(program)))
+    monkeypatch.setenv("PATH", f"{os.path.abspath('bin')}:{os.environ['PATH']}")
+    run(*CREATE)
+    (DIRECTORY / "pgbackrest.conf").write_text("[global]\nrepo1-cypher-type=aes-256-cbc\n")
+    run("set-repository", os.path.abspath("shared"))
+    with pytest.raises(SetupError, match=r"rejects its configuration.*repo1-cypher-type"):
+        pgbackrest_file.check(read("db1"), None, USER)
+
+
 def test_install_tests_the_repository_first(monkeypatch: pytest.MonkeyPatch) -> None:
     needed("pgbackrest")
     run(*CREATE, "--repository", os.path.abspath("shared"))
