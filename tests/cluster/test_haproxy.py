@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 
+import psycopg2
 import pytest
 
+from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
 from tests.support.cluster import SUPERUSER, TestCluster, running_cluster
 from tests.support.haproxy import Proxy, haproxy, reached, settled
@@ -52,4 +55,41 @@ def test_a_replica_that_is_gone_gets_no_reads(cluster: TestCluster, proxy: Proxy
     cluster.wait(lambda: {reached(proxy.replicas) for _ in range(6)} == only, 60, "reads at the replica that is left")
     cluster.start(gone.name)
     cluster.settle()
+    settled(cluster, proxy)
+
+
+@pytest.mark.ci
+def test_a_lagging_standby_keeps_its_sessions_and_gets_no_new_ones(cluster: TestCluster, proxy: Proxy) -> None:
+    leader = cluster.settle()
+    settled(cluster, proxy)
+    first, second = cluster.replicas()
+    user, password = SUPERUSER
+
+    def lag(standby: Member) -> None:
+        cluster.sql(standby, "SELECT pg_wal_replay_pause()")
+        for _ in range(3):
+            cluster.sql(leader, "CREATE TABLE filler (); DROP TABLE filler; SELECT pg_switch_wal()")
+
+    def reads_reach(*servers: tuple[int, bool]) -> None:
+        cluster.wait(lambda: {reached(proxy.replicas) for _ in range(6)} == {*servers}, 60, f"reads at {servers}")
+
+    with ExitStack() as stack:
+        login = {"host": "127.0.0.1", "port": proxy.replicas, "user": user, "password": password, "dbname": "postgres"}
+        readers = [stack.enter_context(closing(psycopg2.connect(**login))).cursor() for _ in range(4)]
+        lag(first)
+        reads_reach((second.pg_port, True))
+        lag(second)
+        reads_reach((leader.pg_port, False))
+        for reader in readers:
+            reader.execute("SELECT inet_server_port()")
+        assert {reader.fetchone()[0] for reader in readers} == {first.pg_port, second.pg_port}
+
+    assert cluster.rest(leader, "PATCH", "/config", {"pause": True})[0] == 200
+    cluster.wait(lambda: all(member.get("/patroni").get("pause") for member in cluster.members), 60, "the pause")
+    cluster.stop_daemon(leader)
+    reads_reach((first.pg_port, True), (second.pg_port, True))
+    cluster.start(leader.name)
+    for standby in (first, second):
+        cluster.sql(standby, "SELECT pg_wal_replay_resume()")
+    assert cluster.rest(first, "PATCH", "/config", {"pause": None})[0] == 200
     settled(cluster, proxy)

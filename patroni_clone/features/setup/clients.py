@@ -59,14 +59,31 @@ listen leader
     default-server observe layer4 error-limit 1 on-error fastinter
 {servers}
 
-# To exclude lagging standbys, use uri /replica?lag=100MB. To include the primary, use uri /read-only.
+# A standby that fails the first check is down. One that lags by more than 16 MB keeps its sessions, but gets no
+# new ones. While all standbys lag, new sessions go to the primary, or to a lagging standby if there is no primary.
 listen replicas
     bind *:5001
+    acl all_lag nbsrv(replicas) eq 0
+    use_backend leader if all_lag {{ nbsrv(any_replica) gt 0 }} {{ nbsrv(leader) gt 0 }}
+    use_backend any_replica if all_lag
+    balance leastconn
+    option httpchk
+    http-check connect default
+    http-check send meth OPTIONS uri /replica
+    http-check expect status 200
+    http-check connect default
+    http-check send meth OPTIONS uri /replica?lag=16MB
+    http-check expect error-status L7OKC status 200
+    default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions
+{servers}
+
+# With fall 1 and rise 3, a standby that stops or starts is not taken for a lagging one.
+backend any_replica
     balance leastconn
     option httpchk
     http-check send meth OPTIONS uri /replica
     http-check expect status 200
-    default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions
+    default-server inter 1s fall 1 rise 3 on-marked-down shutdown-sessions
 {servers}
 """
 _POOLED_PORT = 5002
