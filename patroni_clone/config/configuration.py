@@ -10,15 +10,18 @@ import stat
 from collections.abc import Iterable, Mapping, MutableMapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from ..domain.key import left_empty
 from ..domain.parameter import Catalogue
 from ..domain.tags import Tags
 from ..domain.timing import MINIMA, Timing, adjusted
-from ..domain.values import mapping_at, parse_bool, same_values
+from ..domain.values import mapping_at, same_values
 from ..system.files import replace_file
 from . import _losses, schema, versions
 from ._programs import command_obstacle
-from .checks.fatal import check_dynamic, creation_errors, local_errors, unused_stores
+from .checks.fatal import check_dynamic, creation_errors, local_errors, placeholder_passwords, unused_stores
+from .checks.misspelling import protects_data, refuse_if_dangerous
 from .checks.parameters import own_parameter_findings
 from .checks.spelling import retyped_message
 from .checks.storable import without_unstorable
@@ -52,11 +55,10 @@ def _is_left_empty(value: object) -> bool:
 
 
 def _is_misplaced_protection(finding: Finding, local: Mapping[str, Any], initial: Mapping[str, Any]) -> bool:
-    """Return True if the file asks for a standby cluster outside `bootstrap.dcs`."""
+    """Return True if the file asks for a standby cluster or synchronous replication only outside `bootstrap.dcs`."""
     name = (finding.meant or finding.path).rpartition(".")[2]
-    value = schema.lookup(local, finding.path)
-    wanted = bool(value) and parse_bool(value) is not False
-    return name == "standby_cluster" and wanted and name not in initial
+    misplaced = replace(finding, path=name, meant=name)
+    return name not in initial and refuse_if_dangerous(misplaced, schema.lookup(local, finding.path), initial).refused
 
 
 class Config:
@@ -203,8 +205,9 @@ class Config:
         `cached=False` if the cache file came with an unfinished base backup.
 
         Raises ConfigError if `bootstrap.dcs` is needed and is unusable. A misread value is normally logged and replaced
-        by its default. For a `new_cluster`, the `creation_errors` and a misread `standby_cluster` are errors too,
-        because the cluster would keep the mistake. It could accept writes although it was meant to follow another.
+        by its default. For a `new_cluster`, the `creation_errors` and a misread setting that protects data are errors
+        too, because the cluster would keep the mistake. It could lose commits, or accept writes although it was meant
+        to follow another.
         """
         origin = self._choose_dynamic(stored, new_cluster=new_cluster, cached=cached)
         if read := self._read:  # A restart must not end a delay that a reload would keep.
@@ -235,15 +238,15 @@ class Config:
         wrong = [
             self._bootstrap_message(finding)
             for finding in result.refused
-            if (finding.meant or finding.path).startswith("standby_cluster")
-            and not _is_left_empty(schema.lookup(first, finding.path))
+            if protects_data(finding.meant or finding.path) and not _is_left_empty(schema.lookup(first, finding.path))
         ]
         wrong += [
             f"{self._where(finding.path)}{finding.text}"
             for finding in unused_keys(self.local)
             if _is_misplaced_protection(finding, self.local, first)
         ]
-        if new_cluster:
+        if new_cluster:  # A server that is being adopted has data, so its creation errors were not checked.
+            wrong += [f"{self._where(each.path)}{each.text}" for each in placeholder_passwords(self.local)]
             self._refuse_creation(wrong)
         self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
         self._logged.update(finding.text for finding in result.problems)

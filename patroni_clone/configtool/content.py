@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..config import schema
+from ..config.checks.fatal import FIXME
 from ..config.dcs_readings import ambiguities
 from ..config.finding import WRONG_VALUE, Finding, Level, as_advisory, error, report, warning
 from ..config.keys.stores import KNOWN
@@ -23,7 +24,6 @@ _WITH_PORT = ("restapi.listen", "restapi.connect_address", "raft.self_addr", "ra
 _REQUIRED_ROLES = ("replication", "superuser")
 _DCS_HINT = "configure a DCS, for example etcd3: {hosts: [10.0.0.1:2379, 10.0.0.2:2379]}"
 _CONTAINERS: Mapping[str, Any] = {"mapping": Mapping, "list": list, "options": (list, Mapping)}
-FIXME = "#FIXME"
 """The placeholder in a generated configuration for a value that only the user knows."""
 _PLACEHOLDER_NAME = "__patroni_strict_sync_replica_placeholder__"
 

@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from ..config import environment, schema
+from ..config.checks.fatal import FIXME
 from ..config.validation import validate_dynamic
+from ..domain.syncnames import parse_standby_names
 from ..domain.values import join_host_port, patched
 from . import sample
-from .content import FIXME
 
 _LOCAL_PARAMETERS = frozenset(
     (
@@ -24,7 +25,7 @@ _LOCAL_PARAMETERS = frozenset(
 )
 """The parameters that go into the member's own section. All others go into the dynamic configuration."""
 _FILES = ("config_file", "hba_file", "ident_file", "hosts_file")
-_MAPPED = frozenset(("cluster_name", "listen_addresses", "port", "data_directory"))
+_MAPPED = frozenset(("cluster_name", "listen_addresses", "port", "data_directory", "synchronous_standby_names"))
 _SETTINGS = """
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
 SELECT name, pg_catalog.current_setting(name), vartype, source, context FROM pg_catalog.pg_settings
@@ -32,6 +33,10 @@ SELECT name, pg_catalog.current_setting(name), vartype, source, context FROM pg_
 """The query has no operator or cast that a user could define, because setting `search_path` would hide its value."""
 _SOURCES = ("configuration file", "command line", "environment variable")
 _RECOVERY_PREFIXES = ("recovery_target", "primary_conninfo", "primary_slot_name", "promote_trigger_file")
+_SYNCHRONOUS_SERVER = (
+    "The server has synchronous standbys. Under the daemon, commits wait only for standbys that are members, so start "
+    "their daemons soon after this one. Then run: patronictl edit-config -s synchronous_mode_strict=true"
+)
 _CONNECTION_KEYS = {"user": "username", "password": "password"}
 
 
@@ -70,6 +75,8 @@ def _read_configuration(dsn: str | None) -> dict[str, Any]:
         if context != "internal" and value != "(disabled)" and not name.startswith(_RECOVERY_PREFIXES)
     }
     files = {row[0]: row[1] for row in rows if row[0] in ("data_directory", *_FILES)}
+    if settings.get("synchronous_standby_names"):
+        print(_SYNCHRONOUS_SERVER, file=sys.stderr)
     return _assemble(settings, files, login, version, port)
 
 
@@ -114,6 +121,9 @@ def _assemble(
     host = sample.own_address()
     listen = f"{settings.get('listen_addresses') or 'localhost'}:{settings.get('port', port)}"
     dynamic = base["bootstrap"]["dcs"]
+    synchronous = parse_standby_names(settings.get("synchronous_standby_names", ""))
+    if synchronous and synchronous.count > 1:
+        dynamic["synchronous_node_count"] = synchronous.count
     dynamic["postgresql"] = {
         "parameters": shared,
         "use_pg_rewind": settings.get("wal_log_hints") == "on",

@@ -14,12 +14,13 @@ from typing import Any
 import yaml
 
 from ..config import environment, schema
+from ..config.checks.fatal import FIXME
 from ..config.keys import server
 from ..config.versions import program_version
 from ..domain.values import join_host_port, mapping_at, patched
 from ..system import programs
 from ..system.console import prints_unicode
-from .content import FIXME, is_advertisable
+from .content import is_advertisable
 
 ORDER = (
     *("scope", "namespace", "name", "log", "restapi", "ctl", "citus"),
@@ -174,7 +175,10 @@ def defaults(version: int, replication: str = "replicator") -> dict[str, Any]:
 
 
 def first_dynamic(version: int) -> dict[str, Any]:
-    """Return `bootstrap.dcs` with all defaults written out."""
+    """Return `bootstrap.dcs` with the defaults written out, and with synchronous replication.
+
+    The mode is not strict, because the first member starts alone.
+    """
     left_out = "wal_keep_size" if 0 < version < 130000 else "wal_keep_segments"
     parameters = {
         name: default if not isinstance(default, bool) else "on" if default else "off"
@@ -186,5 +190,6 @@ def first_dynamic(version: int) -> dict[str, Any]:
     return {
         **{name: schema.DYNAMIC[name].default for name in ("loop_wait", "retry_timeout", "ttl")},
         "maximum_lag_on_failover": schema.DYNAMIC["maximum_lag_on_failover"].default,
+        "synchronous_mode": "quorum",
         "postgresql": {"parameters": parameters, "use_pg_rewind": True, "use_slots": True},
     }

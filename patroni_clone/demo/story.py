@@ -37,13 +37,17 @@ def _all_stream(view: list[dict[str, Any]]) -> bool:
     return len([row for row in view if row.get("state") == "streaming"]) == len(NAMES) - 1
 
 
+def _all_confirm(view: list[dict[str, Any]]) -> bool:
+    return len([row for row in view if row.get("role") == "quorum_standby"]) == len(NAMES) - 1
+
+
 class Story:
     """The demo's cluster in one directory. `play` runs all steps, and `end` stops all processes."""
 
     def __init__(self, directory: Path, bin_dir: str) -> None:
         self.directory = directory
         self.bin_dir = bin_dir
-        self.passwords = {who: secrets.token_hex(12) for who in ("postgres", "replicator", "rewinder", "admin")}
+        self.passwords = {who: secrets.token_hex(12) for who in ("postgres", "replicator", "rewinder", "admin", "raft")}
         ports = programs.free_ports(3 * len(NAMES))
         count = len(NAMES)
         self.raft = [f"{LOCALHOST}:{port}" for port in ports[2 * count :]]
@@ -71,11 +75,12 @@ class Story:
                 "data_dir": str(self.directory / "raft"),
                 "self_addr": raft,
                 "partner_addrs": [address for address in self.raft if address != raft],
+                "password": self.passwords["raft"],
             },
             "bootstrap": {
                 "dcs": {
                     **_TIMERS,
-                    "synchronous_mode": True,
+                    "synchronous_mode": "quorum",
                     "postgresql": {"use_pg_rewind": True},
                 },
                 "initdb": [{"encoding": "UTF8"}, "data-checksums", {"auth": "scram-sha-256"}],
@@ -132,7 +137,7 @@ class Story:
         others = {m.name for m in self.members if m is not leader}
         self._wait(lambda: streaming(self.members) >= others, 120, "two streaming standbys")
         tell(f"   both standbys stream after {time.monotonic() - began:.1f} s")
-        self._print_table(lambda view: any(row.get("role") == "sync_standby" for row in view) and _all_stream(view))
+        self._print_table(lambda view: _all_stream(view) and _all_confirm(view))
         return leader
 
     def write(self) -> None:

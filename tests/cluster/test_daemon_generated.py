@@ -116,6 +116,17 @@ def test_what_is_generated(unmanaged: Unmanaged) -> None:
     assert not {"port", "listen_addresses", "cluster_name", "data_directory"} & set(shared["parameters"])
 
 
+@pytest.mark.ci
+def test_a_synchronous_server_becomes_a_synchronous_cluster(unmanaged: Unmanaged) -> None:
+    unmanaged.execute("ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (a, b, c)'")
+    unmanaged._run("pg_ctl", "-w", "-D", unmanaged.files, "-l", unmanaged.data / "log", "restart")
+    made = generate("--dsn", unmanaged.dsn())
+    dynamic = yaml.safe_load(made.stdout)["bootstrap"]["dcs"]
+    assert (dynamic["synchronous_mode"], dynamic["synchronous_node_count"]) == ("quorum", 2)
+    assert "synchronous_standby_names" not in dynamic["postgresql"]["parameters"]
+    assert "commits wait only for standbys that are members" in made.stderr
+
+
 def test_only_for_a_superuser(unmanaged: Unmanaged) -> None:
     unmanaged.execute(f"CREATE ROLE nobody LOGIN PASSWORD '{SUPERUSER[1]}'")
     made = generate("--dsn", unmanaged.dsn("nobody"))

@@ -11,6 +11,8 @@ from ...domain.timing import Timing, adjusted
 from .. import environment, schema
 from ..finding import Finding, describe_value, error
 
+FIXME = "#FIXME"
+"""The placeholder for a value that the generators of configuration files cannot know."""
 _PUBLISHED = ("restapi.connect_address", "postgresql.connect_address", "postgresql.proxy_address")
 """The addresses that only other machines use. If they are not set, the `listen` addresses are published."""
 _WITHOUT_NUL = (
@@ -64,10 +66,20 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 def creation_errors(local: Mapping[str, Any]) -> list[Finding]:
     """Return the errors that only prevent the creation of a cluster, which would keep their effects."""
     used = ("dcs", "initdb", "pg_hba", f"{schema.lookup(local, 'bootstrap.method')}.recovery_conf")
-    return missing_login(local) + [
+    wrong_types = [
         error(path, None, "has a wrong type", text=_wrong_type_message(path, key, value))
         for path, key, value in schema.walk(local, schema.LOCAL)
         if key is not None and path.removeprefix("bootstrap.") in used and not key.is_valid(value)
+    ]
+    return [*missing_login(local), *placeholder_passwords(local), *wrong_types]
+
+
+def placeholder_passwords(local: Mapping[str, Any]) -> list[Finding]:
+    """Report each password that is still the generators' placeholder, with which any client could log in."""
+    return [
+        error(path, None, f"is still the placeholder {FIXME}. Choose a password.")
+        for path, _, value in schema.walk(local, schema.LOCAL)
+        if value == FIXME and path.endswith(".password")
     ]
 
 

@@ -364,3 +364,18 @@ def test_a_level_that_was_logged_stays_readable(caplog: pytest.LogCaptureFixture
     caplog.set_level(logging.INFO)
     shown: Any = redacted({"a": "postgres://u:pw@h/d password=x"})
     assert shown == {"a": "postgres://u:***@h/d password=***"}
+
+
+@pytest.mark.parametrize("adopted", [False, True])
+def test_a_placeholder_password_prevents_only_a_new_cluster(tmp_path: Path, adopted: bool) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    if adopted:
+        (data / "PG_VERSION").write_text("15\n")
+    text = TEXT.replace("/nowhere/data", str(data)) + "ctl: {authentication: {username: a, password: '#FIXME'}}\n"
+    with pytest.raises(ConfigError, match=r"ctl.authentication.password is still the placeholder #FIXME"):
+        load(tmp_path, text).start_dynamic(None, new_cluster=True)
+    assert load(tmp_path, text).start_dynamic({"ttl": 30}) == "store"
+    if adopted:  # The DCS of an existing cluster has been emptied.
+        (data / "patroni.dynamic.json").write_text('{"ttl": 30}')
+        assert load(tmp_path, text).start_dynamic(None, new_cluster=True) == "cache"

@@ -225,7 +225,7 @@ def test_every_interface_gives_the_same_verdict(
     )
 
     name = next(iter(form)).lower().replace("-", "")
-    costs_data = name.startswith("standby") or name in ("ttl", "loop_wait", "retry_timeout")
+    costs_data = name.startswith(("standby", "sync")) or name in ("ttl", "loop_wait", "retry_timeout")
     costs_data |= "dictionary" in caplog.text  # then nothing of it can be used
     for by_variable in (False, True):
         got, said, stored = started(tmp_path, form, by_variable)
@@ -386,17 +386,27 @@ def test_no_cluster_is_created_if_standby_cluster_is_indented_too_deeply(tmp_pat
         ({"bootstrap": {"standby_cluster": {"host": "h"}}}, True),
         ({"standby_cluster": {"host": "h"}}, True),
         ({"postgresql": {**MINIMAL["postgresql"], "standby_cluster": {"host": "h"}}}, True),
-        ({"bootstrap": {"synchronous_mode": "quorum"}}, False),
-        ({"bootstrap": {"dcs": {"sync_mode": True}}}, False),
+        ({"bootstrap": {"synchronous_mode": "quorum"}}, True),
+        ({"bootstrap": {"dcs": {"sync_mode": True}}}, True),
         ({"bootstrap": {"dcs": {"sync_mode": False}}}, False),
         ({"bootstrap": {"dcs": {"synchronous_mode": True, "synchronous_mode_count": 1}}}, False),
-        ({"bootstrap": {"dcs": {"synchronous_mode": True, "synchronous_mode_count": 2}}}, False),
+        ({"bootstrap": {"dcs": {"synchronous_mode": True, "synchronous_mode_count": 2}}}, True),
+        ({"bootstrap": {"dcs": {"synchronous_mode": "quorom"}}}, True),
+        ({"bootstrap": {"dcs": {"synchronous_mode": True, "synchronous_mode_strict": "ture"}}}, True),
+        ({"bootstrap": {"dcs": {"synchronous_mode": None}}}, False),
+        ({"bootstrap": {"dcs": {"postgresql": {"synchronous_mode": True}}}}, True),
+        ({"bootstrap": {"dcs": {"postgresql": {"parameters": {"synchronous_mode": True}}}}}, True),
+        ({"bootstrap": {"dcs": {"postgresql": {"parameters": {"synchronous_commit": "on"}}}}}, False),
+        ({"bootstrap": {"dcs": {"synchronous_commit": "on"}}}, False),
+        ({"postgresql": {**MINIMAL["postgresql"], "synchronous_mode": True}}, True),
+        ({"synchronous_mode": True, "bootstrap": {"dcs": {"synchronous_mode": "quorum"}}}, False),
+        ({"synchronous_node_count": 1}, False),
         ({"synchronous_mode": "off"}, False),
         ({"standby_cluster": {"host": "h"}, "bootstrap": {"dcs": {"standby_cluster": {"host": "h"}}}}, False),
     ],
     ids=str,
 )
-def test_of_the_misplaced_settings_only_standby_cluster_prevents_a_new_cluster(
+def test_a_misread_setting_that_protects_data_prevents_only_a_new_cluster(
     tmp_path: Path, section: dict[str, Any], refused: bool
 ) -> None:
     config = Config.load(write(tmp_path, {**MINIMAL, **section}), {})

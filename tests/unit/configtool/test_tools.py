@@ -292,6 +292,13 @@ def test_editors_mark_nothing_in_valid_files(capsys: pytest.CaptureFixture[str])
     assert [*marked({"log": {"levle": "INFO"}, "tags": {"nosync": "maybe"}}, schema)]
 
 
+def test_the_generated_and_the_shipped_files_replicate_synchronously(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--generate-sample-config"]) == 0
+    files = [*(TOP / "extras" / "samples").iterdir(), *TOP.glob("postgres?.yml")]
+    texts = [capsys.readouterr().out, *(file.read_text() for file in files)]
+    assert [yaml.safe_load(text)["bootstrap"]["dcs"].get("synchronous_mode") for text in texts] == ["quorum"] * 11
+
+
 def test_schema_for_editors(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--print-config-schema"]) == 0
     document = json.loads(capsys.readouterr().out)
