@@ -317,6 +317,18 @@ class ServerSnapshot(Struct, frozen=True):
     """No commit in `pg_wal` ends later. Only a live status has this, while `restore_command` holds up the replay."""
     unloadable_libraries: tuple[str, ...] = ()
     """The libraries of the installed version that the running server has failed to load, such as `WAL_RECEIVER`."""
+    last_timeline: int | None = None
+    """If the query has failed, the timeline that this postmaster has reported as a primary, which cannot change."""
+
+    @property
+    def known_timeline(self) -> int | None:
+        """The server's timeline, or None if it is unknown."""
+        return self.timeline or self.last_timeline
+
+    @property
+    def known_position(self) -> int | None:
+        """The end of the server's WAL, or None if the server has not reported it."""
+        return None if self.in_recovery is None else self.position
 
     @property
     def recovery_seconds(self) -> float | None:

@@ -262,7 +262,7 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
         checker.thaw()
         raise
     if _kill_server(state, task):
-        lsns = ShutdownLsns(end, end, server.timeline)
+        lsns = ShutdownLsns(end, end, server.known_timeline or 0)
         _release(procedure, state, task, state.stopped_at(lsns, holders) if holders and known else Status(end))
 
 

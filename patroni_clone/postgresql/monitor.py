@@ -116,6 +116,7 @@ class Monitor:
         self._at_end = _Position()  # the WAL has no complete record after it
         self._replayed = _Position()  # from the last observation
         self._latest_timeline = _Timeline()  # the latest of which the server has had WAL
+        self._primary_timeline = _Timeline()  # from the last answer of a primary
         self._unidentified = 0  # the postmaster for which IDENTIFY_SYSTEM has last failed
         self._control: _ControlFile | None = None
         self._identifier = _Identifier()
@@ -206,6 +207,7 @@ class Monitor:
         self.receiver = Receiver(*row.receiver_conninfo()) if row.in_recovery else None
         self._commit_settings.refresh(synchronous_primary=not row.in_recovery and bool(row.synchronous_standby_names))
         filled = row.fill(self._facts(look=False))
+        self._primary_timeline = _Timeline() if row.in_recovery else _Timeline(self._pid(), filled.timeline)
         if self._adopting:
             self._finish_adoption(row)
             filled = replace(filled, role=self.runtime.role)
@@ -418,7 +420,9 @@ class Monitor:
             )
             if "pg_hba.conf" in str(error) and not self._acting:
                 self.configuration.reconsider_hba()
-        return self._by_replication(replace(self._facts(), error=str(error)), deadline)
+        pid, timeline = self._primary_timeline
+        last = timeline if pid and pid == self._pid() else None
+        return self._by_replication(replace(self._facts(), error=str(error), last_timeline=last), deadline)
 
     def _by_replication(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
         """Read a standby's position over a replication connection if the superuser cannot log in, so that it can still
@@ -446,14 +450,8 @@ class Monitor:
         if self._at_end != here and replayed_all(settings, position, self.runtime.query_seconds):
             self._at_end = here
         replaying = self._at_end != here
-        return replace(
-            snapshot,
-            in_recovery=True,
-            server_version=self._version,
-            timeline=timeline,
-            replay_lsn=position,
-            replaying=replaying,
-        )
+        standby = replace(snapshot, in_recovery=True, server_version=self._version, timeline=timeline)
+        return self._with_timeline_start(replace(standby, replay_lsn=position, replaying=replaying))
 
     def _rejecting(self, deadline: Deadline) -> bool:
         """Return True if the server is starting up again, after a crash or a restart that was too short to be seen."""

@@ -50,6 +50,7 @@ from .steps import (
 
 PROMOTING = "waiting to become primary after promote..."
 REPLAYING = "Postponing promotion until this server has replayed its own WAL, because another member may have more"
+NO_POSITION = "Postponing promotion until PostgreSQL reports its WAL position, because another member may have more"
 NO_ROOM = "Postponing promotion because there is not enough disk space for a primary"
 NOT_ANNOUNCED = "Postponing promotion because the new timeline could not be announced in DCS"
 
@@ -229,6 +230,10 @@ def _verify_found_lock(obs: Observation) -> Decision:
 
     A restarted server shows how much WAL it has only after replaying it. It gets `ttl` seconds for that and is then
     promoted, because it usually has the most."""
+    since = obs.now if obs.memory.promotion.postponed_since is None else obs.memory.promotion.postponed_since
+    patient = obs.now < since + obs.dynamic.timing.ttl
+    if obs.server.known_position is None and patient:
+        return done(NO_POSITION, promotion_memory.postponed(since))
     if doubt := outdated_dcs.wait_reason(obs) or lost_wal.wait_reason(obs):
         if doubt.test == Code.LOST_WAL and obs.server.replaying:
             return _postpone(obs, done(REPLAYING, reasons=(doubt,)))
@@ -238,9 +243,8 @@ def _verify_found_lock(obs: Observation) -> Decision:
         text = "released leader key voluntarily because the keys in the DCS are outdated"
         return done(text, *sync.restore_previous(obs), sync.release_step(obs))
     ahead = positions.check_lock_holder(obs)
-    since = obs.now if obs.memory.promotion.postponed_since is None else obs.memory.promotion.postponed_since
     replays = ahead is not None and ahead.test == Code.POSITION and obs.server.replaying
-    if ahead is None or (replays and obs.now >= since + obs.dynamic.timing.ttl):
+    if ahead is None or (replays and not patient):
         return ask(promotion_memory.LOCK_VERIFIED | promotion_memory.POSTPONEMENT_ENDED)
     if replays:
         return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))

@@ -14,6 +14,7 @@ from ...rules.data_version import comparable, newest
 from ...rules.failover import failsafe
 from ...rules.memory import election_memory
 from ...rules.memory.election_memory import Vote
+from ...rules.memory.promotion_memory import Checkpoint
 from ..log import logger
 from .handlers import AS_OUTAGE, Context, Handlers, answered, assume
 
@@ -53,7 +54,10 @@ def _request_votes(loop: Context, step: s.RequestVotes, obs: m.Observation) -> m
 def _ask_consent(loop: Context, step: s.AskConsent, obs: m.Observation) -> m.Observation:
     parts = loop.parts
     me = parts.identity()
-    checkpointed = obs.server.control_timeline >= obs.server.timeline
+    if obs.server.in_recovery is None:
+        checkpointed = obs.memory.promotion.checkpoint is Checkpoint.DONE
+    else:
+        checkpointed = obs.server.control_timeline >= obs.server.timeline
     ping = FailsafePing(parts.name, me.conn_url, me.api_url, step.slots, parts.config.timing.ttl, checkpointed)
 
     def ask() -> m.ConsentRound:

@@ -77,7 +77,8 @@ def limitation(obs: Observation, member: Member) -> str | None:
 
 def left_behind(obs: Observation, answer: PeerAnswer) -> bool:
     """Return True if the member is on an older timeline than this member, so that its timeline has ended."""
-    return 0 < answer.timeline < obs.server.timeline and not remote.configured(obs)
+    mine = obs.server.known_timeline
+    return mine is not None and 0 < answer.timeline < mine and not remote.configured(obs)
 
 
 def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
@@ -239,7 +240,7 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
     # The WAL of a diverged member hides its lag, so nothing else would limit the loss.
     if left_behind(obs, answer) and (member.diverged or member.name != _forced_candidate(obs)):
         text = f"{member.name} is on timeline {answer.timeline}, which has ended, so its position does not count"
-        return _exclude(Code.TIMELINE, member, text, answer.timeline, obs.server.timeline)
+        return _exclude(Code.TIMELINE, member, text, answer.timeline, obs.server.known_timeline)
     if at_least is not None:
         if answer.position < at_least:
             text = f"{member.name} has not received {format_lsn(at_least)} yet"

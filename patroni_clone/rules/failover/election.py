@@ -38,6 +38,7 @@ from . import (
     lost_wal,
     outdated_dcs,
     positions,
+    precedence,
     running_primary,
     still_writing,
 )
@@ -101,6 +102,19 @@ def _just_released_lock(obs: Observation) -> Verdict | None:
         return None
     text = f"backoff: skip leader race after releasing the lock because {obs.subject} could not serve as the primary"
     return refuse(Code.PROMOTION, text)
+
+
+def _position_unknown(obs: Observation) -> Verdict | None:
+    """Wait for a standby's server to answer. The later rows would conclude that it has no WAL, or skip their tests."""
+    server, request = obs.server, requested(obs.cluster)
+    if not server.running or server.primary or server.known_position is not None:
+        return None
+    forced = request is not None and request.candidate == obs.name and not request.leader
+    left = precedence.patience(obs)
+    if forced or left <= 0:
+        return None
+    text = f"The WAL position of {obs.subject} is unknown, because PostgreSQL has not answered"
+    return refuse(Code.SERVER, f"{text}. Waiting for up to {left:.0f} seconds")
 
 
 def _request_while_paused(obs: Observation) -> Verdict | None:
@@ -177,6 +191,7 @@ def _not_synchronous(obs: Observation) -> Verdict | None:
 VETOES: tuple[Callable[[Observation], Verdict | None], ...] = (
     _pre_promote_failed,  # The pre_promote script or the promotion has failed within ttl.
     _just_released_lock,  # It could not be promoted or could not serve within ttl, and another candidate exists.
+    _position_unknown,  # The standby's server has not answered. This veto ends after ttl.
     _request_while_paused,  # (*) The cluster is paused, and a switchover or failover is requested.
     _starting,  # PostgreSQL is still starting.
     _already_primary,  # (*) PostgreSQL is a primary. It keeps that role unless another member was promoted since.

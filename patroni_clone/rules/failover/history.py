@@ -88,4 +88,6 @@ def next_timeline(obs: Observation) -> int:
 
 
 def _own_timeline(obs: Observation) -> int:
-    return obs.server.timeline or obs.server.received_timeline or obs.server.control_timeline
+    """Return the server's timeline. If that is unknown, assume the cluster's, so that no used number is announced."""
+    server = obs.server
+    return server.timeline or server.received_timeline or server.control_timeline or max(obs.cluster.timeline, 1)

@@ -85,12 +85,11 @@ def _lagging(obs: Observation, race: _Race) -> Verdict | None:
 
 
 def _old_timeline(obs: Observation, race: _Race) -> Verdict | None:
-    mine = obs.server.timeline
-    if not _eligibility.has_missed_promotion(obs, mine):
+    mine = obs.server.known_timeline
+    if not _eligibility.has_missed_promotion(obs, mine or 0):
         return None
-    if not mine:
-        text = wording.either(obs, "Can not figure out my timeline", f"Can not figure out {obs.name}'s timeline")
-        return refuse(Code.TIMELINE, text)
+    if mine is None:
+        return refuse(Code.TIMELINE, wording.unknown_timeline(obs))
     return refuse(Code.TIMELINE, wording.timeline_behind(obs, mine, obs.cluster.timeline))
 
 

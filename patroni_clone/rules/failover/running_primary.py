@@ -29,7 +29,7 @@ def _while_paused(obs: Observation) -> Verdict:
     ours, theirs, former = obs.server.system_identifier, obs.cluster.initialize, obs.memory.election.last_led_view
     if theirs not in (None, "", ours):
         return refuse(Code.SYSTEM_IDENTIFIER, "this primary belongs to another cluster", value=ours, limit=theirs)
-    mine, stored = obs.server.timeline, history.newest(obs.cluster)
+    mine, stored = obs.server.known_timeline or 1, history.newest(obs.cluster)
     newest = stored if _old_data.missed_promotion(obs, mine) else 0
     if former is not None and former.leader_name != obs.name and history.newest(former) > stored:
         newest = history.newest(former)  # The DCS has lost its keys since.
@@ -38,9 +38,11 @@ def _while_paused(obs: Observation) -> Verdict:
 
 
 def _old_timeline(obs: Observation, newest: int) -> Verdict | None:
-    mine = obs.server.timeline
-    if not newest or mine >= newest:
+    mine = obs.server.known_timeline
+    if (mine or 1) >= newest:
         return None
+    if mine is None:
+        return refuse(Code.SERVER, wording.unknown_timeline(obs), limit=newest, warning=True)
     return refuse(Code.TIMELINE, wording.timeline_behind(obs, mine, newest), value=mine, limit=newest, warning=True)
 
 
@@ -85,9 +87,10 @@ def _newer_primary(obs: Observation) -> Verdict | None:
         if m.name != obs.name
     }
     require_peers(obs, others.values())
+    mine = obs.server.known_timeline
     for name in others:
         answer = obs.answers.peers.get(name)
-        if answer and not answer.error and not answer.in_recovery and answer.timeline > obs.server.timeline:
+        if answer and not answer.error and not answer.in_recovery and answer.timeline > (mine or 0):
             text = f"Primary ({name}) is still alive, on the newer timeline {answer.timeline}"
-            return refuse(Code.PRIMARY, text, about=name, value=obs.server.timeline, limit=answer.timeline)
+            return refuse(Code.PRIMARY, text, about=name, value=mine, limit=answer.timeline)
     return None

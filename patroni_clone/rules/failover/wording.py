@@ -24,5 +24,9 @@ def timeline_behind(obs: Observation, timeline: int, newest: int) -> str:
     return either(obs, f"My timeline {timeline} is behind last known cluster timeline {newest}", told)
 
 
+def unknown_timeline(obs: Observation) -> str:
+    return either(obs, "Can not figure out my timeline", f"Can not figure out {obs.name}'s timeline")
+
+
 def other_candidate(obs: Observation, action: str, candidate: str) -> str:
     return either(obs, f"{action}: to {candidate}, i am {obs.name}", f"{action}: to {candidate}, not to {obs.name}")
