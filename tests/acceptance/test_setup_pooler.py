@@ -1,78 +1,35 @@
-"""The PgBouncer of `patronictl setup` beside its daemon, in the oldest and the newest version."""
+"""The PgBouncer of `patronictl setup` in transaction mode beside its daemon, in the oldest and the newest version."""
 
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from typing import Any
+from contextlib import suppress
 
 import psycopg2
 import psycopg2.errors
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.features.setup import plan
 from patroni_clone.features.setup.installing import roles
 from patroni_clone.features.setup.record import Record
 from patroni_clone.reports import file_expiry_time
-from tests.support.cluster import running_cluster
 from tests.support.etcd import release
-from tests.support.ports import free_ports
-from tests.support.setup_cluster import SetupCluster
+from tests.support.pooled_cluster import PooledCluster, pooled_cluster
 from tests.support.setup_directory import USER
-
-
-class PooledCluster(SetupCluster):
-    port = 0
-    version: tuple[int, ...] = ()
-
-    def _plan(self, machine: plan.Member) -> plan.Plan:
-        self.port = self.port or free_ports(1)[0]
-        return replace(super()._plan(machine), pooler=plan.Pooler(self.port))
-
-    def session(self, user: str, database: str = "postgres") -> Any:
-        login = {"user": user, "password": "wren", "dbname": database, "connect_timeout": 10}
-        session = psycopg2.connect(host="127.0.0.1", port=self.port, **login)
-        session.autocommit = True
-        return closing(session)
-
-    def await_login(self, user: str, database: str = "postgres") -> None:
-        def works() -> bool:
-            with suppress(psycopg2.OperationalError), self.session(user, database) as session:
-                session.cursor().execute("SELECT 1")
-                return True
-            return False
-
-        self.wait(works, 30, "a login through the pooler")
-
-    def add_role(self, name: str) -> None:
-        self.sql(self.members[0], f"CREATE ROLE {name} LOGIN CREATEDB PASSWORD 'wren'")
-        self.await_login(name)
 
 
 @pytest.fixture(scope="module", params=["pgbouncer", "pgbouncer-sid"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[PooledCluster]:
     program = shutil.which(request.param, path=f"{os.environ['PATH']}:/usr/sbin") or release(request.param)
     dynamic = {"postgresql": {"parameters": {"max_connections": 40}}}
-    with running_cluster(kind=PooledCluster, count=1, dynamic=dynamic) as cluster:
-        printed = subprocess.check_output([program, "--version"], text=True)
-        cluster.version = tuple(map(int, re.findall(r"\d+", printed)[:2]))
-        layout = cluster.members[0].layout
-        for name in ("leader.ini", "hba.conf"):
-            (layout.pooler_dir / name).touch()
-        with subprocess.Popen([program, layout.pooler_file]) as process:
-            try:
-                cluster.bootstrap()
-                yield cluster
-            finally:
-                process.kill()
+    with pooled_cluster(program, count=1, pool_mode="transaction", dynamic=dynamic) as cluster:
+        yield cluster
 
 
 def test_the_reports_know_the_certificate_that_the_pooler_serves(cluster: PooledCluster) -> None:

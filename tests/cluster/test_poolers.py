@@ -91,10 +91,10 @@ def test_unusable_poolers_are_named_and_refuse_the_stop(cluster: TestCluster, po
     started = cluster.value(leader, "SELECT pg_postmaster_start_time()")
     with (
         p.pgbouncer(cluster, "locked", leader.pg_port, admin_password="another") as locked,
-        p.pgbouncer(cluster, "sessions", leader.pg_port, pool_mode="session", server_login_retry="15") as sessions,
+        p.pgbouncer(cluster, "fixed", leader.pg_port, server_login_retry="15") as fixed,
     ):
         down = {"name": "down", "conn": f"host=127.0.0.1 port={free_ports(1)[0]} user=holder"}
-        p.configure(cluster, pooler.entry, locked.entry, sessions.entry, down)
+        p.configure(cluster, pooler.entry, locked.entry, fixed.entry, down)
         pauses = pooler.log.count("PAUSE")
         status, switchover = p.switch_over(cluster, asked=cluster.replicas()[0])
         assert status == 503
@@ -106,9 +106,9 @@ def test_unusable_poolers_are_named_and_refuse_the_stop(cluster: TestCluster, po
         assert "pooler locked: cannot use the admin console" in text
         assert "authentication failed" in text
         assert "pooler down: cannot use the admin console" in text
-        assert "pooler sessions: database app uses session pooling" in text
         assert "pooler by-file" not in text
         assert p.ADMIN[1] not in text
+    assert "pooler fixed: database app routes to one member" in switchover
     assert "server_login_retry is 15" in doctor
     assert cluster.value(leader, "SELECT pg_postmaster_start_time()") == started
     assert pooler.log.count("PAUSE") == pauses

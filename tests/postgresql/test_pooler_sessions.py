@@ -1,4 +1,4 @@
-"""Clients share one server connection of a real PgBouncer, with the pooling settings that `setup` writes."""
+"""Clients share one server connection of a real PgBouncer, with `setup`'s settings for transaction mode."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import psycopg2
 import psycopg2.errors
 import pytest
 
-from patroni_clone.features.setup.plan import Plan, Pooler
+from patroni_clone.features.setup.plan import Plan, PoolMode, new_pooler
 from patroni_clone.features.setup.pooler import files
 from tests.support.etcd import release
 from tests.support.postgres import Member, eventually, member_config, primary, short_directory
@@ -23,7 +23,6 @@ from tests.support.setup_directory import LAYOUT, V4
 
 Connect = Callable[..., Any]
 POOLING = re.compile(r"(?m)^(?:pool_mode|server_reset_|max_prepared_|track_).*\n")
-GENERATED = POOLING.findall(files.configuration(Plan("batman", V4, pooler=Pooler()), V4[0], LAYOUT, "postgres"))
 ROLES = ("app", "tenant", "deputy")
 CONFIG = """\
 [databases]
@@ -34,6 +33,11 @@ auth_type = trust
 auth_file = {directory}/users
 default_pool_size = 1
 """
+
+
+def generated(mode: PoolMode | None) -> list[str]:
+    plan = Plan("batman", V4, pooler=new_pooler(None, None, mode))
+    return POOLING.findall(files.configuration(plan, V4[0], LAYOUT, "postgres"))
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +61,9 @@ def connect(request: pytest.FixtureRequest, server: Member) -> Iterator[Connect]
             return stack.enter_context(closing(client))
 
         file = Path(directory, "pgbouncer.ini")
-        file.write_text(CONFIG.format(directory=directory, port=server.settings.port) + "".join(GENERATED))
+        file.write_text(
+            CONFIG.format(directory=directory, port=server.settings.port) + "".join(generated("transaction"))
+        )
         Path(directory, "users").write_text("".join(f'"{role}" "wren"\n' for role in ROLES))
         log = Path(directory, "log")
         process = stack.enter_context(subprocess.Popen([program, file], stderr=stack.enter_context(log.open("w"))))
@@ -117,5 +123,8 @@ def test_ordinary_clients_reuse_the_server_connection(connect: Connect, role: st
     assert run(connect(role), statement) == run(connect(role), statement)
 
 
-def test_the_shipped_sample_has_the_same_settings() -> None:
-    assert POOLING.findall((Path(__file__).parents[2] / "extras/pgbouncer/pgbouncer.ini").read_text()) == GENERATED
+@pytest.mark.ci
+def test_the_shipped_sample_has_the_default_settings() -> None:
+    assert POOLING.findall((Path(__file__).parents[2] / "extras/pgbouncer/pgbouncer.ini").read_text()) == generated(
+        None
+    )

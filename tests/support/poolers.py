@@ -34,6 +34,7 @@ from .setup_cluster import SetupCluster
 EXTRAS = Path(__file__).parents[2] / "extras"
 ADMIN = ("holder", "holder-pass")
 LOGIN = {"host": "127.0.0.1", "user": SUPERUSER[0], "password": SUPERUSER[1], "dbname": "app", "connect_timeout": 60}
+_TRANSACTION_MODE = {"pool_mode": "transaction", "default_pool_size": "20", "server_idle_timeout": "600"}
 
 
 def with_passfile(config: dict[str, Any]) -> None:
@@ -164,9 +165,10 @@ class PgBouncer:
 def pgbouncer(
     cluster: TestCluster, name: str, to: int | None = None, *, beside: PgBouncer | None = None, **settings: str
 ) -> Iterator[PgBouncer]:
-    """Run the shipped sample, with TLS if the cluster has it. It routes to the port `to`, or through the target file.
+    """Run the shipped sample in transaction mode, with TLS if the cluster has it.
 
-    `beside` is a process whose port and target file this one shares. The setting `program` names another PgBouncer."""
+    It routes to the port `to`, or through the target file. `beside` is a process whose port and target file this one
+    shares. The setting `program` names another PgBouncer."""
     port = beside.port if beside else free_ports(1)[0]
     directory = cluster.where / (f"pgb{port}{name}" if beside else f"pgb{port}")
     shutil.copytree(EXTRAS / "pgbouncer", directory)
@@ -181,7 +183,7 @@ def pgbouncer(
     if beside:
         text = text.replace("/etc/pgbouncer/leader.ini", str(beside.directory / "leader.ini"))
     text = re.sub("/etc/pgbouncer|/run/postgresql|/var/log/postgresql", str(directory), text)
-    for key, value in {"listen_addr": "127.0.0.1", "listen_port": port, **settings}.items():
+    for key, value in {"listen_addr": "127.0.0.1", "listen_port": port, **_TRANSACTION_MODE, **settings}.items():
         text = re.sub(rf"(?m)^{key} = .*\n", "", text) + f"{key} = {value}\n"
     file.write_text(text)
     with _process(directory / "output", needed(program), "--quiet", str(file)) as process:

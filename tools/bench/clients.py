@@ -109,9 +109,10 @@ def _start_haproxy(cluster: Cluster, cleanup: ExitStack) -> None:
 
 
 def _start_pgbouncer(cluster: Cluster, machine: Machine, cleanup: ExitStack) -> None:
-    """Start PgBouncer on a member. Patroni cannot write the target file, so its PgBouncer routes through HAProxy."""
+    """Start PgBouncer in transaction mode. Patroni cannot write the target file, so its own routes through HAProxy."""
     here = machine.directory
     text = re.sub(r"(?m)^\w+_tls_.*\n", "", _shipped("extras/pgbouncer/pgbouncer.ini"))
+    text += "pool_mode = transaction\ndefault_pool_size = 20\nserver_idle_timeout = 600\n"  # The last value counts.
     (here / "pgbouncer.ini").write_text(re.sub("/etc/pgbouncer|/run/postgresql|/var/log/postgresql", str(here), text))
     (here / "leader.tpl").write_text(_shipped("extras/pgbouncer/leader.tpl"))
     (here / "leader.ini").write_text("" if cluster.program == OURS else f"app = host={CLIENT} port=5000\n")

@@ -25,11 +25,10 @@ from .fallback import Fallback
 from .pgbouncer import APPLICATION, Console
 from .pool_limits import PoolLimits
 from .probe import Address, member_addresses
-from .settings import Pooler
+from .settings import SETUP_POOLER, Pooler
 from .target import rewrite
 
 _INTERVAL_SECONDS = _QUERY_SECONDS = 5.0
-_SETUP_POOLER = "setup"
 _RULES = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_catalog.pg_hba_file_rules"
 _MEMBERSHIPS = (
     "SELECT pg_catalog.pg_get_userbyid(roleid), pg_catalog.pg_get_userbyid(member) FROM pg_catalog.pg_auth_members"
@@ -76,7 +75,7 @@ class AccessFiles:
                 self._next = Deadline(_INTERVAL_SECONDS)
                 self.failures = {pooler.name: failure for pooler in poolers if (failure := self._try_update(pooler))}
                 for pooler in poolers:
-                    if pooler.name == _SETUP_POOLER and not self._fallback.holds_target:
+                    if pooler.name == SETUP_POOLER and not self._fallback.holds_target:
                         self._adjust_limits(pooler, len(view.members))
 
     def _adjust_limits(self, pooler: Pooler, members: int) -> None:

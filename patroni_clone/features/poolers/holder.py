@@ -91,6 +91,7 @@ class Holder:
             any(pause.expired for pause in self._pauses),
             tuple(sorted({unit.pooler.name for unit in self._units if unit.paused})),
             self._resets_clients,
+            any(unit.database is not None and unit.database.pool_mode == "session" for unit in self._units),
         )
 
     def _carry_out(self, step: Step) -> Result:

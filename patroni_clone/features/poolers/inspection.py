@@ -73,8 +73,7 @@ class _Inspector:
             rows = {}
         databases = self._classify(rows)
         self._check_databases(databases)
-        kinds = {(database.routing, database.pool_mode == "session") for database in databases}
-        dedicated = kinds == {("target", False)} and named is None
+        dedicated = {database.routing for database in databases} == {"target"} and named is None
         self._problems += self._warnings(seconds, dedicated=dedicated)
         several = self._before_hold and not self._console.uses_socket and self._console.reaches_several_processes()
         if several:
@@ -179,14 +178,6 @@ class _Inspector:
             elif not database.routing and database.unknown:
                 text = f"database {database.name} is not paused, because it routes to {database.leads_to} at {address}"
                 self._problems.append(Problem(self._pooler.name, text, _remedy(database), blocks=False))
-            elif database.routing and database.pool_mode == "session":
-                text = (
-                    f"database {database.name} uses session pooling, so PAUSE would wait until all clients disconnect"
-                )
-                self._report(
-                    text,
-                    "Set pool_mode = transaction, or list only the other databases in the pooler's field databases",
-                )
             elif database.routing == "probe" and self._is_fixed(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
                 remedy = "Route it through HAProxy, or define it in target.template"

@@ -72,6 +72,8 @@ class Outcome(Struct, frozen=True, tag=True):
     expired: bool = False
     stuck: tuple[str, ...] = ()
     resets_clients: bool = False
+    has_sessions: bool = False
+    """True if a pooler uses session mode, in which a pause does not hold the clients that have a server connection."""
 
 
 class Hold(Struct, frozen=True, omit_defaults=True):
@@ -136,4 +138,4 @@ class Inspection(Struct, frozen=True):
     """True if clients reach it through the virtual IP address, and that would move."""
 
     def can_hold(self, database: Database) -> bool:
-        return bool(database.routing) and database.pool_mode != "session" and not self.several_processes
+        return bool(database.routing) and not self.several_processes

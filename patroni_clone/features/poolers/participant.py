@@ -143,6 +143,8 @@ class Participant:
             text += f". {', '.join(outcome.stuck)} may still be paused. Run: patronictl poolers --resume"
         if outcome.resets_clients:
             text += ". Those that use the virtual IP address lose their connections when it moves"
+        if outcome.has_sessions:
+            text += ". In session mode only new sessions wait, and a stop of the primary ends the open ones"
         bad = outcome.expired or outcome.resets_clients or bool(outcome.stuck)
         (logger.warning if bad else logger.info)("%s", text)
         reasons = (Reason(Code.POOLERS, text, value=outcome.seconds, warning=bad),)

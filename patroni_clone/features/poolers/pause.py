@@ -18,7 +18,7 @@ from .events import Occasion, run_event
 from .messages import Database, Problem
 from .pgbouncer import OVERTIME, TIMEOUT, WHOLE, Console, repeat_until
 from .probe import Address, Identity, wait_for_server
-from .settings import Pooler
+from .settings import SETUP_POOLER, Pooler
 
 _POLL_SECONDS = 0.005
 _RELOAD_SECONDS = 0.1
@@ -39,6 +39,15 @@ class Unit:
         self.is_whole = database is not None and database.name == WHOLE
         self.paused = False
         """True from just before `PAUSE` until `RESUME` has succeeded."""
+
+
+def _lift_client_limit(console: Console) -> None:
+    """Undo the `max_client_conn` of `pool_limits`, because the logins that pile up take no server connection."""
+    with suppress(OSError, QueryError):
+        current = {row.key: row.value for row in console.show("CONFIG")}
+        configured = target.definitions(current["conffile"]).get("max_client_conn", "").strip()
+        if configured not in ("", current["max_client_conn"]):
+            console.set("max_client_conn", configured)
 
 
 class Pause:
@@ -140,6 +149,8 @@ class Pause:
     def _pause_whole(self, unit: Unit) -> str:
         """Return what has failed, unless one of its databases reports a failure already."""
         limit, databases = Deadline(self._drain), self._databases_of(unit)
+        if unit.pooler.name == SETUP_POOLER:
+            _lift_client_limit(unit.console)
         for database in databases:
             self._drained[database].wait(self._deadline.remaining())
         if any(self._failures[database] for database in databases):

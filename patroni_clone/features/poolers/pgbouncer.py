@@ -43,11 +43,6 @@ def repeat_until(limit: Deadline, attempt: Callable[[], str]) -> str:
     return failure
 
 
-def _replicates(server: Any) -> bool:
-    """Return True if a row of `SHOW SERVERS` is a replication connection, which version 1.23 and later allow."""
-    return getattr(server, "replication", "none") != "none"
-
-
 class Console:
     """A session that is opened on demand. Its commands raise QueryError, at the latest after their timeout."""
 
@@ -57,7 +52,8 @@ class Console:
         self._connection = Connection(self._conn_kwargs, APPLICATION, "console", any_encoding=True)
         self._pausing = Connection(self._conn_kwargs, APPLICATION, "console", any_encoding=True)
         """PAUSE has its own session, because a timeout closes it, and a new login may need the paused database."""
-        self._has_replication = False
+        self._pause_may_block = False
+        """True if PAUSE may never return, because it also waits for sessions, even those of other paused databases."""
 
     def _conn_kwargs(self) -> dict[str, Any]:
         if self._given is None:
@@ -113,23 +109,35 @@ class Console:
 
     def prepare_pause(self, database: str) -> tuple[int, ...]:
         """Open the session for `pause`, and return the pids of the database's backends that it will wait for."""
-        servers: list[Any] = self._pausing.query("SHOW SERVERS", timeout=TIMEOUT)
-        self._has_replication = any(map(_replicates, servers))
-        return tuple(row.remote_pid for row in servers if row.database == database and not _replicates(row))
+        config: list[Any] = self._pausing.query("SHOW CONFIG", timeout=TIMEOUT)
+        modes = {row.value for row in config if row.key == "pool_mode"}
+        modes.update(row.pool_mode for row in (*self.databases().values(), *self.show("POOLS")))
+        servers = self.show("SERVERS")
+        draining = self._draining(servers)
+        self._pause_may_block = "session" in modes or len(draining) < len(servers)
+        return tuple(row.remote_pid for row in draining if row.database == database)
+
+    def _draining(self, servers: list[Any]) -> list[Any]:
+        """Return the rows of `SHOW SERVERS` that a pause closes when their transactions have finished.
+
+        The others serve a client in session mode, or a replication connection, and last until their server stops."""
+        sessions = {(pool.database, pool.user) for pool in self.show("POOLS") if pool.pool_mode == "session"}
+        ordinary = (row for row in servers if getattr(row, "replication", "none") == "none")
+        return [row for row in ordinary if (row.database, row.user) not in sessions]
 
     def pause(self, database: str, timeout: float) -> None:
         """Pause a database, and wait until its transactions have finished. After an error it may be paused anyway.
 
-        Nothing is done if an operator has paused the whole pooler."""
+        In session mode only new sessions wait. Nothing is done if an operator has paused the whole pooler."""
         self._wait_for_logins(database)
         limit = Deadline(timeout)
         try:
-            wait = min(_POLL_SECONDS, timeout) if self._has_replication else timeout
+            wait = min(_POLL_SECONDS, timeout) if self._pause_may_block else timeout
             self._pausing.query(_statement("PAUSE", database), timeout=wait)
         except QueryError as error:
             if error.sqlstate and (_PAUSED_AS_A_WHOLE in str(error) or self.is_paused_as_a_whole()):
                 return
-            if error.sqlstate or not self._has_replication:
+            if error.sqlstate or not self._pause_may_block:
                 raise
             self._wait_until_idle(database, limit)
             return
@@ -146,10 +154,10 @@ class Console:
             time.sleep(_POLL_SECONDS)
 
     def _wait_until_idle(self, database: str, limit: Deadline) -> None:
-        """Wait as PAUSE does, but not for replication connections, which last until their server stops."""
+        """Wait as PAUSE does, but only for the server connections that are released after a transaction."""
         for _ in polls(limit.remaining(), _POLL_SECONDS):
             paused = self._may_be_paused(database) or self.is_paused_as_a_whole()
-            if paused and all(_replicates(row) for row in self.show("SERVERS") if database in (WHOLE, row.database)):
+            if paused and not any(database in (WHOLE, row.database) for row in self._draining(self.show("SERVERS"))):
                 return
         raise QueryError("its transactions have not finished")
 

@@ -1,6 +1,7 @@
 """Adapts the PgBouncer of `setup` to its load and its version, by changing its settings in the admin console.
 
-PgBouncer limits each pool, but not their sum, so many busy roles would take the connections that the members need.
+PgBouncer limits each pool, but not their sum, so its clients would take the connections that the members need. The
+daemon therefore limits the number of clients in session mode, and the size of the pools in transaction mode.
 Older versions also let a connected client wait for `query_wait_timeout` while the server refuses its role's login.
 A reload undoes all changes.
 """
@@ -18,6 +19,9 @@ from .pgbouncer import WHOLE, Console
 
 _RESERVE = 10
 """The connections that stay free for pg_rewind, the probes and direct logins."""
+_SESSION_RESERVE = 2
+"""In session mode, this many connections stay free in addition to one for each member's probes, because each of them
+costs a client. They serve pg_rewind and the lookup of passwords."""
 _SHORT_LIFETIME, _DEFAULT_LIFETIME = "5", "3600"
 _STALLED_SECONDS = 5
 _MAINTENANCE_SECONDS = 0.5
@@ -26,21 +30,54 @@ _SEARCH_PATH_GUARD = re.compile(r"SELECT pg_catalog\.pg_terminate_backend[^;]*'s
 """The statement of the reset that closes a server connection whose search_path a client has set."""
 _GUARDED_SINCE = (1, 25)
 
+Settings = Mapping[str, str]
+
 
 class PoolLimits:
     """Watches one PgBouncer while it routes to one primary."""
 
     def __init__(self, console: Console) -> None:
         self.console = console
-        self._stalled: set[tuple[str, str]] = set()
+        self._waiting: dict[tuple[str, str], int] = {}
+        """The number of server connections of each pool in which clients were waiting at the previous call."""
+        self._was_full = False
 
     def adjust(self, used: int, limit: int, members: int) -> None:
-        """Apply both limits. The primary has `used` of its `limit` of connections. Raises OSError or QueryError."""
+        """Apply the limits. The primary has `used` of its `limit` of connections. Raises OSError or QueryError."""
         current = {row.key: row.value for row in self.console.show("CONFIG")}
         configured = {key: value.strip() for key, value in target.definitions(current["conffile"]).items()}
         if not configured.get("default_pool_size", "").isdecimal():
             return  # The operator has replaced the file.
-        pools = [pool for pool in self.console.show("POOLS") if pool.database != "pgbouncer"]
+        all_pools = self.console.show("POOLS")
+        pools = [pool for pool in all_pools if pool.database != "pgbouncer"]
+        if current["pool_mode"] == "session":
+            self._limit_clients(all_pools, current, configured, limit - used - members - _SESSION_RESERVE)
+            self._end_stalls(pools, current)
+        else:
+            self._limit_pools(pools, current, configured, used, limit, members)
+            self._end_stalls(pools if used < limit else (), current)
+        self._shorten_reset(current)
+
+    def _limit_clients(self, pools: Sequence[Any], current: Settings, configured: Settings, spare: int) -> None:
+        """Make PgBouncer refuse the logins for which the primary has no connection, as the primary itself would.
+
+        `spare` is the number of further connections that the poolers may open. Console sessions count as clients."""
+        if not configured.get("max_client_conn", "").isdecimal():
+            return
+        admins = sum(pool.cl_active for pool in pools if pool.database == "pgbouncer")
+        allowed = min(max(sum(map(_connections, pools)) + spare, 1) + admins, int(configured["max_client_conn"]))
+        if allowed != int(current["max_client_conn"]):
+            self.console.set("max_client_conn", str(allowed))
+        clients = sum(pool.cl_active + pool.cl_waiting for pool in pools)
+        if (is_full := clients >= allowed) and not self._was_full:
+            text = "The pooler refuses further clients, because %d are connected. Raise max_connections"
+            logger.warning(text, clients - admins)
+        self._was_full = is_full
+
+    def _limit_pools(
+        self, pools: Sequence[Any], current: Settings, configured: Settings, used: int, limit: int, members: int
+    ) -> None:
+        """Shrink the pools while the primary has few free connections, and let them grow again afterwards."""
         before, full = int(current["default_pool_size"]), int(configured["default_pool_size"])
         if (size := _pool_size(pools, before, full, used, limit, members)) != before:
             self.console.set("default_pool_size", str(size))
@@ -54,10 +91,8 @@ class PoolLimits:
             self.console.set("server_lifetime", _SHORT_LIFETIME if surplus else usual)
             # A pool that becomes empty after a refused login disconnects its clients, so it must log in before that.
             self.console.set("min_pool_size", "2" if surplus else configured.get("min_pool_size", "0"))
-        self._end_stalls(pools if used < limit else (), current["query_wait_timeout"], current["auth_user"])
-        self._shorten_reset(current)
 
-    def _shorten_reset(self, current: Mapping[str, str]) -> None:
+    def _shorten_reset(self, current: Settings) -> None:
         """Remove the slow guard from the reset if this PgBouncer does not track search_path.
 
         The file keeps the guard, because a package update can bring a version that needs it."""
@@ -66,14 +101,17 @@ class PoolLimits:
         if found and not tracked and self.console.version() < _GUARDED_SINCE:
             self.console.set("server_reset_query", reset)
 
-    def _end_stalls(self, pools: Sequence[Any], usual_timeout: str, auth_user: str) -> None:
-        """Disconnect the clients of pools that have had no server connection in two consecutive calls.
+    def _end_stalls(self, pools: Sequence[Any], current: Settings) -> None:
+        """Disconnect the waiting clients of the pools that have gained no server connection since the previous call.
 
-        The timeout applies to all pools, so it is set above the longest wait in the others."""
+        In transaction mode, a pool that has any connection serves its clients in turn. The timeout applies to all
+        pools, so it is set above the longest wait in the others."""
         waits = {(pool.database, pool.user): pool.maxwait for pool in pools}
-        earlier = self._stalled
-        self._stalled = {(pool.database, pool.user) for pool in pools if pool.cl_waiting and not _connections(pool)}
-        stalled = {key for key in earlier & self._stalled if key[1] != auth_user}  # It may wait for its own limit.
+        if current["pool_mode"] != "session":  # The user that looks up the passwords may wait for its own limit.
+            pools = [pool for pool in pools if not _connections(pool) and pool.user != current["auth_user"]]
+        earlier = self._waiting
+        self._waiting = {(pool.database, pool.user): _connections(pool) for pool in pools if pool.cl_waiting}
+        stalled = {key for key, count in self._waiting.items() if key in earlier and count <= earlier[key]}
         timeout = _STALLED_SECONDS + max((wait for key, wait in waits.items() if key not in stalled), default=0)
         if not (overdue := [key for key in stalled if waits[key] >= timeout]):
             return
@@ -86,7 +124,7 @@ class PoolLimits:
             self.console.set("query_wait_timeout", str(timeout))
             time.sleep(_MAINTENANCE_SECONDS)
         finally:
-            self.console.set("query_wait_timeout", usual_timeout)
+            self.console.set("query_wait_timeout", current["query_wait_timeout"])
 
 
 def _connections(pool: Any) -> int:

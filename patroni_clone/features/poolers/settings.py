@@ -13,6 +13,9 @@ from ...config.checks.poolers import entry_mistakes
 from ...config.section import Section
 from ...domain.values import mapping_at, parse_bool
 
+SETUP_POOLER = "setup"
+"""The name of the entry for the PgBouncer that `patronictl setup` installs, whose limits the daemon adjusts."""
+
 
 class Target(Struct, frozen=True):
     """A file that PgBouncer includes, and the template from which the daemon generates it."""

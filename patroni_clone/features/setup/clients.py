@@ -14,7 +14,7 @@ from ...postgresql.configuration.conninfo import public_conninfo
 from . import _output
 from .changes import GENERATED
 from .configuration import SUPERUSER, Layout
-from .plan import Plan
+from .plan import Plan, Pooler
 
 _HAPROXY = """\
 # HAProxy for the cluster {cluster}. Port 5000 routes to the primary, and port 5001 to the standbys.
@@ -113,7 +113,7 @@ _POOLER_BACKEND = """\
     default-server inter 1s fastinter 100ms fall {fall} rise 1
     default-server observe layer4 error-limit 1 on-error fastinter
 {servers}"""
-POOLING_WARNING = """\
+_TRANSACTION_WARNING = """\
 Warning: connect each application directly, unless you have checked that it supports transaction pooling. \
 Through the pooler, these give wrong results without an error:
 * PDO (PHP) reports commits that were rolled back. Set PDO::PGSQL_ATTR_DISABLE_PREPARES => true.
@@ -127,6 +127,17 @@ These get errors:
 and JDBC needs prepareThreshold=0. Turn off the prepared statements of other drivers too.
 * A search_path in the connection string is refused, or very slow before PostgreSQL 18. Use SET LOCAL.
 * PREPARE, cursors and temporary tables end with their transaction. Replication must connect directly."""
+_SESSION_WARNING = (
+    "Warning: in session mode, each connected client needs a server connection, so max_connections must allow for all "
+    "of them. A switchover disconnects them. Reconnect the applications after you have installed the bundles."
+)
+
+
+def pool_mode_warning(before: Pooler | None, pooler: Pooler | None) -> str:
+    """Return what the operator must know about a new or changed pool mode, or an empty string."""
+    if pooler is None or pooler.mode == (before.mode if before else "session"):
+        return ""
+    return _TRANSACTION_WARNING if pooler.mode == "transaction" else _SESSION_WARNING
 
 
 def _timing(plan: Plan) -> Timing:

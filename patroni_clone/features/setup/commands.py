@@ -66,9 +66,17 @@ _option_no_keepalived = click.option(
 _describes_pooler = combined(
     click.option("--pooler-port", type=_PORT, help="Use this port for PgBouncer (default: 6432)."),
     click.option(
+        "--pool-mode",
+        type=click.Choice(("session", "transaction")),
+        help="Choose PgBouncer's pool mode (default: session). With transaction, more clients can connect, and they "
+        "stay connected during a switchover. However, SET, advisory locks, pg_dump and PDO then give wrong results "
+        "without an error, and PDO reports commits that were rolled back.",
+    ),
+    click.option(
         "--pool-size",
         type=click.IntRange(1, 10000),
-        help="Let each PgBouncer open this many server connections per user and database (default: 20).",
+        help="Let each PgBouncer open this many server connections per user and database. The default is what "
+        "max_connections allows, or 20 in transaction mode.",
     ),
 )
 _writes_bundles = combined(option_directory, option_dry_run)
@@ -170,7 +178,7 @@ COMMANDS = _setup.commands
 @click.option(
     "--pooler",
     is_flag=True,
-    help="Run PgBouncer on each member, so that clients wait instead of failing during a switchover or restart.",
+    help="Run PgBouncer on each member, so that logins wait instead of failing during a switchover or restart.",
 )
 @_describes_pooler
 @click.option("--port", type=_PORT, default=5432, help="Use this port for PostgreSQL (default: 5432).")
@@ -437,10 +445,10 @@ def remove_virtual_ip(directory: Path, dry_run: bool) -> None:
 @_setup.command("set-pooler", help="Write bundles that run PgBouncer on each member.")
 @_describes_pooler
 @_writes_bundles
-def _set_pooler(directory: Path, pooler_port: int | None, pool_size: int | None, dry_run: bool) -> None:
+def _set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
     from .planning.pooler import set_pooler
 
-    set_pooler(directory, pooler_port, pool_size, dry_run=dry_run)
+    set_pooler(directory, given["pooler_port"], given["pool_size"], given["pool_mode"], dry_run=dry_run)
 
 
 @_setup.command("remove-pooler", help="Write bundles that remove PgBouncer.")

@@ -20,6 +20,7 @@ from . import _locale_names
 
 DcsKind = Literal["raft", "etcd", "new-etcd"]
 Replication = Literal["async", "sync", "sync-strict", "quorum", "quorum-strict"]
+PoolMode = Literal["session", "transaction"]
 
 DCS_SERVERS = 3
 """The smallest number of DCS servers that survives the loss of one."""
@@ -140,11 +141,33 @@ class VirtualIp(Struct, frozen=True):
     keepalived: bool = True
 
 
+class SessionPool(Struct, frozen=True):
+    """The size of a pool in session mode. Without a number, only the primary's `max_connections` limits it."""
+
+    sessions: int | None = None
+
+
 class Pooler(Struct, frozen=True):
     """The PgBouncer on each member. `pool_size` limits its server connections for each user and database."""
 
     port: int = 6432
-    pool_size: int = 20
+    pool_size: int | SessionPool = 20
+    """A plain number means transaction mode. Releases up to 1.8.1 would ignore a separate field for the mode, and
+    install transaction pooling, but they refuse a plan or bundle that has a `SessionPool`."""
+
+    @property
+    def mode(self) -> PoolMode:
+        return "session" if isinstance(self.pool_size, SessionPool) else "transaction"
+
+    @property
+    def size(self) -> int | None:
+        return self.pool_size.sessions if isinstance(self.pool_size, SessionPool) else self.pool_size
+
+
+def new_pooler(port: int | None, size: int | None, mode: PoolMode | None) -> Pooler:
+    """Return a pooler that has the defaults in place of the omitted options."""
+    default = Pooler()
+    return Pooler(port or default.port, (size or default.pool_size) if mode == "transaction" else SessionPool(size))
 
 
 class Revision(Struct, frozen=True):

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.book import shell_blocks
-from tests.support.default_clients import CLIENTS, SCHEMA, WORKS, Result, run_clients
+from tests.support.default_clients import CLIENTS, ERRORS, SCHEMA, WORKS, Result, run_clients
 from tests.support.drivers import ADDRESS, DRIVERS, Applications
 from tests.support.systemd import Machines, client_in, on_all
 from tests.support.systemd_site import PSQL
@@ -45,6 +45,9 @@ class Site(Applications):
         self.db1.run(f"pg_dump -Fc -n s1 -f /share/s1.dump '{direct} {LOGIN}'")
         self.direct = self.run(direct)
         assert {name: result.errors for name, result in self.direct.items() if result.errors} == {}
+
+    def use_pool_mode(self, mode: str) -> None:
+        self.db1.run(f"patronictl setup set-pooler --pool-mode {mode}\npatronictl setup apply", 600)
 
     def sql(self, statements: str) -> str:
         return self._primary.run(f"{PSQL} -q app", stdin=f"SET ROLE app; {statements}")
@@ -87,7 +90,17 @@ def test_the_standbys_return_the_stored_rows(site: Site) -> None:
 
 
 @pytest.mark.parametrize("address", POOLED)
-def test_pooled_default_clients_behave_as_the_manual_states(site: Site, version: str, address: str) -> None:
+def test_default_clients_work_in_session_mode(site: Site, version: str, address: str) -> None:
+    site.use_pool_mode("session")
+    expected = {client.name: WORKS for client in CLIENTS}
+    if version == "oldest":  # It refuses the login.
+        expected["`search_path` in the connection string"] = ERRORS
+    assert site.outcomes(address) == expected
+
+
+@pytest.mark.parametrize("address", POOLED)
+def test_transaction_mode_treats_default_clients_as_the_manual_states(site: Site, version: str, address: str) -> None:
+    site.use_pool_mode("transaction")
     outcomes, expected = site.outcomes(address), {client.name: getattr(client, version) for client in CLIENTS}
     if int(subprocess.check_output(["php", "-r", "echo PHP_VERSION_ID;"])) >= 80400:
         del outcomes["PDO"], expected["PDO"]  # The table is for PHP versions that send DEALLOCATE.
@@ -97,4 +110,5 @@ def test_pooled_default_clients_behave_as_the_manual_states(site: Site, version:
 @pytest.mark.parametrize("address", POOLED)
 @pytest.mark.usefixtures("version")
 def test_every_pooled_client_works_with_its_option(site: Site, address: str) -> None:
+    site.use_pool_mode("transaction")
     assert site.outcomes(address, options=True) == {client.name: WORKS for client in CLIENTS if client.option}

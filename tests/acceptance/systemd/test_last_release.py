@@ -37,6 +37,7 @@ class ClusterWithoutPooler(Cluster):
     def create(self, dcs: str) -> None:
         """Release 1.3.0 has neither a pooler nor settings.yml."""
         [create] = blocks("start.md", "2. Create the bundles")
+        create += " --replication quorum-strict"
         self.run(f"{create} {OPTIONS} --clients {CLIENT}/32\ninstall patroni-setup/ca.pem /share")
         self.follow("start.md", "3. Install the bundles")
         self.on_all("install -d -o postgres -g postgres -m 700 /srv/ssd/shop")

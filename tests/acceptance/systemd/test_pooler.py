@@ -22,6 +22,7 @@ def cluster() -> Iterator[Cluster]:
     with Machines() as templates, Machines() as machines:
         cluster = Cluster(machines, build_template(templates), 1)
         cluster.set_up("new-etcd")
+        cluster.run("patronictl setup set-pooler --pool-mode transaction\npatronictl setup apply")
         on_primary(cluster, "SET ROLE shop; CREATE TABLE pooled (client int)")
         yield cluster
 

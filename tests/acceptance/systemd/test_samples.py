@@ -56,7 +56,8 @@ def test_pgbouncer_holds_its_clients_during_a_switchover(site: Site) -> None:
     section = ("reference/proxies.md", "PgBouncer on each member")
     (_, install), (_, restart) = shell_blocks(*section)
     [(_, entry)] = fenced_blocks(*section, "yaml")
-    on_all(site.all, f'{install} echo \'"app" "secret"\' >/etc/pgbouncer/userlist.txt; {restart}')
+    mode = "sed -i 's/^pool_mode.*/pool_mode = transaction/; /^server_idle_timeout/d' /etc/pgbouncer/pgbouncer.ini"
+    on_all(site.all, f'{install} {mode}; echo \'"app" "secret"\' >/etc/pgbouncer/userlist.txt; {restart}')
     for machine in site.all:
         configure(machine, yaml.safe_load(entry))
     site.db1.wait_for("[ $(patronictl poolers | grep -c '| ready') = 3 ]; patronictl poolers")

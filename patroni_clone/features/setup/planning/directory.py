@@ -126,8 +126,8 @@ def _show_warnings(plan: Plan, stored: Plan | None) -> None:
             "Warning: each machine will use its newest PostgreSQL. If the machines differ, repeat this command "
             "with --force and the --bin-dir of one version."
         )
-    if plan.pooler and not (stored and stored.pooler):
-        _output.say(f"\n{clients.POOLING_WARNING}")
+    if warning := clients.pool_mode_warning(stored.pooler if stored else None, plan.pooler):
+        _output.say(f"\n{warning}")
 
 
 def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:

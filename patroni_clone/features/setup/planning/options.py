@@ -36,7 +36,8 @@ def with_stored_modes(options: Mapping[str, Any], stored: Plan | None) -> dict[s
     """Return the options of a repeated `create`, in which an omitted mode is the stored one and not the default."""
     if stored is None:
         return dict(options)
-    return {**options, "replication": options["replication"] or stored.replication}
+    pool_mode = options["pool_mode"] or (stored.pooler.mode if stored.pooler and options["pooler"] else None)
+    return {**options, "replication": options["replication"] or stored.replication, "pool_mode": pool_mode}
 
 
 def _default_replication(members: int) -> Replication:
@@ -91,11 +92,11 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
 
 
 def _pooler(options: Mapping[str, Any]) -> plans.Pooler | None:
-    port, size, default = options.get("pooler_port"), options.get("pool_size"), plans.Pooler()
+    port, size, mode = options.get("pooler_port"), options.get("pool_size"), options.get("pool_mode")
     if options.get("pooler"):
-        return plans.Pooler(port or default.port, size or default.pool_size)
-    if port or size:
-        raise SetupError("--pooler-port and --pool-size need --pooler")
+        return plans.new_pooler(port, size, mode)
+    if port or size or mode:
+        raise SetupError("--pooler-port, --pool-mode and --pool-size need --pooler")
     return None
 
 

@@ -7,18 +7,19 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from .. import _output, clients
-from ..plan import Pooler
+from ..plan import PoolMode, new_pooler
 from ..settings.validation import company_root
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
 
-def set_pooler(directory: Path, port: int | None, pool_size: int | None, *, dry_run: bool) -> None:
-    """Write bundles with a pooler. A value that is not given stays as it is."""
+def set_pooler(directory: Path, port: int | None, size: int | None, mode: PoolMode | None, *, dry_run: bool) -> None:
+    """Write bundles with a pooler. A value that is not given stays as it is, but another mode has its own size."""
     stored = require_plan(directory)
-    before = stored.pooler or Pooler()
-    plan = replace(stored, pooler=Pooler(port or before.port, pool_size or before.pool_size))
-    if stored.pooler is None:
-        _output.say(f"{clients.POOLING_WARNING}\n")
+    before = stored.pooler or new_pooler(port, size, mode)
+    kept_size = before.size if mode in (None, before.mode) else None
+    plan = replace(stored, pooler=new_pooler(port or before.port, size or kept_size, mode or before.mode))
+    if warning := clients.pool_mode_warning(stored.pooler, plan.pooler):
+        _output.say(f"{warning}\n")
     if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         return
     show_next_steps(directory, plan)

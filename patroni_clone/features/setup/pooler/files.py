@@ -33,13 +33,29 @@ _RESET_QUERY = (
     "CLOSE ALL;RESET SESSION AUTHORIZATION;DEALLOCATE ALL;UNLISTEN *;"
     "SELECT pg_catalog.pg_advisory_unlock_all();DISCARD TEMP;DISCARD SEQUENCES;RESET ALL"
 )
+_MAX_CLIENTS = 5000
+_USERS = {
+    "session": """\
+# This user looks up the passwords. With a limit, its own idle sessions would block all logins.
+{} = max_user_connections=0""",
+    "transaction": """\
+# This user looks up the passwords. Many simultaneous logins must not take all of the server's connections.
+{} = max_user_connections=5""",
+}
+_IDLE_TIMEOUT = {
+    "session": """\
+# An unused server connection soon frees its slot for other pools, and DROP DATABASE waits longer than this.
+server_idle_timeout = 3""",
+    "transaction": """\
+# Do not shorten this. A pool that becomes empty after a refused login disconnects its clients.
+server_idle_timeout = 60""",
+}
 _CONFIG = """
 [databases]
 %include {layout.pooler_dir}/leader.ini
 
 [users]
-# This user looks up the passwords. Many simultaneous logins must not take all of the server's connections.
-{superuser} = max_user_connections=5
+{user_limit}
 
 [pgbouncer]
 # Connections to a virtual IP address would be reset when it moves, so PgBouncer does not listen there.
@@ -62,14 +78,14 @@ auth_query = {auth_query}
 # setup reloads the poolers of the other members when it changes this user's password.
 admin_users = {superuser}
 
-pool_mode = transaction
+pool_mode = {pooler.mode}
 # Without a reset, a client would inherit the settings of another, and could run its prepared statements.
 server_reset_query_always = 1
 server_reset_query = {reset_query}
-default_pool_size = {pooler.pool_size}
-max_client_conn = 5000
-# Do not shorten this. A pool that becomes empty after a refused login disconnects its clients.
-server_idle_timeout = 60
+# The daemon lowers these limits at run time, so that the pools fit into the primary's max_connections.
+default_pool_size = {pool_size}
+max_client_conn = {max_clients}
+{idle_timeout}
 ignore_startup_parameters = extra_float_digits
 log_connections = 0
 log_disconnections = 0
@@ -113,6 +129,7 @@ WantedBy=multi-user.target
 
 
 def configuration(plan: Plan, member: Member, layout: Layout, superuser: str) -> str:
+    assert plan.pooler is not None
     return _CONFIG.format(
         layout=layout,
         certificate=layout.company_certificate or layout.certificate,
@@ -120,7 +137,11 @@ def configuration(plan: Plan, member: Member, layout: Layout, superuser: str) ->
         server_cas=layout.verifying(layout.ca),
         member=member,
         pooler=plan.pooler,
+        pool_size=plan.pooler.size or _MAX_CLIENTS,
+        max_clients=_MAX_CLIENTS,
+        idle_timeout=_IDLE_TIMEOUT[plan.pooler.mode],
         superuser=superuser,
+        user_limit=_USERS[plan.pooler.mode].format(superuser),
         users=layout.secret("pgbouncer"),
         auth_query=_AUTH_QUERY,
         reset_query=_RESET_QUERY,

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
+import msgspec
 import pytest
 import yaml
 
 from patroni_clone.features.poolers.settings import read_settings
 from patroni_clone.features.setup.installing.services import pooler as member
-from patroni_clone.features.setup.plan import Pooler, SetupError
+from patroni_clone.features.setup.plan import Pooler, SessionPool, SetupError
 from tests.support.setup_directory import CREATE, files, install_files, read, run
 
 CONFIG = Path("etc/patroni.yml")
@@ -20,13 +22,50 @@ def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.chdir(tmp_path)
 
 
+def installed_settings() -> set[str]:
+    return set(install_files().layout.pooler_file.read_text().splitlines())
+
+
 def test_repeated_commands_keep_the_pooler() -> None:
     assert "port=7432" in run(*CREATE, "--pooler", "--pooler-port", "7432").output
     run("set-pooler", "--pool-size", "5")
     before = files()
     assert "already up to date" in run("set-pooler").output
     run(*CREATE, "--force")
-    assert (files(), read("db1").plan.pooler) == (before, Pooler(7432, 5))
+    assert (files(), read("db1").plan.pooler) == (before, Pooler(7432, SessionPool(5)))
+
+
+@pytest.mark.parametrize("commands", [[(*CREATE, "--pooler")], [CREATE, ("set-pooler",)]])
+def test_a_new_pooler_uses_session_mode(commands: list[tuple[str, ...]]) -> None:
+    assert "wrong results" not in [run(*command).output for command in commands][-1]
+    assert {"pool_mode = session", "default_pool_size = 5000"} <= installed_settings()
+
+
+def test_the_pool_mode_changes_only_when_the_option_names_another() -> None:
+    run(*CREATE, "--pooler", "--pool-mode", "transaction")
+    assert json.loads(files()["plan.json"])["pooler"] == {"port": 6432, "pool_size": 20}  # as release 1.8.1 writes it
+    repetitions = [(*CREATE, "--pooler"), (*CREATE, "--pooler", "--force"), (*CREATE, "--force")]
+    for command in (*repetitions, ("renew",), ("set-pooler",), ("set-pooler", "--pool-size", "7")):
+        run(*command)
+        assert read("db1").plan.pooler.mode == "transaction"
+    assert {"pool_mode = transaction", "default_pool_size = 7"} <= installed_settings()
+    assert "max_connections must allow" in run("set-pooler", "--pool-mode", "session").output
+    assert read("db1").plan.pooler == Pooler(6432, SessionPool())
+    assert "wrong results" in run("set-pooler", "--pool-mode", "transaction").output
+    assert read("db1").plan.pooler == Pooler(6432, 20)
+
+
+def test_the_pool_mode_needs_a_pooler() -> None:
+    assert "need --pooler" in run(*CREATE, "--pool-mode", "session", code=1).output
+
+
+@pytest.mark.parametrize("size", [(), ("--pool-size", "5")])
+def test_earlier_releases_cannot_mistake_session_mode_for_transaction_mode(size: tuple[str, ...]) -> None:
+    released = msgspec.defstruct("Pooler", [("port", int, 6432), ("pool_size", int, 20)])
+    run(*CREATE, "--pooler", *size)
+    for plan in (json.loads(files()["plan.json"]), json.loads(files()["db1.bundle"])["plan"]):
+        with pytest.raises(msgspec.ValidationError):
+            msgspec.convert(plan["pooler"], released)
 
 
 def test_only_a_private_file_has_the_password() -> None:

@@ -16,9 +16,10 @@ def test_the_manual_has_the_tested_table() -> None:
 
 def test_silent_faults_and_the_direct_address_come_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    created = run(*CREATE, "--pooler").output
+    mode = ("--pool-mode", "transaction")
+    created = run(*CREATE, "--pooler", *mode).output
     run("remove-pooler")
-    preview, changed = run("set-pooler", "--dry-run").output, run("set-pooler").output
+    preview, changed = run("set-pooler", *mode, "--dry-run").output, run("set-pooler", *mode).output
     for output in (created, preview, changed):
         silent, _, loud = output.partition("port=6432")[0].partition("get errors")
         for client in CLIENTS:

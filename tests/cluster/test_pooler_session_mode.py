@@ -1,0 +1,127 @@
+"""The PgBouncer of `patronictl setup` with its default, session mode."""
+
+from __future__ import annotations
+
+import select
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import psycopg2
+import pytest
+
+from tests.support import poolers as p
+from tests.support.pooled_cluster import PooledCluster, pooled_cluster
+from tests.support.programs import needed
+
+MAX_CONNECTIONS = 40
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[PooledCluster]:
+    dynamic = {"postgresql": {"parameters": {"max_connections": MAX_CONNECTIONS}}, "poolers": {"drain": 20, "hold": 60}}
+    with pooled_cluster(needed("pgbouncer"), count=2, etcd=True, dynamic=dynamic) as cluster:
+        cluster.add_role("shop")
+        yield cluster
+
+
+def value(session: Any, statement: str) -> Any:
+    with session.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchone()[0] if cursor.description else None
+
+
+def fill(cluster: PooledCluster, sessions: ExitStack) -> list[Any]:
+    """Open sessions until the pooler refuses a login, and return them."""
+    cluster.wait(lambda: cluster.client_limit() < MAX_CONNECTIONS, 30, "the limit of clients")
+    opened: list[Any] = []
+    while True:
+        try:
+            opened.append(sessions.enter_context(cluster.session("shop")))
+        except psycopg2.OperationalError as error:
+            if "no more connections allowed" not in str(error):
+                raise
+            return opened
+        value(opened[-1], "SELECT 1")
+
+
+@pytest.mark.ci
+def test_a_session_keeps_its_state(cluster: PooledCluster) -> None:
+    with cluster.session("shop") as first, cluster.session("shop") as second:
+        for statement in ("SET search_path = tenant", "PREPARE seven AS SELECT 7", "SELECT pg_advisory_lock(7)"):
+            value(first, statement)
+        assert (value(first, "SHOW search_path"), value(first, "EXECUTE seven")) == ("tenant", 7)
+        assert value(second, "SELECT pg_try_advisory_lock(7)") is False
+
+
+@pytest.mark.ci
+def test_a_full_pooler_refuses_logins_but_admits_them_during_a_switchover(cluster: PooledCluster) -> None:
+    def log_in_and_ask() -> Any:
+        with cluster.session("shop") as session:
+            return value(session, "SELECT inet_server_port()")
+
+    old = cluster.settle()
+    with ExitStack() as sessions, ThreadPoolExecutor(2 * MAX_CONNECTIONS) as threads:
+        connected = fill(cluster, sessions)
+        assert len(connected) >= MAX_CONNECTIONS - 13  # The superusers, the daemons and their probes have the rest.
+        value(connected[0], "BEGIN")  # An open transaction does not prevent the switchover.
+        switchover = threads.submit(p.switch_over, cluster)
+        select.select(connected[1:], [], [], 60)  # The stop of the primary disconnects them.
+        logins = [threads.submit(log_in_and_ask) for _ in range(MAX_CONNECTIONS + 5)]
+        assert switchover.result()[0] == 200, switchover.result()
+        assert {login.result() for login in logins} == {cluster.leader(other_than=old).pg_port}
+        for session in connected:
+            with pytest.raises(psycopg2.Error):
+                value(session, "SELECT 1")
+    cluster.until_logged(old, "Clients were held for", "In session mode only new sessions wait")
+
+
+def test_a_restart_costs_each_client_one_error_and_no_login(cluster: PooledCluster) -> None:
+    def work() -> int:
+        """Return the number of lost connections. A failed login raises an error."""
+        errors = 0
+        while True:
+            with cluster.session("shop") as session, suppress(psycopg2.Error):
+                value(session, "SELECT 1")
+                if not errors:
+                    connected.wait(60)
+                while not over.is_set():
+                    value(session, "SELECT pg_sleep(0.05)")
+                return errors
+            errors += 1
+
+    connected, over, leader = threading.Barrier(11), threading.Event(), cluster.settle()
+    with ThreadPoolExecutor(10) as threads:
+        clients = [threads.submit(work) for _ in range(10)]
+        try:
+            connected.wait(60)
+            assert cluster.rest(leader, "POST", "/restart", {}, 120) == (200, "restarted successfully")
+        finally:
+            over.set()
+    assert [client.result() for client in clients] == [1] * 10
+
+
+def test_idle_sessions_of_the_superuser_do_not_block_logins(cluster: PooledCluster) -> None:
+    with ExitStack() as sessions:
+        for _ in range(6):
+            value(sessions.enter_context(cluster.session(p.LOGIN["user"], password=p.LOGIN["password"])), "SELECT 1")
+        with cluster.session("shop") as session:
+            assert value(session, "SELECT current_user") == "shop"
+
+
+def test_a_client_for_which_the_server_has_no_connection_gets_an_error(cluster: PooledCluster) -> None:
+    cluster.sql(cluster.leader(), "CREATE ROLE limited LOGIN PASSWORD 'wren' CONNECTION LIMIT 1")
+    with cluster.session("limited") as first, ThreadPoolExecutor() as threads:
+        value(first, "SELECT 1")
+        with cluster.session("limited") as second:
+            assert isinstance(threads.submit(value, second, "SELECT 1").exception(40), psycopg2.OperationalError)
+        assert value(first, "SELECT 1") == 1
+
+
+def test_an_owner_can_drop_a_database_that_was_just_used(cluster: PooledCluster) -> None:
+    with cluster.session("shop") as session:
+        value(session, "CREATE DATABASE scratch")
+        cluster.await_login("shop", "scratch")
+        value(session, "DROP DATABASE scratch")
