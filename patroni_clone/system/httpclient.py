@@ -49,6 +49,7 @@ CONNECT_SECONDS = 10.0
 IDLE_SECONDS = 10.0
 """A connection is not reused after this long, because it may lead nowhere by now. A member closes it after 15 s."""
 _MAX_POOLS = 100
+_NO_CHECK_TIME = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the module ssl has no name
 _FIRST_LOOKUP_SECONDS = 60.0
 
 
@@ -124,14 +125,22 @@ class ApiClient:
     """Sends requests to members, with the credentials and TLS settings of an effective configuration. Thread-safe.
 
     Up to `connections` idle connections stay open for each member. With `certified=False`, the client presents no
-    certificate. With `authenticated=False`, it sends no password.
+    certificate. With `authenticated=False`, it sends no password. With `issuer_only`, it accepts any certificate from
+    the CA, and no other, even with `ctl.insecure`.
     """
 
     def __init__(
-        self, config: Mapping[str, Any], *, connections: int = 2, certified: bool = True, authenticated: bool = True
+        self,
+        config: Mapping[str, Any],
+        *,
+        connections: int = 2,
+        certified: bool = True,
+        authenticated: bool = True,
+        issuer_only: bool = False,
     ) -> None:
         self._ctl, self._restapi = mapping_at(config, "ctl"), mapping_at(config, "restapi")
-        self._certified, self._authenticated = certified, authenticated
+        self._certified, self._issuer_only = certified, issuer_only
+        self._password = password_header(config) if authenticated else {}
         self._connections = connections
         self._lock = threading.Lock()
         self._pools: dict[tuple[str, str], HTTPConnectionPool] = {}
@@ -144,7 +153,6 @@ class ApiClient:
         self._headers = {
             "user-agent": f"Patroni/{__version__} Python/{platform.python_version()} {platform.system()}",
             "connection": "keep-alive",
-            **(password_header(config) if authenticated else {}),
         }
 
     def request(
@@ -163,7 +171,28 @@ class ApiClient:
         `body` is a string to send as it is, any other JSON value, or None for no body. `timeout` limits each wait for
         the network, in seconds. The wait for the TCP connection is also limited by `connect`. `repeatable` declares
         that the member may get the request twice, which is always the case for GET.
+
+        Reading rarely needs the password, so GET sends it only after the server has asked for it.
         """
+        given, with_password = headers or {}, {**self._password, **(headers or {})}
+        if method == "GET":
+            deadline = Deadline(timeout)
+            response = self._exchange(method, url, body, timeout, given, connect, repeatable)
+            if response.status != 401 or with_password == given:
+                return response
+            timeout = max(deadline.remaining(), 0.001)
+        return self._exchange(method, url, body, timeout, with_password, connect, repeatable)
+
+    def _exchange(
+        self,
+        method: str,
+        url: str,
+        body: object,
+        timeout: float,
+        headers: Mapping[str, str],
+        connect: float,
+        repeatable: bool,
+    ) -> Response:
         if not url.lower().startswith(("http://", "https://")):
             raise ApiUnreachable(f"{url!r} is not an http or https URL")
         data = body if body is None or isinstance(body, str) else json.dumps(body)
@@ -175,7 +204,7 @@ class ApiClient:
                 method,
                 (parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
                 encoded,
-                {**self._headers, **(headers or {})},
+                {**self._headers, **headers},
                 timeout=seconds,
                 retries=False,
                 redirect=False,
@@ -191,9 +220,9 @@ class ApiClient:
         certificate_wanted = response.status == 403 and response.text == CERTIFICATE_WANTED
         if certificate_wanted and self._needs_server_certificate("optional"):
             config = {"ctl": self._ctl, "restapi": {**self._restapi, "verify_client": "required"}}
-            client = self._with_server_certificate or ApiClient(config, authenticated=self._authenticated)
+            client = self._with_server_certificate or ApiClient(config, issuer_only=self._issuer_only)
             self._with_server_certificate = client
-            return client.request(method, url, body, timeout, headers, connect=connect, repeatable=repeatable)
+            return client._exchange(method, url, body, timeout, headers, connect, repeatable)
         return response
 
     def close(self) -> None:
@@ -250,12 +279,15 @@ class ApiClient:
         """Build the context. If there is a client certificate, `ctl.insecure` turns off only the host name check."""
         cafile = self._ctl.get("cacert") or self._restapi.get("cafile")
         has_certificate, insecure = bool(self._ctl.get("certfile")), is_true(self._ctl.get("insecure"))
-        verify = has_certificate or not insecure
+        verify = has_certificate or not insecure or self._issuer_only
         if not verify:
             disable_warnings(InsecureRequestWarning)
         setting = "ctl.cacert (or restapi.cafile)"
         try:
             context = client_context(str(cafile) if cafile else None, verify=verify, check_hostname=not insecure)
+            if self._issuer_only:
+                context.check_hostname = False
+                context.verify_flags |= _NO_CHECK_TIME
             if has_certificate and self._certified:
                 setting = "ctl.certfile, keyfile or keyfile_password"
                 _load_certificate_of(self._ctl, context)

@@ -25,6 +25,7 @@ from ..domain.values import mapping_at, parse_int
 from .addresses import MEMBER_NAMES, UnknownAddress
 from .httpclient import IDLE_SECONDS, ApiClient, ApiUnreachable, among_members, endpoint_url
 from .log_once import LogOnce
+from .member_client import MemberClient
 from .reachable import is_closed, is_silent
 from .threads import try_start_thread
 from .worker_pool import WorkerPool
@@ -32,7 +33,7 @@ from .worker_pool import WorkerPool
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-Call = Callable[[ApiClient, Member, float], T]
+Call = Callable[[MemberClient, Member, float], T]
 """A function that sends a request to one member, with a timeout in seconds."""
 
 ASK_SECONDS = 2.0
@@ -87,7 +88,7 @@ class Peers:
 
     def reload(self, config: Mapping[str, Any]) -> None:
         """Use new credentials, TLS settings and timers for the following requests."""
-        self._client = ApiClient(among_members(config))
+        self._client = MemberClient(config)
         self._anonymous_client = ApiClient(among_members(config), authenticated=False)
         self._upgrade_client = ApiClient(config)
         self._wal_client = ApiClient({**config, "ctl": {**mapping_at(config, "ctl"), "insecure": False}})
@@ -106,6 +107,7 @@ class Peers:
             self._failsafe = cluster.failsafe or {}
             self.resolve_in_advance(cluster.members)
             self._connect_in_advance(cluster, name)
+            self._client.examine_in_advance(member.api_url or "" for member in cluster.members if member.name != name)
 
     def resolve_in_advance(self, members: Sequence[Member]) -> None:
         """Look up the members' host names in the background, so that failsafe mode and elections work without DNS."""
@@ -151,7 +153,7 @@ class Peers:
         DEBUG. A member that reports `former_scope` counts as a member of this cluster.
         """
 
-        def call(client: ApiClient, member: Member, left: float) -> PeerAnswer:
+        def call(client: MemberClient, member: Member, left: float) -> PeerAnswer:
             if enough is None and self._is_down(member):
                 self._log_failure(member.name, f"GET {member.api_url} (timed out)", repeated=False)
                 return PeerAnswer(member.name, error="timed out")
@@ -164,7 +166,7 @@ class Peers:
     def request_votes(self, members: Sequence[Member], candidate: str, needed: int) -> dict[str, PeerAnswer]:
         """See `ports.Peers.request_votes`."""
 
-        def call(client: ApiClient, member: Member, left: float) -> PeerAnswer:
+        def call(client: MemberClient, member: Member, left: float) -> PeerAnswer:
             until, url = time.monotonic() + left, endpoint_url(member.api_url or "", "vote")
             body = {"candidate": candidate, "member": member.name, **({"scope": self._scope} if self._scope else {})}
             try:
@@ -190,7 +192,7 @@ class Peers:
         """See `ports.Peers.send_wal`."""
         by_name = {member.name: piece for member, piece in pieces}
 
-        def call(_: ApiClient, member: Member, left: float) -> WalReceipt:
+        def call(_: MemberClient, member: Member, left: float) -> WalReceipt:
             return _send_wal(self._wal_client, member, by_name[member.name], left, self._scope)
 
         def enough(receipts: Mapping[str, WalReceipt]) -> bool:
@@ -213,7 +215,7 @@ class Peers:
         answered, the wait for `others` lasts at most `MOMENT_SECONDS`.
         """
 
-        def call(client: ApiClient, member: Member, left: float) -> Consent:
+        def call(client: MemberClient, member: Member, left: float) -> Consent:
             return _request_consent(client, member, ping, seconds, left, self._scope)
 
         def all_answered(answers: Mapping[str, Consent]) -> bool:
@@ -262,7 +264,9 @@ class Peers:
             return False
         return is_silent(host, port, max(_LEAST_SILENT_SECONDS, self._timing.ttl * _SILENT_SHARE))
 
-    def _ask(self, client: ApiClient, member: Member, seconds: float, level: int, former_scope: str = "") -> PeerAnswer:
+    def _ask(
+        self, client: MemberClient | ApiClient, member: Member, seconds: float, level: int, former_scope: str = ""
+    ) -> PeerAnswer:
         url = member.api_url or ""
         if url.startswith("https:") and not member.conn_url and member.name not in self._failsafe:
             client = self._anonymous_client  # Patroni does not call a saved address, which another host may have now.
@@ -324,7 +328,7 @@ class Peers:
 
 
 def _job(
-    call: Call[T], client: ApiClient, member: Member, deadline: float, done: queue.SimpleQueue[tuple[str, T]]
+    call: Call[T], client: MemberClient, member: Member, deadline: float, done: queue.SimpleQueue[tuple[str, T]]
 ) -> Callable[[], None]:
     return lambda: done.put((member.name, call(client, member, deadline - time.monotonic())))
 
@@ -353,7 +357,7 @@ def _send_wal(client: ApiClient, member: Member, piece: WalPiece, seconds: float
 
 
 def _request_consent(
-    client: ApiClient, member: Member, ping: FailsafePing, seconds: float, left: float, scope: str | None
+    client: MemberClient, member: Member, ping: FailsafePing, seconds: float, left: float, scope: str | None
 ) -> Consent:
     url = endpoint_url(member.api_url or "", "failsafe")
     body: dict[str, Any] = {"name": ping.name, "conn_url": ping.conn_url, "api_url": ping.api_url}
@@ -441,7 +445,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
 
 def cluster_version(members: Sequence[Member], config: Mapping[str, Any]) -> int:
     """Return the `server_version_num` of the first member that reports one, or 0 if none does."""
-    with closing(ApiClient(among_members(config))) as client:
+    with closing(MemberClient(config)) as client:
         for member in members:
             try:
                 document = client.request("GET", member.api_url or "", timeout=NAME_SECONDS).json()
@@ -456,7 +460,7 @@ def cluster_version(members: Sequence[Member], config: Mapping[str, Any]) -> int
 def daemon_answers(url: str, config: Mapping[str, Any]) -> bool:
     """Return True if this member's own daemon answers at the URL, rather than a load balancer or another member."""
     try:
-        with closing(ApiClient(among_members(config))) as client:
+        with closing(MemberClient(config)) as client:
             document = client.request("GET", endpoint_url(url, "health"), timeout=NAME_SECONDS).json()
     except ApiUnreachable as error:
         logger.debug("No daemon responds at %s: %s", url, error)
@@ -474,7 +478,7 @@ def name_taken(member: Member, config: Mapping[str, Any]) -> bool:
     if not member.api_url:
         return False
     try:
-        with closing(ApiClient(among_members(config))) as client:
+        with closing(MemberClient(config)) as client:
             client.request("GET", endpoint_url(member.api_url, "liveness"), timeout=NAME_SECONDS)
     except ApiUnreachable as error:
         logger.debug("No daemon responds at %s: %s", member.api_url, error)
@@ -484,7 +488,7 @@ def name_taken(member: Member, config: Mapping[str, Any]) -> bool:
 
 def address_reused(member: Member, config: Mapping[str, Any]) -> bool:
     """Return True if a different member answers at the address that this one has published."""
-    with suppress(ApiUnreachable), closing(ApiClient(among_members(config))) as client:
+    with suppress(ApiUnreachable), closing(MemberClient(config)) as client:
         document = client.request("GET", endpoint_url(member.api_url or "", "health"), timeout=NAME_SECONDS).json()
         return MemberStatus(document).is_from_other(member.name, config.get("scope"))
     return False

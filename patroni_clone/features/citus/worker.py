@@ -18,7 +18,8 @@ from ...domain.timing import Deadline
 from ...loop.handover import SWITCHOVER
 from ...loop.hooks import Hooks, Plan
 from ...rules.failover import candidates
-from ...system.httpclient import ApiClient, ApiUnreachable, among_members, endpoint_url
+from ...system.httpclient import ApiUnreachable, endpoint_url
+from ...system.member_client import MemberClient
 from .context import Context, Task, logger
 from .events import STOP_ENDED, Event, EventType
 from .rules import COORDINATOR
@@ -110,7 +111,7 @@ class Worker:
             leader = context.state.parts.dcs.read_group(COORDINATOR).leader_member
             if leader is None or not leader.api_url:
                 return "group 0 has no leader"
-            with closing(ApiClient(among_members(context.config.effective))) as client:
+            with closing(MemberClient(context.config.effective)) as client:
                 url = endpoint_url(leader.api_url, "citus")
                 response = client.request("POST", url, to_builtins(event), seconds, connect=_SHORT_SECONDS)
         except (DcsError, ApiUnreachable) as error:

@@ -22,7 +22,8 @@ from ...loop.log import DEFECT
 from ...postgresql.server.connection import QueryError, run_once
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason, done
-from ...system.httpclient import ADDRESSEE, CLUSTER, ApiClient, ApiUnreachable, among_members, endpoint_url
+from ...system.httpclient import ADDRESSEE, CLUSTER, ApiUnreachable, endpoint_url
+from ...system.member_client import MemberClient
 from ...system.threads import try_start_thread
 from ...system.worker_pool import map_in_parallel
 from .context import Context, logger
@@ -285,7 +286,7 @@ class _Hold:
         config = self._context.config.effective
         headers = {ADDRESSEE: quote(member.name), CLUSTER: quote(str(config["scope"]))}
         url, timeout = endpoint_url(member.api_url or "", "hold"), timeout or step.drain + 2 * TIMEOUT
-        with closing(ApiClient(among_members(config))) as client:
+        with closing(MemberClient(config)) as client:
             response = client.request("POST", url, to_builtins(step), timeout, headers, connect=TIMEOUT)
         if response.status != 200:
             raise ApiUnreachable(f"status {response.status}")

@@ -13,7 +13,8 @@ from ...loop.log import log_and_continue
 from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime
 from ...rules.model import Observation
-from ...system.httpclient import CLUSTER, ApiClient, ApiUnreachable, among_members, endpoint_url
+from ...system.httpclient import CLUSTER, ApiUnreachable, endpoint_url
+from ...system.member_client import MemberClient
 from ...system.threads import try_start_thread
 from ._child import Child, ChildError
 from ._messages import Progress, ReadRequest
@@ -28,7 +29,7 @@ class Subscriber:
     def __init__(self, config: Config, runtime: ServerRuntime, state: LoopState) -> None:
         self._config, self._runtime, self._state = config, runtime, state
         self._effective = config.effective
-        self._client = ApiClient(among_members(self._effective), connections=1)
+        self._client = MemberClient(self._effective, connections=1)
         self._etag, self._problem, self._next_fetch = "", "", 0.0
         self.child, self.progress = Child("_reader"), Progress()
         self.thread = try_start_thread("warm cache", self._run)
@@ -64,7 +65,7 @@ class Subscriber:
             return ""
         if self._effective is not (effective := self._config.effective):
             self._client.close()
-            self._effective, self._client = effective, ApiClient(among_members(effective), connections=1)
+            self._effective, self._client = effective, MemberClient(effective, connections=1)
         headers = {"if-none-match": self._etag, CLUSTER: quote(self._state.parts.scope)}
         try:
             response = self._client.request(

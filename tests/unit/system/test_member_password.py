@@ -1,0 +1,138 @@
+"""Which servers get the password of the REST API, and with which requests."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from patroni_clone.domain.model import FailsafePing
+from patroni_clone.system.httpclient import ApiClient
+from patroni_clone.system.peers import Peers
+from tests.support.api import member, view
+from tests.support.certificates import CertificateAuthority
+from tests.support.postgres import eventually
+
+_LOGIN = {"username": "admin", "password": "secret"}
+_PING = FailsafePing("n0", "postgres://127.0.0.1/postgres", "https://127.0.0.1/patroni", {}, 30)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    """Answers like Patroni, which demands the password for POST."""
+
+    server: _Server
+
+    def do_GET(self) -> None:
+        self.rfile.read(int(self.headers.get("content-length", 0)))
+        has_password = "authorization" in self.headers
+        self.server.seen.append((self.path, has_password))
+        status = json.dumps({"patroni": {"name": "n1", "scope": self.server.scope}})
+        self.send_response(401 if self.command in self.server.guarded and not has_password else 200)
+        self.end_headers()
+        self.wfile.write((status if self.command == "GET" else "Accepted").encode())
+
+    do_POST = do_GET
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+class _Server(ThreadingHTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.seen: list[tuple[str, bool]] = []
+        self.scope, self.guarded = "batman", {"POST"}
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.socket = self.context.wrap_socket(self.socket, server_side=True)
+        self.member = member("n1", api_url=f"https://127.0.0.1:{self.server_port}/patroni", conn_url="postgres://h/d")
+
+    def with_password(self) -> set[str]:
+        return {path for path, has_password in self.seen if has_password}
+
+
+@pytest.fixture
+def server() -> Iterator[_Server]:
+    with _Server() as found:
+        threading.Thread(target=found.serve_forever, args=(0.01,), daemon=True).start()
+        yield found
+        found.shutdown()
+
+
+@pytest.fixture
+def ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
+
+
+@pytest.fixture
+def other_ca(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path_factory.mktemp("other"), "other authority")
+
+
+def _peers(**ctl: Any) -> closing[Peers]:
+    return closing(Peers({"scope": "batman", "ctl": {"authentication": _LOGIN, **ctl}}, ask_seconds=60))
+
+
+def _consents(peers: Peers, server: _Server) -> bool:
+    """Send the requests of an election and of failsafe mode, and return True if the server consents."""
+    peers.ask([server.member])
+    peers.request_votes([server.member], "n2", 1)
+    return peers.request_consent([server.member], _PING, seconds=60)["n1"].error is None
+
+
+@pytest.mark.parametrize("flaw", ["none", "no CA", "other CA", "expired", "wrong host"])
+def test_a_member_gets_the_password_only_with_the_requests_that_need_it(
+    flaw: str, server: _Server, ca: CertificateAuthority, other_ca: CertificateAuthority
+) -> None:
+    address = "127.0.0.9" if flaw == "wrong host" else "127.0.0.1"
+    server.context.load_cert_chain(*ca.issue("n1", expired=flaw == "expired", address=address))
+    with _peers(cacert={"no CA": None, "other CA": other_ca.cafile}.get(flaw, ca.cafile)) as peers:
+        assert _consents(peers, server)
+    assert server.with_password() == {"/vote", "/failsafe"}
+
+
+def test_a_server_of_another_ca_and_cluster_gets_the_requests_without_the_password(
+    server: _Server, ca: CertificateAuthority, other_ca: CertificateAuthority
+) -> None:
+    server.context.load_cert_chain(*other_ca.issue("n1"))
+    server.scope, server.guarded = "robin", {"GET", "POST"}
+    with _peers(cacert=ca.cafile) as peers:
+        assert not _consents(peers, server)
+    assert {path for path, _ in server.seen} >= {"/patroni", "/vote", "/failsafe"}
+    assert server.with_password() == set()
+
+
+def test_an_address_that_had_a_certificate_from_the_ca_needs_one_from_then_on(
+    server: _Server, ca: CertificateAuthority, other_ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
+) -> None:
+    server.context.load_cert_chain(*ca.issue("n1"))
+    with _peers(cacert=ca.cafile) as peers:
+        peers.prepare(view(members=(server.member,)), "n0")
+        eventually(lambda: server.seen and all(each.name != "certificate" for each in threading.enumerate()))
+        server.context.load_cert_chain(*ca.issue("n1", expired=True))
+        assert _consents(peers, server)
+        server.seen.clear()
+        server.context.load_cert_chain(*other_ca.issue("n1"))
+        assert not _consents(peers, server)
+        assert server.with_password() == set()
+        assert "add its CA to that file" in caplog.text
+        Path(ca.cafile).write_text(Path(ca.cafile).read_text() + Path(other_ca.cafile).read_text())
+        assert _consents(peers, server)
+
+
+def test_reading_sends_the_password_only_after_the_server_has_asked_for_it(
+    server: _Server, ca: CertificateAuthority
+) -> None:
+    """That is the client of patronictl. A proxy in front of a member may demand the password for every request."""
+    server.context.load_cert_chain(*ca.issue("n1"))
+    with closing(ApiClient({"ctl": {"authentication": _LOGIN, "cacert": ca.cafile}})) as client:
+        assert client.request("GET", str(server.member.api_url), timeout=60).status == 200
+        server.guarded = {"GET"}
+        assert client.request("GET", str(server.member.api_url), timeout=60).status == 200
+    assert [has_password for _, has_password in server.seen] == [False, False, True]
