@@ -30,6 +30,16 @@ _VALUE = re.compile(
     | '(?:[^'\\]|\\.|'')*' | "(?:[^"\\]|\\.|"")*" | (?!['"])(?:[^\s\\]|\\.)+""",
     re.DOTALL | re.VERBOSE,
 )
+_LOGIN_OPTION = re.compile(r"""((?<!\S)(?:-u ?|--user[ =])['"]?[^\s:'"]+:)[^\s'"]+""")  # as in curl -u user:password
+_COMMAND = re.compile(
+    r"(?:comm?and|cmd|[._-]script|\.(?:before_stop|pre_promote|post_bootstrap|post_init))$"
+    r"|(?:^|\.)postgresql\.(?:callbacks\.\w+|upgrade\.(?:before|after|archive))$",
+    re.IGNORECASE,
+)
+_KEY_NAME = re.compile(
+    r"(?:(?:api|access|secret|private|[._-])key|[._-](?:pass|pwd|salt)|credentials?)$", re.IGNORECASE
+)
+_VERSIONED_MASK = re.compile(r"\*\*\*hidden-\d+\*\*\*")
 _LONGEST_OPTION = 100
 _LONGEST_SHOWN = 2000  # The number of characters of a changed value that the log shows.
 
@@ -55,15 +65,64 @@ def redacted(data: Any, path: str = "") -> Any:
     return without_secrets(data) if isinstance(data, str) else data
 
 
-def without_secrets(text: str) -> str:
+def concealed(data: Any, path: str = "", mask: str = HIDDEN) -> Any:
+    """Like `redacted`, but for logs and for clients without credentials, where hiding too much does less harm.
+
+    It also hides whole commands, because no pattern finds every secret in them, and values whose names suggest a key.
+    """
+    if isinstance(data, Mapping):
+        return {name: concealed(value, f"{path}.{name}" if path else str(name), mask) for name, value in data.items()}
+    if isinstance(data, list):
+        return [concealed(item, path, mask) for item in data]
+    if data is None or data == "" or isinstance(data, bool):
+        return data
+    if _is_concealed(path):
+        return mask
+    return without_secrets(data, mask) if isinstance(data, str) else data
+
+
+def _is_concealed(path: str) -> bool:
+    end = path[-_LONGEST_OPTION:]
+    return is_secret(path) or bool(_COMMAND.search(end) or _KEY_NAME.search(end))
+
+
+def without_arguments(command: str) -> str:
+    """Return a command's program for the log. Its arguments, or an assignment before it, may contain a secret."""
+    program = re.split(r"[\s=]", command.strip(), maxsplit=1)[0]
+    return program if program == command.strip() else f"{program} {HIDDEN}"
+
+
+def mask_for(version: int) -> str:
+    """Return the mask for one version of the dynamic configuration. A hash of the value would allow guessing."""
+    return f"{HIDDEN}hidden-{version}{HIDDEN}"
+
+
+def masked_values(data: Any, path: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the path and the value of each string that has a mask in place of a secret or a command."""
+    if isinstance(data, Mapping):
+        for name, value in data.items():
+            yield from masked_values(value, f"{path}.{name}" if path else str(name))
+    elif isinstance(data, list):
+        for item in data:
+            yield from masked_values(item, path)
+    elif isinstance(data, str) and _has_mask(data, path):
+        yield path, data
+
+
+def _has_mask(text: str, path: str) -> bool:
+    """Three asterisks are a mask only where a secret would be, and not in `log_line_prefix`, for example."""
+    return HIDDEN in text and bool(_VERSIONED_MASK.search(text) or concealed(text.replace(HIDDEN, "x"), path) == text)
+
+
+def without_secrets(text: str, mask: str = HIDDEN) -> str:
     """Return a string without the passwords that it contains in URLs, assignments and command-line options."""
-    text = _URL.sub(rf"\1:{HIDDEN}@", text)
+    text = _LOGIN_OPTION.sub(rf"\1{mask}", _URL.sub(rf"\1:{mask}@", text))
     parts, at, found = [], 0, _ASSIGNED.search(text)
     while found:
         begin = found.end()
         if _introduces_secret(text, found):
             value = _VALUE.match(text, begin)
-            parts += [text[at:begin], HIDDEN]
+            parts += [text[at:begin], mask]
             begin = at = value.end() if value else len(text)  # After an unclosed quote, hide the rest.
         found = _ASSIGNED.search(text, begin)
     return "".join((*parts, text[at:]))
@@ -86,14 +145,14 @@ def changes(before: Mapping[str, Any], after: Mapping[str, Any], path: str = "")
         if isinstance(old, Mapping) and isinstance(new, Mapping):
             yield from changes(old, new, where)
         elif not same_values(old, new):
-            hidden = is_secret(where) and not isinstance(old, (Mapping, list)) and not isinstance(new, (Mapping, list))
+            hidden = _is_concealed(where) and not any(isinstance(each, (Mapping, list)) for each in (old, new))
             yield where, "changed" if hidden else f"{_describe(old, where)} -> {_describe(new, where)}"
 
 
 def _describe(value: object, path: str) -> str:
     if value is None:
         return "not set"
-    text = str(redacted(value, path))
+    text = str(concealed(value, path))
     return text if len(text) <= _LONGEST_SHOWN else f"{text[:_LONGEST_SHOWN]}..."
 
 

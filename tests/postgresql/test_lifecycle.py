@@ -385,7 +385,7 @@ def test_veto_and_cancellation_of_a_promotion(tmp_path: Path, caplog: pytest.Log
     ):
         caplog.set_level(logging.INFO)
         assert not member.server.promote(wait_seconds=1)
-        assert "pre_promote script `sh -c 'exit 7'` exited with 7" in caplog.text
+        assert "pre_promote script `sh ***` exited with 7" in caplog.text
         del member.config["postgresql"]["pre_promote"]
         member.reload(NO_SLOTS)
         task = CriticalTask()
@@ -506,7 +506,7 @@ def test_before_stop_script_is_bounded_when_time_matters(tmp_path: Path, caplog:
     with primary(config) as member:
         caplog.set_level(logging.INFO)
         assert member.server.stop()
-        eventually(lambda: "before_stop script `sh -c 'exit 3'` exited with 3" in caplog.text)  # nobody waits for it
+        eventually(lambda: "before_stop script `sh ***` exited with 3" in caplog.text)  # nobody waits for it
         assert member.server.observe().state is PgState.STOPPED
 
 

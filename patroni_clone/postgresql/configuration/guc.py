@@ -30,6 +30,7 @@ from msgspec import Struct
 
 from ...config.checks.parameters import TOO_MANY, surplus
 from ...config.finding import MOST_NAMED
+from ...config.redact import concealed
 from ...config.schema import Suggestions
 from ...domain.values import parse_bool, parse_int
 from ..server._scratch import scratch_options
@@ -438,7 +439,7 @@ class GucCheck:
 
     def _leave_out(self, parameters: dict[str, str], name: str, why: str, similar: str = "") -> None:
         value = parameters.pop(name)
-        told = f"Removing unexpected parameter={_line(name)} value={_line(value)} from the config"
+        told = f"Removing unexpected parameter={_line(name)} value={_line(concealed(value, name))} from the config"
         reason = why or (f"did you mean {similar}?" if similar else "")
         self._tell(Correction(name, value, f"{told}: {reason}" if reason else told, why, similar))
 

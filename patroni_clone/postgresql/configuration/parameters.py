@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from ...config.finding import abridged
 from ...config.keys.server import CONTROLLED_BY_NAME
+from ...config.redact import concealed
 from ...domain.model import ControlData, PendingChange
 from ...domain.syncnames import ALTERED, parse_standby_names
 from ...domain.values import is_true, mapping_at, parse_bool, parse_int, parse_real, slot_name
@@ -338,11 +339,14 @@ def changes(
         row = running.get(name)
         if row is None:
             if value is not None and "." not in name:
-                logger.warning("Removing unexpected parameter=%s value=%s from the config", name, value)
+                logger.warning(
+                    "Removing unexpected parameter=%s value=%s from the config", name, concealed(value, name)
+                )
                 unknown.append(name)
             elif value != old.get(name):
                 rewrite = True
-                custom.append(f"Changed {name} from '{old.get(name, '')}' to '{value or ''}'")
+                change = _without_secrets(name, old.get(name, ""), value or "")
+                custom.append(f"Changed {name} from '{change.old_value}' to '{change.new_value}'")
             continue
         if row.context == "internal":
             continue
@@ -353,14 +357,20 @@ def changes(
             needs_restart = row.context == "postmaster"
             address |= name in _ADDRESS
             hint = " (restart might be required)" if needs_restart else ""
-            logger.info("Changed %s from '%s' to '%s'%s", name, shown(row), value or "", hint)
+            change = _without_secrets(name, shown(row), value or "")
+            logger.info("Changed %s from '%s' to '%s'%s", name, change.old_value, change.new_value, hint)
             if needs_restart:
-                restart[row.name] = PendingChange(shown(row), value or "")
+                restart[row.name] = change
         elif name not in old or not _same(row, old[name], running):
             rewrite = True  # changed back to the running value, but the file still has another one
     for line in abridged(custom, "changed parameters"):
         logger.info("%s", line)
     return Changes(rewrite, restart, tuple(unknown), address)
+
+
+def _without_secrets(name: str, old: str, new: str) -> PendingChange:
+    """Return a change as the log and the REST API may show it."""
+    return PendingChange(concealed(old, name), concealed(new, name))
 
 
 def _same(row: SettingRow, value: str, running: Mapping[str, SettingRow]) -> bool:
@@ -426,7 +436,7 @@ def pending_restart(
             del others[name]  # changed back; the server clears its flag only when the file names the parameter again
             continue
         new = computed[name].new_value if name in computed else shown(replace(row, setting=value))
-        result[name] = PendingChange(shown(row), new)
+        result[name] = _without_secrets(name, shown(row), new)
     behind = sorted(others.keys() - computed.keys())
     if behind:
         logger.warning(

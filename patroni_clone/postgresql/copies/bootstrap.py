@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from ...config.keys.server import INITDB_REFUSED
+from ...config.redact import without_arguments
 from ...domain.model import PgState, Role, ServerSnapshot, StartResult, StopMode
 from ...domain.ports import CriticalTask
 from ...domain.values import is_true
@@ -267,10 +268,11 @@ class Bootstrapper:
                 echo=True,
                 umask=self.runtime.umask,
             )
+        program = without_arguments(str(script))
         if done.code is None:
-            logger.error("post_init script %s: %s", script, done.stderr.strip())
+            logger.error("post_init script %s: %s", program, done.stderr.strip())
         elif done.code:
-            logger.error("post_init script %s returned non-zero code %d: %s", script, done.code, SEE_OUTPUT)
+            logger.error("post_init script %s returned non-zero code %d: %s", program, done.code, SEE_OUTPUT)
         return done.ok
 
     def _finish_custom(self) -> bool:

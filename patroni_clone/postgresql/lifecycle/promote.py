@@ -14,6 +14,7 @@ from threading import Event
 
 import psutil
 
+from ...config.redact import without_arguments
 from ...domain.model import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopMode
 from ...domain.ports import CriticalTask
 from ...system.threads import start_thread, try_start_thread
@@ -157,12 +158,12 @@ def _pre_promote(runtime: ServerRuntime) -> str:
         command = shlex.split(script)
         done = runtime.commands.run(command, script=True, echo=True, umask=runtime.umask, timeout=_SCRIPT_SECONDS)
     except ValueError as error:
-        logger.error("postgresql.pre_promote is not a valid shell command (%s): %s", error, script)
+        logger.error("postgresql.pre_promote is not a valid shell command: %s", error)
         return "pre_promote is not a valid shell command"
     if done.code is None:
-        logger.error("pre_promote script `%s`: %s", script, done.stderr.strip())
+        logger.error("pre_promote script `%s`: %s", without_arguments(script), done.stderr.strip())
         return "pre_promote could not be run, or did not end in time"
-    logger.info("pre_promote script `%s` exited with %d", script, done.code)
+    logger.info("pre_promote script `%s` exited with %d", without_arguments(script), done.code)
     return "" if done.ok else f"pre_promote exited with {done.code}"
 
 

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from ...config.redact import without_arguments
 from ...domain.model import PgState, ShutdownLsns
 from ...system.threads import start_thread
 from ..server.commands import Commands
@@ -51,12 +52,12 @@ def _run_script(script: str, commands: Commands, seconds: float, umask: int) -> 
     try:
         done = commands.run(shlex.split(script), timeout=seconds, script=True, echo=True, umask=umask)
     except ValueError as error:
-        logger.error("postgresql.before_stop is not a valid shell command (%s): %s", error, script)
+        logger.error("postgresql.before_stop is not a valid shell command: %s", error)
         return
     if done.code is None:
-        logger.error("before_stop script `%s`: %s", script, done.stderr.strip())
+        logger.error("before_stop script `%s`: %s", without_arguments(script), done.stderr.strip())
     else:
-        logger.info("before_stop script `%s` exited with %d", script, done.code)
+        logger.info("before_stop script `%s` exited with %d", without_arguments(script), done.code)
 
 
 def report_stop(runtime: ServerRuntime, *, orderly: bool, quiet: bool = False) -> None:

@@ -12,6 +12,7 @@ from typing import Literal
 
 import psutil
 
+from ...config.redact import without_arguments
 from ...domain.model import Role
 from ...system.remarks import Remarks
 from ...system.threads import Thread, start_thread, try_start_thread
@@ -21,6 +22,11 @@ logger = logging.getLogger(__name__)
 
 Action = Literal["on_start", "on_stop", "on_restart", "on_reload", "on_role_change"]
 _TERM_SECONDS = 5.0  # for an on_reload script to clean up before it is killed
+
+
+def _for_log(argv: list[str]) -> str:
+    """Return the command line without the user's arguments. The daemon adds the last three."""
+    return f"{without_arguments(' '.join(argv[:-3] or argv))} {shlex.join(argv[1:][-3:])}"
 
 
 def _remark(argv: list[str], failure: str) -> str:
@@ -61,7 +67,7 @@ class CallbackRunner:
             self._thread = start_thread(self._name, self._work)
         except RuntimeError as error:
             self._next = None
-            logger.error("Callback %s cannot be run: %s", shlex.join(argv), error)
+            logger.error("Callback %s cannot be run: %s", _for_log(argv), error)
 
     def finish(self, seconds: float) -> bool:
         """Wait until no program is running or waiting. Return False after `seconds`."""
@@ -107,9 +113,9 @@ class CallbackRunner:
                 self._child, self._busy = None, False
                 self._changed.notify_all()
                 if code and self._next is None:
-                    logger.warning("Callback %s exited with code %d", shlex.join(argv), code)
+                    logger.warning("Callback %s exited with code %d", _for_log(argv), code)
                 elif code < 0:
-                    logger.warning("Killed %s because it was still running at the next event", shlex.join(argv))
+                    logger.warning("Killed %s because it was still running at the next event", _for_log(argv))
 
     def _start(self, argv: list[str]) -> subprocess.Popen[bytes] | None:
         try:
@@ -121,7 +127,7 @@ class CallbackRunner:
                 umask=self._umask,
             )
         except (OSError, ValueError) as error:
-            logger.error("Callback %s cannot be run: %s", shlex.join(argv), error)
+            logger.error("Callback %s cannot be run: %s", _for_log(argv), error)
             return None
 
 
@@ -147,7 +153,7 @@ class Callbacks:
         try:
             argv = [*shlex.split(command), action, str(shown), self._scope]
         except ValueError as error:
-            logger.error("postgresql.callbacks.%s is not a valid shell command (%s): %s", action, error, command)
+            logger.error("postgresql.callbacks.%s is not a valid shell command: %s", action, error)
             return
         (self._reload_runner if action == "on_reload" else self._runner).run(argv, umask)
 

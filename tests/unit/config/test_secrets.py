@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from patroni_clone.config import Config, ConfigError, passwords
-from patroni_clone.config.redact import changes, is_secret, redacted
+from patroni_clone.config.redact import changes, is_secret, redacted, without_arguments
 
 BASE: dict[str, Any] = {
     "scope": "demo",
@@ -260,3 +260,22 @@ def test_changes_are_reported_without_secrets() -> None:
     added = {"postgresql": {"authentication": {"superuser": {"password": "hunter2"}}}}
     assert "hunter2" not in str(list(changes({}, added)))
     assert len(str(list(changes({}, {"x": "a" * 60000})))) < 3000, "a line of the log stays readable"
+
+
+def test_the_log_of_changes_shows_no_command() -> None:
+    def config(secret: str) -> dict[str, object]:
+        commands = {"ssl_passphrase_command": f"echo {secret}", "archive_command": f"curl -u me:{secret} -T %p"}
+        return {"postgresql": {"parameters": commands, "callbacks": {"on_start": f"notify {secret}"}}}
+
+    assert {change for _, change in changes(config("canary-1"), config("canary-2"))} == {"changed"}
+    assert "canary" not in str([*changes({}, config("canary-1"))])
+
+
+@pytest.mark.parametrize("option", ["-u me:", "-ume:", "--user me:", "--user='me:"])
+def test_the_password_in_a_login_option_is_hidden(option: str) -> None:
+    assert redacted(f"curl {option}canary -T %p") == f"curl {option}*** -T %p"
+
+
+@pytest.mark.parametrize(("command", "shown"), [("/a/b", "/a/b"), ("/a/b canary", "/a/b ***"), ("K=canary b", "K ***")])
+def test_a_script_is_logged_without_its_arguments(command: str, shown: str) -> None:
+    assert without_arguments(command) == shown

@@ -193,6 +193,16 @@ def test_nothing_to_do_when_values_mean_the_same():
     assert "hot_standby" not in names_to_ask(wanted, {})
 
 
+def test_neither_the_log_nor_a_pending_restart_shows_a_secret(caplog):
+    caplog.set_level("INFO")
+    rows = [SettingRow(name, "canary-1", None, "string", "postmaster") for name in ("archive_command", "a.token")]
+    names = ("archive_command", "a.token", "app.api_key", "ssl_passphrase_comand")
+    result = changes(rows, dict.fromkeys(names, "echo canary-2"), {})
+    assert all(name in caplog.text for name in names)
+    assert result.restart
+    assert "canary" not in caplog.text + str(result)
+
+
 def test_reload_and_restart(caplog):
     caplog.set_level("INFO")
     wanted = {"max_connections": "200", "work_mem": "8MB", "shared_buffers": "128MB", "listen_addresses": "*"}
