@@ -522,14 +522,22 @@ def show_config(session: Session, /, cluster_name: str | None, group: int | None
     shell_complete=complete_file,
     help="Replace the configuration with this YAML file. Use - for standard input.",
 )
+@flag("--skip-checks", help="Store the configuration even if it is invalid or harmful.")
 @option_force
 @pass_session
 def edit_config(
-    session: Session, /, cluster_name: str | None, group: int | None, quiet: bool, force: bool, **changes: Any
+    session: Session,
+    /,
+    cluster_name: str | None,
+    group: int | None,
+    quiet: bool,
+    force: bool,
+    skip_checks: bool,
+    **changes: Any,
 ) -> None:
     from .cli.edit import Changes, edit
 
-    edit(session, cluster_name, group, Changes(**changes), force=force, quiet=quiet)
+    edit(session, cluster_name, group, Changes(**changes), force=force, quiet=quiet, skip_checks=skip_checks)
 
 
 @ctl.command("failover-time", help="Show or change how soon a failed primary is replaced.")

@@ -32,15 +32,20 @@ def refuse_unsafe_change(
     *,
     replaced: bool = False,
     force: bool = False,
+    skip_checks: bool = False,
 ) -> None:
     """Raise ClickException if a change would cost the cluster its primary or its data, or create a second primary.
 
-    Set `replaced` if `after` is a whole new configuration rather than an edit of `before`. With `force`, the reason is
-    only printed as a warning.
+    Set `replaced` if `after` is a whole new configuration rather than an edit of `before`. With `force`, such a
+    replacement may promote a standby cluster, which is how the operators of Crunchy Data and Percona do that. With
+    `skip_checks`, every reason is only printed as a warning.
     """
     refusal = changes.own_source(cluster, before, after)
     if replaced:
-        refusal = refusal or changes.lost_standby(before, after)
+        if not force:
+            refusal = refusal or changes.lost_standby(before, after)
+        elif promotion := changes.lost_standby(before, after):
+            click.echo(f"Warning: --force overrides this check: {with_group(promotion, store.group)}", err=True)
         if remark := changes.lost_pause(before, after):
             click.echo(f"Warning: {remark}", err=True)
     if changes.ends_pause(before, after):
@@ -58,7 +63,7 @@ def refuse_unsafe_change(
             elif status.watchdog_failed:
                 refusal = refusal or changes.without_watchdog(member.name)
         refusal = refusal or changes.refusal(store.name, cluster, found)
-    if refusal and force:
-        click.echo(f"Warning: --force overrides this check: {with_group(refusal, store.group)}", err=True)
+    if refusal and skip_checks:
+        click.echo(f"Warning: --skip-checks overrides this check: {with_group(refusal, store.group)}", err=True)
     elif refusal:
         raise click.ClickException(with_group(refusal, store.group))

@@ -69,19 +69,31 @@ def show(session: Session, name: str | None, group: int | None) -> None:
         click.echo(dump_yaml(dict(config.data)))
 
 
-def edit(session: Session, name: str | None, group: int | None, changes: Changes, *, force: bool, quiet: bool) -> None:
-    """Change the dynamic configuration in the DCS, unless another client changes it at the same time."""
+def edit(
+    session: Session,
+    name: str | None,
+    group: int | None,
+    changes: Changes,
+    *,
+    force: bool,
+    quiet: bool,
+    skip_checks: bool = False,
+) -> None:
+    """Change the dynamic configuration in the DCS, unless another client changes it at the same time.
+
+    With `force`, nothing is asked, and only what `PATCH /config` refuses is refused. With `skip_checks`, nothing is.
+    """
     dcs = session.own_store(name, group)
     cluster = dcs.read()
     config = cluster.config
     if config is None:
         raise click.ClickException(f"The config key does not exist in the cluster {dcs.name}")
     if changes.any:
-        wanted = apply_changes(config.data, changes, force=force)
+        wanted = apply_changes(config.data, changes, force=force or skip_checks)
     else:
-        wanted = _run_editor(dump_yaml(dict(config.data)), dcs.name, force)
+        wanted = _run_editor(dump_yaml(dict(config.data)), dcs.name, force or skip_checks)
     try:
-        _change(dcs, cluster, config, wanted, changes, force=force, quiet=quiet)
+        _change(dcs, cluster, config, wanted, changes, force=force, quiet=quiet, skip_checks=skip_checks)
     except click.ClickException:
         if not changes.any:
             click.echo(f"Your changes were saved in {_save_draft(dump_yaml(wanted), dcs.name)}", err=True)
@@ -97,6 +109,7 @@ def _change(
     *,
     force: bool,
     quiet: bool,
+    skip_checks: bool,
 ) -> None:
     """Show, validate and write a change."""
     before = dump_yaml(dict(config.data))
@@ -110,15 +123,16 @@ def _change(
     findings = (*validate_dynamic(config.data).findings, *validate_dynamic(wanted).findings)
     if not quiet and all(finding.forcible for finding in findings):  # Otherwise the diff could show a password.
         show_diff(before, after)
-    wanted = _validate(
-        config.data, wanted, force, server_catalogue(target.session, cluster), citus=target.group is not None
-    )
+    catalogue = server_catalogue(target.session, cluster)
+    wanted = _validate(config.data, wanted, force, catalogue, citus=target.group is not None, skip_checks=skip_checks)
     warn_of_overrides(target, config.data, wanted)
     for loss in slot_losses(cluster, config.data, wanted, target.session.config):
         click.echo(f"Warning: {loss}", err=True)
     if Dynamic(config.data).standby_cluster is None and Dynamic(wanted).standby_cluster is not None:
         click.echo(f"Warning: {_DEMOTION}", err=True)
-    refuse_unsafe_change(target, cluster, config.data, wanted, replaced=bool(changes.replace), force=force)
+    refuse_unsafe_change(
+        target, cluster, config.data, wanted, replaced=bool(changes.replace), force=force, skip_checks=skip_checks
+    )
     if not force:
         if changes.from_stdin:
             click.echo("Use --force option to apply changes")
@@ -132,19 +146,25 @@ def _change(
 
 
 def _validate(
-    before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, catalogue: Catalogue, *, citus: bool = False
+    before: Mapping[str, Any],
+    wanted: Mapping[str, Any],
+    force: bool,
+    catalogue: Catalogue,
+    *,
+    citus: bool = False,
+    skip_checks: bool = False,
 ) -> dict[str, Any]:
-    """Validate a change, and return the configuration to store. Raises ClickException, unless `force` is set."""
+    """Validate a change, and return the configuration to store. Raises ClickException."""
     result = validate_edit(before, wanted, catalogue, citus=citus)
     errors = []
     for finding in result.findings:
-        if finding.refused and not force:
+        if (finding.blocks_programs if force else finding.refused) and not skip_checks:
             errors.append(finding)
         else:
             click.echo(f"{'Note' if finding.kind == 'restart' else 'Warning'}: {finding.text}", err=True)
     if errors:
         unusable = any(finding.whole or not finding.forcible for finding in errors)
-        remedy = "" if unusable else " Use --force to write it anyway."
+        remedy = "" if unusable else " Use --skip-checks to write it anyway."
         reasons = "; ".join(finding.text for finding in errors)
         end = "" if reasons.endswith("?") else "."
         raise click.ClickException(f"{reasons}{end}{remedy} Nothing was changed")

@@ -4,7 +4,8 @@ Every check reports a `Finding`, and each interface decides what follows from it
 
     interface                    prints    acts on
     daemon                       text      `whole`: keeps the old configuration; `refused`: uses the default
-    edit-config                  text      `refused`: rejects the change, unless `--force` is given
+    edit-config                  text      `refused`: rejects the change
+    edit-config --force          text      `blocks_programs`: rejects the change, unless `--skip-checks` is given
     PATCH and PUT /config        text      `blocks_programs`: rejects the change
     doctor                       text      `whole`: error; `refused`: warning; otherwise a hint
     --validate-config            line()    `level`, which `configtool.severity` lowers unless `--strict` is given
@@ -19,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from .document import Place, place_of
-from .redact import is_secret, printable, redacted
+from .redact import concealed, is_secret, printable, redacted
 
 Level = Literal["error", "warning"]
 """With an error, the daemon or a part of it cannot work. With a warning, the value may not do what its author meant."""
@@ -75,7 +76,7 @@ class Finding(Struct, frozen=True):
 
     @property
     def blocks_programs(self) -> bool:
-        """True if the interfaces that have no `--force` reject the value."""
+        """True if the interfaces for programs, which cannot confirm a change, reject the value."""
         return self.refused and not self.tolerated
 
     @property
@@ -149,7 +150,7 @@ def describe_value(value: object, path: str) -> str:
         return "a mapping" if isinstance(value, Mapping) else "a list"
     if value is None:
         return "an empty value"
-    return _truncate(repr(redacted(value, path)))
+    return _truncate(repr(concealed(value, path)))
 
 
 def _truncate(text: str) -> str:

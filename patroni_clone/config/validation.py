@@ -20,6 +20,7 @@ from .finding import Finding, ValidationResult
 from .keys.server import CONTROLLED_AT_START
 from .normalize import normalize
 from .readings import departures
+from .redact import masked_values
 
 DYNAMIC_CHECKS = (
     dynamic.member_sections,
@@ -109,7 +110,18 @@ def _findings_of_change(
         if finding.whole or finding.text not in known or finding.path in asked
     ]
     lost = (*backup.removal(before, after), *_losses.findings(before, after))
-    return (*found, *lost, *restart_notes(before, after, catalogue))
+    return (*mask_findings(after, before), *found, *lost, *restart_notes(before, after, catalogue))
+
+
+def mask_findings(data: Mapping[str, Any], before: Mapping[str, Any] | None = None) -> Iterator[Finding]:
+    """Refuse each new value that was copied from an output in which a mask had replaced a secret or a command."""
+    known = set(masked_values(before))
+    for path in dict.fromkeys(path for path, value in masked_values(data) if (path, value) not in known):
+        text = (
+            "contains the mask of a hidden secret or command. Take the true value from patronictl show-config, or from "
+            "GET /config with the password of the REST API"
+        )
+        yield Finding.at(path, None, text, "contains the mask of a hidden value", "write the true value")
 
 
 def restart_notes(

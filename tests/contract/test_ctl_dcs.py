@@ -529,21 +529,35 @@ def test_force_promotes_a_standby_cluster_as_the_operators_of_crunchy_data_and_p
     ("change", "stored"),
     [
         ("ttl: abc", "ttl: abc"),
-        ("ttl: 40\nttl: 50", "ttl: 50"),
+        ("synchronous_mode_strict: ture", "synchronous_mode_strict: ture"),
+        ("postgresql: {synchronous_mode: true}", "synchronous_mode: true"),
+        ("postgresql: {parameters: {archive_command: '***hidden-7***'}}", "hidden-7"),
         ('note: "a\\0b"', 'note: "a\\0b"'),
         ("synchronous_mod: true", "synchronous_mod: true"),
         ("standby_cluster: {host: 10.0.0.1}", "host: 10.0.0.1"),
         ("postgresql: {authentication: {superuser: {password: hunter2}}}", "password: hunter2"),
     ],
 )
-def test_force_lifts_every_refusal_that_patroni_lacks(batman: Cluster3, change: str, stored: str) -> None:
+def test_only_skip_checks_lifts_a_refusal_of_the_rest_api(batman: Cluster3, change: str, stored: str) -> None:
     assert "Error: " in batman.run("edit-config", "--apply=-", typed=change, code=1)
-    done = run(batman.config, "edit-config", "--apply=-", "--force", typed=change)
+    assert "Error: " in batman.run("edit-config", "--apply=-", "--force", typed=change, code=1)
+    assert stored not in batman.run("show-config")
+    done = run(batman.config, "edit-config", "--apply=-", "--force", "--skip-checks", typed=change)
     assert (done.exit_code, "Warning: " in done.stderr) == (0, True)
     assert stored in batman.run("show-config")
     undone = batman.run("edit-config", "--replace=-", "--force", typed="{}")
     assert "Configuration changed" in undone
     assert "hunter2" not in done.output + undone
+
+
+@pytest.mark.parametrize(
+    ("change", "stored"), [("ttl: 40\nttl: 50", "ttl: 50"), ("slots: {Not-Valid: {type: physical}}", "Not-Valid")]
+)
+def test_force_stores_what_the_rest_api_accepts(batman: Cluster3, change: str, stored: str) -> None:
+    assert "Error: " in batman.run("edit-config", "--apply=-", typed=change, code=1)
+    done = run(batman.config, "edit-config", "--apply=-", "--force", typed=change)
+    assert (done.exit_code, "Warning: " in done.stderr) == (0, True)
+    assert stored in batman.run("show-config")
 
 
 def test_demote_cluster_waits_for_the_former_leader_too(batman: Cluster3) -> None:

@@ -641,6 +641,8 @@ edit_config_sets_unknown_keys:
   ctl: edit-config --force -s owner=dba -p wrok_mem=8MB
 edit_config_sets_an_invalid_value:
   ctl: edit-config --force -s maximum_lag_on_failover=much
+  declared:
+    dynamic configuration has: {ctl exit code: 1}
 
 # The environment
 variables_are_empty:

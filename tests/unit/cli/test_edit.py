@@ -157,7 +157,29 @@ def test_file_that_does_not_exist(tmp_path: Path) -> None:
 def test_a_question_ends_without_a_full_stop() -> None:
     with pytest.raises(click.ClickException) as refused:
         edit._validate({}, {"synchronous_mod": True}, False, {})
-    assert "Did you mean synchronous_mode? Use --force to write it anyway. Nothing" in refused.value.message
+    assert "Did you mean synchronous_mode? Use --skip-checks to write it anyway. Nothing" in refused.value.message
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "synchronous_mode_strict=ture",
+        "synchronous_mode=qourum",
+        "synchronous_mode.strict=true",
+        "synchronous_node_count=two",
+        "synchronus_node_count=2",
+        "sync_node_count=2",
+        "postgresql.synchronous_node_count=2",
+        "bootstrap.dcs.synchronous_node_count=2",
+        "postgresql.parameters.archive_command=***",
+    ],
+)
+def test_force_refuses_a_typo_that_would_lose_commits(setting: str) -> None:
+    before = {"synchronous_mode": "quorum", "synchronous_mode_strict": True}
+    wanted = apply_changes(before, Changes(settings=[setting]))
+    with pytest.raises(click.ClickException, match="Nothing was changed"):
+        edit._validate(before, wanted, True, {})
+    assert edit._validate(before, wanted, True, {}, skip_checks=True) == wanted
 
 
 @pytest.fixture

@@ -211,7 +211,9 @@ def test_every_interface_gives_the_same_verdict(
     needs_force = verdict in (REFUSED, PASSED_ON)
     with pytest.raises(click.ClickException, match=re.escape(text)) if needs_force else nullcontext():
         edit._validate({}, form, False, {})
-    assert edit._validate({}, form, True, {}).keys() == form.keys()
+    with pytest.raises(click.ClickException) if verdict == REFUSED else nullcontext():
+        edit._validate({}, form, True, {})
+    assert edit._validate({}, form, True, {}, skip_checks=True).keys() == form.keys()
 
     found = validate_dynamic(form).problems  # what `doctor` shows
     assert any(problem.refused for problem in found) == needs_force
