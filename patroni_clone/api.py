@@ -8,6 +8,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -19,6 +20,7 @@ from .domain.cluster import Cluster, Member
 from .domain.model import Role
 from .domain.node import Node
 from .domain.parameter import Catalogue
+from .domain.values import mapping_at
 from .rest import manual
 from .rest._renewal import TlsFiles
 from .rest.access import Access
@@ -99,7 +101,7 @@ class RestApi:
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
         self._node, self._session_lost, self._features = node, session_lost, features
-        self._settings = read_settings(_section(config))
+        self._settings = _read_settings(config)
         self._access = Access(self._settings)
         self._known_peers = events.known_peers
         self._waiter = manual.Waiter(node, citus=bool(config.get("citus")))
@@ -166,7 +168,7 @@ class RestApi:
         if server is None:
             return ()
         try:
-            settings = read_settings(_section(config))
+            settings = _read_settings(config)
             tls_files = TlsFiles(settings.tls)
         except RestConfigError as error:
             return log_failure(logger, f"The REST API keeps its previous configuration: {error}")
@@ -189,13 +191,17 @@ class RestApi:
         tls_files.watch(self._config, partial(setattr, server, "context"))
 
     def _warn_if_open(self) -> None:
-        if self._settings.open:
-            logger.warning(
-                "The REST API is open: every client that reaches %s can restart, fail over and reconfigure the "
-                "cluster. Set restapi.authentication, with username and password, on all members",
-                self._settings.address,
-            )
-        if self._settings.open and self._settings.commands_without_authentication:
+        settings = self._settings
+        if not settings.open:
+            return
+        anybody = settings.in_pod or settings.commands_without_authentication
+        logger.warning(
+            "The REST API is open: every client %sthat reaches %s can restart, fail over and reconfigure the "
+            "cluster. Set restapi.authentication, with username and password, on all members",
+            "" if anybody else "on this machine or on a member ",
+            settings.address,
+        )
+        if settings.commands_without_authentication:
             logger.warning(
                 "These clients can also run programs on the members and discard data, because "
                 "restapi.commands_without_authentication is true, which is the default in a pod"
@@ -259,7 +265,9 @@ class RestApi:
                 self._record_operation(endpoint, request, response)
             return Response(response.status, bare=True) if status_only and not response.bare else response
 
-        if pool is None or (endpoint.recalled and request.query.get("view") == "last"):
+        if endpoint.recalled and request.query.get("view") == "last":
+            pool = ACCESS if endpoint.secrets else None
+        if pool is None:
             return respond()
         query = [request.query.get(name) for name in endpoint.query]
         sharing_key = f"{method} {endpoint.path} {query}" if endpoint.shared and not forwarded else None
@@ -295,26 +303,41 @@ class RestApi:
         yield from (member.api_url or "" for member in (*cluster.members, *others))
         yield from map(str, (cluster.failsafe or {}).values())
 
+    def _trusted_urls(self, others: Sequence[Member]) -> Iterator[str]:
+        """Yield the `api_url` of all members whose machines an API without access control trusts."""
+        yield from self._peer_urls(others)
+        for feature in self._features:
+            with suppress(DcsError):
+                yield from (member.api_url or "" for member in feature.relatives())
+
+    def _check_access(self, endpoint: Endpoint, request: HttpRequest) -> Response | None:
+        """Return the response that refuses the client, or None if the client passes the endpoint's checks."""
+        access, status = self._access, self._node.status()
+        view = status.view(time.monotonic())
+        others = [member for feature in self._features for member in feature.members()]
+        known = replace(view, members=(*view.members, *others)) if view and others else view
+        trusted = partial(self._trusted_urls, others)
+        refusal = access.check(request, known, members_allowed=endpoint.members_allowed, peers=self._peer_urls(others))
+        restricted = endpoint.method != "GET" or endpoint.routine or endpoint.secrets
+        if refusal is None and restricted and not endpoint.any_client:
+            refusal = access.check_trusted(request, status.cluster, trusted, routine=endpoint.routine)
+        if refusal is None and endpoint.confidential:
+            refusal = access.check_confidential()
+        if refusal is None and endpoint.commands:
+            refusal = access.check_commands(request, status.cluster, trusted)
+        return refusal
+
     def _respond(self, endpoint: Endpoint, request: HttpRequest, forwarded: bool) -> Response:
         """Check the client's access, and then run the endpoint's handler or forward the request to another member."""
         try:
             if endpoint.guarded:
-                view = self._node.status().view(time.monotonic())
-                others = [member for feature in self._features for member in feature.members()]
-                known = replace(view, members=(*view.members, *others)) if view and others else view
-                refusal = self._access.check(
-                    request, known, members_allowed=endpoint.members_allowed, peers=self._peer_urls(others)
-                )
-                if refusal is None and endpoint.method != "GET" and not endpoint.any_client:
-                    refusal = self._access.check_trusted(request, view or self._node.status().cluster)
-                if refusal is None and endpoint.confidential:
-                    refusal = self._access.check_confidential()
-                if refusal is None and endpoint.commands:
-                    refusal = self._access.check_commands(request, view or self._node.status().cluster)
+                refusal = self._check_access(endpoint, request)
                 if refusal is None and not forwarded:
                     refusal = self._handlers.meant_for_another(request, member=endpoint.forwarded)
                 if refusal is not None:
                     return refusal
+            if endpoint.secrets:
+                return self._handlers.config(request, lambda: self._check_access(endpoint, request) is None)
             return self._forwarder.forward(request) if forwarded else endpoint.handler(self._handlers, request)
         except Reply as reply:
             return reply.response
@@ -335,11 +358,6 @@ def _summarize(body: bytes | None) -> str:
     return ", ".join(fields)
 
 
-def _section(config: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the `restapi` section, with the defaults that apply in a pod.
-
-    Zalando's operator sets `restore_command` and the plugins of slots from another pod, and has no credentials.
-    """
-    section = config.get("restapi")
+def _read_settings(config: Mapping[str, Any]) -> Settings:
     in_pod = "KUBERNETES_SERVICE_HOST" in os.environ or bool(config.get("kubernetes"))
-    return {"commands_without_authentication": in_pod, **section} if isinstance(section, Mapping) else {}
+    return read_settings(mapping_at(config, "restapi"), in_pod=in_pod)

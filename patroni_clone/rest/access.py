@@ -7,7 +7,7 @@ import hmac
 import ipaddress
 import logging
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from urllib.parse import urlsplit
 
 from ..domain.cluster import Cluster
@@ -27,10 +27,11 @@ ORIGIN = "x-patroni-client"
 
 Both the client and the forwarding member must be allowed, so this header can only restrict access.
 """
-_ON_A_MEMBER = "run patronictl on a member"
 _OWN_PAGE = "x-patroni-page"
 _AMONG_MEMBERS = ("failsafe", "vote", "hold", "citus", "mpp", "cache")
 
+Peers = Callable[[], Iterable[str]]
+"""Returns the URLs of further members. It is called only if the known ones do not admit the client."""
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -66,7 +67,7 @@ class Access:
         """Return True for a request among members, if Patroni would ignore the allowlist and so admit the request."""
         if not self._ignored_by_patroni or request.segment not in _AMONG_MEMBERS or ORIGIN in request.headers:
             return False
-        return any(_address(request.client) in _resolve_member(host) for host in set(map(_host, peers)) if host)
+        return _is_peer(_address(request.client), peers)
 
     def check(
         self, request: HttpRequest, view: Cluster | None, *, members_allowed: bool = True, peers: Iterable[str] = ()
@@ -89,7 +90,7 @@ class Access:
             return self._authenticate(request, settings.credentials)
         return None
 
-    def check_commands(self, request: HttpRequest, view: Cluster | None) -> Response | None:
+    def check_commands(self, request: HttpRequest, view: Cluster | None, peers: Peers = tuple) -> Response | None:
         """Return a refusal if the body asks for something that needs a trusted client, and None otherwise.
 
         A client that can set `archive_command`, for example, has shell access.
@@ -99,15 +100,15 @@ class Access:
         current = view.config.data if view and view.config and view.config.valid else {}
         content = json_object(request, required=True)
         if request.segment != "upgrade":
-            found, remedy = ", ".join(new_commands(content, current)), "use patronictl edit-config"
+            found = ", ".join(new_commands(content, current))
             if not found and changes_backups(content, current, patch=request.method != "PUT"):
-                return self._refuse_untrusted(request, view, "backup: a change can end or expire the backups", remedy)
+                return self._refuse_untrusted(request, view, peers, "backup: a change can end or expire the backups")
         elif content.get("action") != "check":
-            return self.check_trusted(request, view)
+            return self.check_trusted(request, view, peers)
         else:
-            found, remedy = "bin_dir" if content.get("bin_dir") else "", _ON_A_MEMBER
+            found = "bin_dir" if content.get("bin_dir") else ""
         danger = f"{found}: this runs programs, loads libraries or admits logins"
-        return self._refuse_untrusted(request, view, danger, remedy) if found else None
+        return self._refuse_untrusted(request, view, peers, danger) if found else None
 
     def check_confidential(self) -> Response | None:
         """Return a refusal unless the API uses TLS, and `check` has required a password or a client certificate."""
@@ -116,33 +117,33 @@ class Access:
             return None
         return text(403, "this request needs restapi.certfile, and restapi.authentication or restapi.verify_client")
 
-    def check_trusted(self, request: HttpRequest, view: Cluster | None) -> Response | None:
-        """Return a refusal if the API has no access control, and the client is neither this machine nor a member."""
-        if not self._distrusts_clients:
+    def check_trusted(
+        self, request: HttpRequest, view: Cluster | None, peers: Peers = tuple, *, routine: bool = False
+    ) -> Response | None:
+        """Return a refusal if the API has no access control, and the client is neither this machine nor a member.
+
+        A pod accepts a `routine` request from any client, because Kubernetes operators have no credentials.
+        """
+        if not self._distrusts_clients or (routine and self._settings.in_pod):
             return None
-        danger = f"{request.method} /{request.segment} can discard data or backups"
-        return self._refuse_untrusted(request, view, danger, _ON_A_MEMBER)
+        return self._refuse_untrusted(request, view, peers, "" if routine else "This can discard data or backups")
 
     @property
     def _distrusts_clients(self) -> bool:
         return self._settings.open and not self._settings.commands_without_authentication
 
-    def _refuse_untrusted(
-        self, request: HttpRequest, view: Cluster | None, danger: str, remedy: str
-    ) -> Response | None:
-        if self._is_local_or_member(request, view) and not _may_be_rebinding(request, view):
+    @staticmethod
+    def _refuse_untrusted(request: HttpRequest, view: Cluster | None, peers: Peers, danger: str) -> Response | None:
+        stranger = _stranger(request, view, peers)
+        if stranger is None and not _may_be_rebinding(request, view):
             return None
+        whom = stranger or "a browser that uses an unknown host name"
         return text(
             403,
-            f"{danger}. The REST API has no password, so it accepts that only from this machine and the members. Set "
-            f"restapi.authentication on all members, or {remedy}, or allow it for all clients with "
-            "restapi.commands_without_authentication: true",
+            f"{danger}{'. ' if danger else ''}The REST API has no password, so it accepts this request only from its "
+            f"own machine and the members, and not from {whom}. Set restapi.authentication on all members, or list "
+            f"{stranger or request.client} in restapi.allowlist, together with 127.0.0.1 and all members",
         )
-
-    def _is_local_or_member(self, request: HttpRequest, view: Cluster | None) -> bool:
-        members = _member_addresses(view)
-        clients = {_address(client) for client in (request.client, request.headers.get(ORIGIN, request.client))}
-        return all(client is not None and (client in members or is_local(str(client))) for client in clients)
 
     def _allowed(self, request: HttpRequest, view: Cluster | None) -> bool:
         origin = request.headers.get(ORIGIN, request.client)
@@ -163,6 +164,21 @@ class Access:
         if not given.startswith("Basic ") or not matches:
             return text(401, WRONG_PASSWORD, challenge)
         return None
+
+
+def _stranger(request: HttpRequest, view: Cluster | None, peers: Peers) -> str | None:
+    """Return the address of the client or of the forwarding member, unless both are this machine or members."""
+    for client in dict.fromkeys((request.headers.get(ORIGIN, request.client), request.client)):
+        address = _address(client)
+        if address is None:
+            return "an unknown address"
+        if not (is_local(str(address)) or address in _member_addresses(view) or _is_peer(address, peers())):
+            return str(address)
+    return None
+
+
+def _is_peer(address: Address | None, urls: Iterable[str]) -> bool:
+    return any(address in _resolve_member(host) for host in set(map(_host, urls)) if host)
 
 
 def _member_addresses(view: Cluster | None) -> frozenset[Address]:

@@ -81,10 +81,14 @@ class Endpoint(Struct, frozen=True):
     answers: Mapping[int, Answer] = field(default_factory=dict)
     """The meaning and the content of each response status."""
     any_client: bool = False
-    """If True, an API without access control accepts this change from any client, as Patroni does. By default, it
-    accepts a change only from this machine and from members."""
+    """If True, an API without access control accepts this request from any client, because the members send it to each
+    other, and NAT may hide their addresses. By default, it accepts a change only from this machine and from members."""
     confidential: bool = False
     """If True, the endpoint works only if the API uses TLS and requires a password or a client certificate."""
+    routine: bool = False
+    """If True, an API without access control accepts this request from any client if the daemon runs in a pod."""
+    secrets: bool = False
+    """If True, the response hides secrets unless the client may change them."""
 
     @property
     def segment(self) -> str:

@@ -17,5 +17,7 @@ class RestFeature(FeatureReports, frozen=True, kw_only=True):
     """Each replaces an endpoint of the core that has the same method and path."""
     members: Callable[[], Sequence[Member]] = lambda: ()
     """Returns further members for `allowlist_include_members`. It must answer from memory."""
+    relatives: Callable[[], Sequence[Member]] = lambda: ()
+    """Returns further members that an API without access control trusts. It may read the DCS, and raise DcsError."""
     overview: Contributor = lambda cluster, now: Contribution()
     """Returns what it adds to `GET /overview`, and thus to the web page and to `patroni_cluster_state`."""

@@ -18,6 +18,7 @@ from urllib.parse import unquote
 from msgspec import Struct, ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
+from ..config.redact import concealed, mask_for
 from ..domain import _released
 from ..domain.cluster import Cluster
 from ..domain.diagnosis import MemberFacts
@@ -245,11 +246,13 @@ class Handlers:
             self._catalogue = started, catalogue
         return json_response(200, list(self._remarks(catalogue)))
 
-    def config(self, request: HttpRequest) -> Response:
+    def config(self, request: HttpRequest, may_read_secrets: Callable[[], bool] = lambda: False) -> Response:
+        """Answer GET /config. The mask contains the version, so that a monitor notices a change of a hidden value."""
         cluster = self.view(request)
         if cluster.config is None or not cluster.config.valid:
             return error_page(502)
-        return json_response(200, dict(cluster.config.data))
+        data, public = dict(cluster.config.data), concealed(cluster.config.data, mask=mask_for(cluster.config.revision))
+        return json_response(200, data if public == data or may_read_secrets() else public)
 
     # ---------------------------------------------------------------- changes
 

@@ -78,7 +78,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/access", Handlers.access, "Test the client's password and address without changing anything",
-        ACCESS, guarded=True, answers={200: text("the client has passed the access checks")},
+        ACCESS, guarded=True, routine=True, answers={200: text("the client has passed the access checks")},
     ),
     Endpoint(
         "GET", "/cluster", Handlers.cluster, "The members, as currently recorded in the DCS", STORE,
@@ -106,7 +106,9 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         answers={200: Answer("the metrics", s.TEXT, "text/plain"), 503: text("the HA loop has stopped")},
     ),
     Endpoint(
-        "GET", "/config", Handlers.config, "The dynamic configuration", STORE, recalled=True,
+        "GET", "/config", Handlers.config,
+        "The dynamic configuration. Secrets and commands are hidden from a client that may not change them", STORE,
+        recalled=True, secrets=True,
         answers={200: Answer("the configuration", s.OBJECT), 502: text("the DCS has no dynamic configuration")},
     ),
     Endpoint(
@@ -124,7 +126,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "PATCH", "/config", Handlers.change_config,
         "Merge the body into the dynamic configuration. A null value removes its key", STORE,
-        guarded=True, any_client=True, commands=True, body=Body(s.CONFIG),
+        guarded=True, routine=True, commands=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 409: text("another client changed the configuration at the same time"),
             412: _HARMFUL, 422: _MISREAD,
@@ -132,23 +134,23 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
-        guarded=True, any_client=True, commands=True, body=Body(s.CONFIG),
+        guarded=True, routine=True, commands=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write"),
         },
     ),
     Endpoint(
         "POST", "/reload", Handlers.reload, "Reload the local configuration", STATUS,
-        guarded=True, any_client=True, forwarded=True, answers={202: text("scheduled")},
+        guarded=True, routine=True, forwarded=True, answers={202: text("scheduled")},
     ),
     Endpoint(
         "POST", "/switchover", Handlers.hand_over, "Switch over to another member, now or at a given time", OPERATION,
-        guarded=True, any_client=True, body=Body(s.SWITCHOVER),
+        guarded=True, routine=True, body=Body(s.SWITCHOVER),
         answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
         "DELETE", "/switchover", Handlers.cancel_switchover, "Cancel a pending switchover", STORE, guarded=True,
-        any_client=True,
+        routine=True,
         answers={
             200: text("cancelled"), 404: text("no switchover is scheduled"),
             409: text("another client changed the schedule at the same time"),
@@ -156,12 +158,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "POST", "/failover", Handlers.hand_over, "Fail over to a named member, even if there is no leader", OPERATION,
-        guarded=True, any_client=True, body=Body(s.FAILOVER),
+        guarded=True, routine=True, body=Body(s.FAILOVER),
         answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
         "POST", "/restart", Handlers.restart, "Restart PostgreSQL, now or at a given time", OPERATION,
-        guarded=True, any_client=True, forwarded=True, body=Body(s.RESTART, required=False),
+        guarded=True, routine=True, forwarded=True, body=Body(s.RESTART, required=False),
         answers={
             200: text("restarted"), 202: text("scheduled"), 409: text("a restart is already scheduled"),
             **_SCHEDULE, 500: text("a restart cannot be scheduled while the cluster is paused"),
@@ -170,12 +172,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "DELETE", "/restart", Handlers.cancel_restart, "Cancel the scheduled restart", STORE,
-        guarded=True, any_client=True, forwarded=True,
+        guarded=True, routine=True, forwarded=True,
         answers={200: text("cancelled"), 404: text("no restart is scheduled")},
     ),
     Endpoint(
         "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", STORE,
-        guarded=True, any_client=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
+        guarded=True, routine=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
         answers={
             200: text("started"), 409: text("the old data may have the only copy of some commits, and cannot be kept "
                 "beside the new data"),
@@ -229,8 +231,7 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "POST", "/sigterm", Handlers.sigterm, "Do nothing. This exists for compatibility", STATUS, guarded=True,
-        any_client=True,
-        answers={202: text("accepted")},
+        routine=True, answers={202: text("accepted")},
     ),
     Endpoint(
         "GET", "/ui", Handlers.page, "The web page that shows the cluster's state",

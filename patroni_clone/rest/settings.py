@@ -59,6 +59,7 @@ class Settings:
     threads: int = MIN_THREADS
     timeouts: Timeouts = field(default_factory=Timeouts)
     allowlist_is_string: bool = False
+    in_pod: bool = False
 
     @property
     def address(self) -> str:
@@ -66,7 +67,7 @@ class Settings:
 
     @property
     def open(self) -> bool:
-        """True if there is no access control, so that any client can change the cluster."""
+        """True if there is no access control, so that only its address distinguishes a client."""
         certified = self.tls is not None and self.tls.verify_client != "none"
         return not (self.credentials or certified or self.allowlist or self.allowlist_include_members)
 
@@ -83,8 +84,13 @@ def advertised_url(restapi: Mapping[str, Any]) -> str:
     return f"{scheme}://{address}/patroni"
 
 
-def read_settings(restapi: Mapping[str, Any]) -> Settings:
-    """Read the `restapi` section. Raises RestConfigError if `listen` is missing or malformed."""
+def read_settings(restapi: Mapping[str, Any], *, in_pod: bool = False) -> Settings:
+    """Read the `restapi` section. Raises RestConfigError if `listen` is missing or malformed.
+
+    A pod has another default, because Zalando's operator sets `restore_command` and the plugins of slots from another
+    pod, and has no credentials.
+    """
+    restapi = {"commands_without_authentication": in_pod, **restapi}
     host, port = _address(restapi, "listen")
     values, tls = Section("restapi", restapi, _report_invalid), _tls(restapi)
     return Settings(
@@ -99,6 +105,7 @@ def read_settings(restapi: Mapping[str, Any]) -> Settings:
         extra_headers=_extra_headers(values, "http_extra_headers")
         | (_extra_headers(values, "https_extra_headers") if tls else {}),
         server=_server_header(values["server_tokens"]),
+        in_pod=in_pod,
         backlog=values["request_queue_size"],
         threads=values["thread_pool_size"],
         timeouts=Timeouts(values["handshake_timeout"], values["request_timeout"], values["request_timeout"]),

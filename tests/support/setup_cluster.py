@@ -75,6 +75,8 @@ class SetupMember(Member):
     ) -> tuple[int, str]:
         url, payload = f"https://{LOCALHOST}:{self.rest_port}{path}", None if body is None else json.dumps(body)
         all_headers = {"connection": "close", **{name.lower(): value for name, value in (headers or {}).items()}}
+        if method == "GET" and path.startswith("/config"):  # Without the password, the commands would be hidden.
+            all_headers = {**SetupCluster.authorization, **all_headers}
         try:
             response = self._client.request(method, url, payload, timeout, all_headers, connect=timeout)
         except ApiUnreachable as error:

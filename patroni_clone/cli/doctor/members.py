@@ -23,8 +23,8 @@ from .results import CheckResult, hint, ok
 __all__ = ["CLOCK_SECONDS", "clocks", "disk_space", "examine"]
 
 _OPEN = (
-    "accepts changes from this machine without a password. Unless restapi.allowlist is set, it accepts them from any "
-    "client. With restapi.commands_without_authentication, the default in a pod, that includes shell commands"
+    "accepts changes from every OS user of this machine without a password. In a pod, or with "
+    "restapi.commands_without_authentication, it accepts them from any client, unless restapi.allowlist is set"
 )
 
 _OPEN_REST_API = Topic("REST API").warning(

@@ -41,7 +41,7 @@ def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
         secret = secret or name == "postgresql.authentication"
         text = _BELONGS_IN_FILE
         if secret:
-            text += ". It holds passwords, and every client of the REST API could read them"
+            text += ". It holds passwords, and every client of the DCS could read them"
         if whole:
             text += ". Only the section bootstrap.dcs of such a file belongs here"
         labels = name == "tags" and isinstance(value, Mapping) and not any(f"tags.{t}" in schema.LOCAL for t in value)

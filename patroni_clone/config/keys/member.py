@@ -92,7 +92,8 @@ RESTAPI = (
         "address at which other members and patronictl reach the REST API. The default is listen", required=True,
         environment=True),
     Key("restapi.authentication", "mapping", {},
-        "credentials that unsafe requests (those that change something) must present. By default, none are required"),
+        "credentials that a client needs to change something, or to read secrets. Without any access check, only this "
+        "machine and the members may do so, except in a pod"),
     Key("restapi.authentication.username", "text", None, "user name for requests that change something (HTTP Basic "
         "authentication)",
         environment=True),
@@ -100,10 +101,9 @@ RESTAPI = (
         environment=True, secret=True),
     Key("restapi.auth", "text", None, "old form of authentication: USERNAME:PASSWORD", old=True),
     Key("restapi.commands_without_authentication", "boolean", False,
-        "let any client request backups, restores and upgrades, and change settings that run programs or load "
-        "libraries. If false, only this machine and the members may do so. This key applies only if "
-        "`restapi.authentication` is not set. In a pod, the default is true, because Kubernetes operators send no "
-        "credentials", environment=True),
+        "let any client change anything if the API has no access check. In a pod, the default is true, because "
+        "Kubernetes operators send no credentials. There, false restricts only backups, restores, upgrades, and "
+        "settings that run programs or load libraries", environment=True),
     Key("restapi.certfile", "text", None, f"{_PEM} with the server certificate. Setting it enables HTTPS",
         environment=True),
     Key("restapi.keyfile", "text", None, f"{_PEM} with the key, if it is not in certfile", environment=True),
@@ -116,8 +116,8 @@ RESTAPI = (
         "for all requests",
         choices=("none", "optional", "required"), environment=True),
     Key("restapi.allowlist", "list", None,
-        "hosts, addresses and networks that may send requests that change something. By default, all may", several=True,
-        environment=True),
+        "hosts, addresses and networks that may send requests that change something. Include 127.0.0.1 and the "
+        "members, because the list admits no others", several=True, environment=True),
     Key("restapi.allowlist_include_members", "boolean", False, "treat the members' addresses as part of "
         "`restapi.allowlist`",
         environment=True),

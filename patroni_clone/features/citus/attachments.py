@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from ...config import Config
+from ...domain.cluster import Member
 from ...domain.timing import Deadline
 from ...loop.feature import Feature
 from ...loop.hooks import Hooks
@@ -23,6 +26,7 @@ from .rules import COORDINATOR
 from .worker import Worker
 
 _CHECK_SECONDS = 60.0
+_READ_SECONDS = 2.0
 
 
 def server_feature(config: Config) -> ServerFeature:
@@ -54,7 +58,12 @@ class CitusMember:
             worker = Worker(context)
             self._wake, self.hooks, fields = worker.wake, worker.hooks, worker.member_fields
             self.rest = RestFeature(endpoints=events.endpoints(lambda event: None))
+        self.rest = replace(self.rest, relatives=self._members_of_all_groups)
         self.loop = Feature(start=context.start, after_cycle=self._after_cycle, member_fields=lambda obs: fields())
+
+    def _members_of_all_groups(self) -> list[Member]:
+        groups = self._context.state.parts.dcs.read_groups(_READ_SECONDS)
+        return [member for group in groups.values() for member in group.members]
 
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
         self._wake()

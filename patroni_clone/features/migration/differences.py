@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from ...config.redact import concealed
 from ...domain.values import mapping_at, parse_bool
 from ...system.addresses import is_network
 from .facts import Facts
@@ -209,15 +210,38 @@ def _default_sync_method(facts: Facts) -> str:
     return "" if facts.setting("postgresql.parameters.recovery_init_sync_method") else _version(14)(facts)
 
 
-def _open_api(facts: Facts) -> str:
-    protected = (
+def _distrusts_clients(facts: Facts) -> bool:
+    setting = parse_bool(facts.setting("restapi.commands_without_authentication"))
+    return not _checks_access(facts) and not (facts.in_pod if setting is None else setting)
+
+
+def _checks_access(facts: Facts) -> bool:
+    return bool(
         any(facts.setting(f"restapi.{key}") for key in ("authentication", "auth", "allowlist"))
         or parse_bool(facts.setting("restapi.allowlist_include_members"))
         or facts.setting("restapi.verify_client") in ("optional", "required")
     )
-    setting = parse_bool(facts.setting("restapi.commands_without_authentication"))
-    permitted = facts.in_pod if setting is None else setting
-    return _because_of_file(facts, not protected and not permitted, "the REST API has no authentication")
+
+
+def _open_api(facts: Facts) -> str:
+    return _because_of_file(facts, _distrusts_clients(facts), "the REST API has no authentication")
+
+
+def _open_api_outside_pods(facts: Facts) -> str:
+    return "" if facts.in_pod else _open_api(facts)
+
+
+def _hides_secrets(facts: Facts) -> str:
+    if concealed(facts.dynamic.data) == facts.dynamic.data:
+        return ""
+    hides = _checks_access(facts) or _distrusts_clients(facts)
+    return _because_of_file(facts, hides, "the dynamic configuration has commands or secrets")
+
+
+def _has_ca(facts: Facts) -> str:
+    has_password = facts.setting("restapi.authentication") or facts.setting("ctl.authentication")
+    has_ca = facts.setting("ctl.cacert") or facts.setting("restapi.cafile")
+    return _because_of_file(facts, has_password and has_ca, "the REST API has a password and a CA")
 
 
 def _slots_without_use_slots(facts: Facts) -> str:
@@ -543,6 +567,26 @@ DIFFERENCES = (
     Difference("`POST /reinitialize`", "POST /reinitialize with an invalid body does nothing."),
     Difference("time is ambiguous", "An ambiguous scheduled time is refused."),
     Difference("unset shell variable", "patronictl refuses an empty time, version or name."),
+    Difference(
+        "sends a change to an open API",
+        "The REST API refuses changes from other machines than its own and the members. That includes patronictl, curl "
+        "and Ivory on another machine, curl through a container's published port, and patronictl on a member behind "
+        "NAT. To admit them, set restapi.authentication, or list them in restapi.allowlist together with 127.0.0.1 "
+        "and all members.",
+        _open_api_outside_pods,
+    ),
+    Difference(
+        "may not change commands reads",
+        "GET /config hides commands and secrets from a client that may not change them. To see them, tools such as "
+        "check_patroni and TPA must pass the checks of restapi.authentication, verify_client and allowlist.",
+        _hides_secrets,
+    ),
+    Difference(
+        "address shows a certificate from another CA",
+        "If a member's certificate is replaced by one from another CA, that member no longer gets the password of the "
+        "REST API, which failsafe mode needs. Add the new CA to ctl.cacert first.",
+        _has_ca,
+    ),
     Difference(
         "through an open API", "Only members may set archive_command and similar keys through the REST API.", _open_api
     ),

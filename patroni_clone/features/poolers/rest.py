@@ -57,7 +57,7 @@ def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
 ENDPOINTS = (
     Endpoint(
         "POST", "/poolers", _unattached, "Check the connection poolers, or resume them", FORWARD,
-        guarded=True, any_client=True, forwarded=True, body=Body(_POOLERS),
+        guarded=True, routine=True, forwarded=True, body=Body(_POOLERS),
         answers={
             200: Answer("the state of each pooler", {"type": "array", "items": OBJECT}),
             400: text("the request is invalid"),

@@ -10,7 +10,7 @@ from typing import Any
 
 from ...domain.member_status import MemberStatus
 from ...domain.values import join_host_port
-from ...system.httpclient import ApiClient, ApiUnreachable, Response
+from ...system.httpclient import ApiClient, ApiUnreachable, Response, basic_credentials
 from ...system.worker_pool import map_in_parallel
 from .plan import Member, Plan
 
@@ -28,7 +28,9 @@ def _ask_all(members: Sequence[Member], ask: Callable[[Member], Any]) -> dict[Me
     return {member: answer for member, answer in zip(members, map_in_parallel(ask, members), strict=True) if answer}
 
 
-def _get(members: Sequence[Member], port: int, path: str, ca: str, **client: str) -> dict[Member, dict[str, Any]]:
+def _get(
+    members: Sequence[Member], port: int, path: str, ca: str, headers: Mapping[str, str] | None = None, **client: Any
+) -> dict[Member, dict[str, Any]]:
     """Return the JSON objects with which the members answer. `ca` is PEM, and `client` has keys of `ctl`."""
     with NamedTemporaryFile("w") as file:
         file.write(ca)
@@ -36,7 +38,7 @@ def _get(members: Sequence[Member], port: int, path: str, ca: str, **client: str
 
         def ask(member: Member) -> Any:
             url = f"https://{join_host_port(member.ip, port)}/{path}"
-            response = get(url, {"cacert": file.name, **client}, timeout=_SECONDS, connect=_SECONDS)
+            response = get(url, {"cacert": file.name, **client}, timeout=_SECONDS, connect=_SECONDS, headers=headers)
             return answer if response and isinstance(answer := response.json(), dict) else None
 
         return _ask_all(members, ask)
@@ -45,6 +47,12 @@ def _get(members: Sequence[Member], port: int, path: str, ca: str, **client: str
 def statuses(plan: Plan, ca: str, path: str = "patroni") -> dict[Member, MemberStatus]:
     """Return the response of each member whose REST API answers."""
     return {member: MemberStatus(found) for member, found in _get(plan.members, plan.ports.rest, path, ca).items()}
+
+
+def whole_config(plan: Plan, member: Member, ca: str, password: str) -> dict[str, Any] | None:
+    """Return a member's dynamic configuration, which has its secrets if the REST API accepts `password`."""
+    headers = {"authorization": basic_credentials("admin", password)}
+    return _get([member], plan.ports.rest, "config", ca, headers).get(member)
 
 
 def waits_for_dcs(plan: Plan, member: Member, ca: str) -> bool:

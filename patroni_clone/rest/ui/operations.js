@@ -4,7 +4,7 @@ import { authorize, confirm, field, report, sendWithPassword } from "./dialog.js
 import { el, message } from "./dom.js";
 import { sentence, timeZone } from "./format.js";
 import { isAbsent, isLeader } from "./members.js";
-import { forMember, read } from "./requests.js";
+import { forMember, read, readWithSecrets } from "./requests.js";
 
 let forecasts = 0;
 
@@ -185,7 +185,7 @@ async function editObject(text, problem) {
 }
 
 export async function editConfiguration() {
-  const before = await read("/config");
+  const before = await readWithSecrets("/config");
   const after = await editObject(JSON.stringify(before, null, 2));
   if (!after) return;
   const change = difference(before, after);

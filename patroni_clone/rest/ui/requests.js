@@ -22,16 +22,19 @@ async function messageOf(answer) {
 }
 
 // Return a JSON document. The error that is thrown otherwise has a `status` only if there was a response.
-export async function read(path, seconds = READ_SECONDS) {
+export async function read(path, seconds = READ_SECONDS, headers = {}) {
   let answer;
   try {
-    answer = await fetch(here(path), { cache: "no-store", signal: AbortSignal.timeout(seconds * 1000) });
+    answer = await fetch(here(path), { cache: "no-store", headers, signal: AbortSignal.timeout(seconds * 1000) });
   } catch (error) {
     throw new Error(error.name === "TimeoutError" ? `no response within ${seconds} s` : "the connection failed");
   }
   if (answer.ok) return answer.json();
   throw Object.assign(new Error(`GET ${path} returned status ${answer.status}`), { status: answer.status });
 }
+
+// Like read(), but with the entered credentials, without which secrets are hidden.
+export const readWithSecrets = (path) => read(path, READ_SECONDS, authorization ? { Authorization: authorization } : {});
 
 // Send the browser's own credentials (login, cookies, certificates) only if a proxy or TLS requires them for reading.
 // Otherwise the browser would prompt for the API's password, and remember it after this page is closed.

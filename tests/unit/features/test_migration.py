@@ -161,6 +161,18 @@ def test_the_remedy_for_a_file_that_describes_no_member_names_the_variables() ->
         ("the DCS is raft", facts(dcs="raft"), facts()),
         ("through an open API", facts(), facts(config={"restapi": {"verify_client": "required"}})),
         ("through an open API", facts(), facts(in_pod=True)),
+        ("sends a change to an open API", facts(), facts(config={"restapi": {"allowlist": ["10.0.0.0/8"]}})),
+        (
+            "sends a change to an open API",
+            facts(),
+            facts(in_pod=True, config={"restapi": {"commands_without_authentication": False}}),
+        ),
+        ("may not change commands reads", facts({"postgresql": {"pre_promote": "fence"}}), facts()),
+        (
+            "address shows a certificate from another CA",
+            facts(config={"ctl": {"cacert": "ca.pem", "authentication": {"username": "a", "password": "b"}}}),
+            facts(config={"ctl": {"cacert": "ca.pem"}}),
+        ),
         ("`bootstrap.users`", facts(local_member=""), facts()),
     ],
 )

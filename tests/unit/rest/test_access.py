@@ -611,7 +611,9 @@ def test_a_page_of_a_stranger_gets_no_shell_through_the_browser_of_this_machine(
 
 def test_an_open_api_is_reported(node: GivenNode, caplog: pytest.LogCaptureFixture) -> None:
     with running(node):
-        assert "The REST API is open: every client that reaches 127.0.0.1:" in caplog.text
+        assert (
+            "The REST API is open: every client on this machine or on a member that reaches 127.0.0.1:" in caplog.text
+        )
     caplog.clear()
     with running(node, authentication=CREDENTIALS):
         assert "is open" not in caplog.text

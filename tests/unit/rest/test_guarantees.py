@@ -39,8 +39,10 @@ def test_every_change_is_guarded_and_only_the_listed_ones_are_open_to_any_client
     changes = [endpoint for endpoint in endpoints(OF_FEATURES) if endpoint.method != "GET"]
     assert all(endpoint.guarded for endpoint in changes)
     assert {endpoint.segment for endpoint in changes if endpoint.any_client} == {
-        *("config", "reload", "switchover", "failover", "restart", "reinitialize", "failsafe", "citus", "mpp"),
-        *("sigterm", "vote", "poolers", "hold", "upgrade"),
+        *("failsafe", "citus", "mpp", "vote", "hold", "upgrade"),
+    }
+    assert {endpoint.segment for endpoint in changes if endpoint.routine} == {
+        *("config", "reload", "switchover", "failover", "restart", "reinitialize", "sigterm", "poolers"),
     }
 
 
@@ -72,7 +74,8 @@ def test_another_machine_cannot_discard_data_without_a_password(node, path):
     ids=str,
 )
 def test_a_page_of_another_site_is_refused_over_plain_http(node, headers, status):
-    with running(node, http_extra_headers={"Access-Control-Allow-Origin": "http://dashboard.test"}) as (_api, port):
+    admitted = {"Access-Control-Allow-Origin": "http://dashboard.test"}
+    with running(node, allowlist=["127.0.0.1"], http_extra_headers=admitted) as (_api, port):
         assert post(port, "/reload", {"Host": "db1.test:8008", **headers}) == status
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....config.redact import masked_values
 from ....domain.dynamic import Dynamic
 from ....domain.values import mapping_at
 from .. import _locale_names, _output, _pgbackrest_options, probes
@@ -88,10 +89,16 @@ def _check_pair(first: Plan, first_directory: Path, plan: Plan, stored: Plan | N
 
 def _read_running(first: Plan, directory: Path) -> tuple[int, Dynamic]:
     """Return the major version and the dynamic configuration, which may both have changed since the plan."""
-    ca = link.read_file(directory / "ca.pem")
+    ca, password_file = link.read_file(directory / "ca.pem"), directory / "secrets" / "restapi"
+    password = link.read_file(password_file).partition("\n")[0]
     for member, status in probes.statuses(first, ca).items():
-        if running.is_primary(status) and (config := probes.statuses(replace(first, members=(member,)), ca, "config")):
-            return status.server_version // 10000, Dynamic(dict(config[member]))
+        if running.is_primary(status) and (config := probes.whole_config(first, member, ca, password)):
+            if any(masked_values(config)):
+                raise SetupError(
+                    f"{member.name} hides a part of its configuration, because it does not accept the password in "
+                    f"{password_file} from this machine. Check that file and restapi.allowlist"
+                )
+            return status.server_version // 10000, Dynamic(config)
     raise SetupError(
         f"No primary of {first.cluster} responds. Check it with patronictl status, and run this command on a machine "
         f"that reaches port {first.ports.rest} of its members"

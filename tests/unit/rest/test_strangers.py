@@ -1,0 +1,164 @@
+"""What a client without a password may change and read.
+
+A socket of these tests is always local, so a request from another machine is one that a member has forwarded.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from patroni_clone.api import RestApi
+from patroni_clone.domain.cluster import ClusterConfig
+from patroni_clone.domain.model import Role
+from patroni_clone.rest.feature import RestFeature
+from patroni_clone.system.httpclient import basic_credentials
+from tests.support.api import LivingNode, call, member, node_status, running, view
+from tests.support.ports import free_ports
+
+_MEMBER, _STRANGER = "192.0.2.1", "192.0.2.7"
+_LOGIN = {"username": "admin", "password": "pw"}
+_PASSWORD = {"authorization": basic_credentials("admin", "pw")}
+_CHANGES = [
+    ("PATCH", "/config"), ("PUT", "/config"), ("POST", "/reload"), ("POST", "/switchover"), ("POST", "/failover"),
+    ("DELETE", "/switchover"), ("POST", "/restart"), ("DELETE", "/restart"), ("POST", "/reinitialize"),
+    ("GET", "/access"),
+]  # fmt: skip
+_HARMLESS = {"work_mem": "4MB", "password_encryption": "md5", "log_line_prefix": "*** %m", "archive_mode": "on"}
+_CONFIG: dict[str, Any] = {
+    "ttl": 30,
+    "standby_cluster": {"restore_command": "fetch canary %f"},
+    "poolers": {"list": [{"name": "a", "command": "hold canary"}]},
+    "postgresql": {
+        "pg_hba": ["local all all peer", "host all all all ldap ldapbindpasswd=canary ldapserver=a"],
+        "parameters": {**_HARMLESS, "Archive_Command": "put canary %p", "app.api_key": "canary"},
+        "parameters_replica": {"ssl_passphrase_command": "echo canary"},
+        "recovery_conf": {"primary_conninfo": "host=a password=canary"},
+        "callbacks": {"on_start": "notify canary"},
+        "pre_promote": "fence canary",
+        "before_stop": "drain canary",
+        "upgrade": {"before": "notify canary"},
+        "bucket": {"command": "get canary", "repo1-s3-key": "canary", "repo1-cipher-pass": "canary"},
+    },
+}
+
+
+def _node(revision: int = 1, config: dict[str, Any] = _CONFIG) -> LivingNode:
+    members = (member("n0", api_url=f"http://{_MEMBER}:8008/patroni"),)
+    cluster = view(members=members, config=ClusterConfig(config, revision))
+    return LivingNode(node_status(Role.REPLICA, cluster=cluster, dynamic=config))
+
+
+@pytest.fixture(autouse=True)
+def _not_in_a_pod(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+
+
+def _status(port: int, client: str, method: str = "POST", path: str = "/reload", body: Any = None) -> int:
+    return call(port, method, path, json.dumps(body or {}).encode(), x_patroni_client=client).status
+
+
+@pytest.mark.parametrize(("method", "path"), _CHANGES)
+def test_without_a_password_only_this_machine_and_the_members_may_change_anything(method: str, path: str) -> None:
+    node = _node()
+    with running(node) as (_api, port):
+        refusal = call(port, method, path, b'{"ttl": 40}', x_patroni_client=_STRANGER)
+        assert (refusal.status, node.requests) == (403, [])
+        assert f"list {_STRANGER} in restapi.allowlist, together with 127.0.0.1 and all members" in refusal.text
+        assert 403 not in (_status(port, _MEMBER, method, path), _status(port, "127.0.0.1", method, path))
+
+
+@pytest.mark.parametrize(
+    "setting", [{"allowlist": [_STRANGER, "127.0.0.1"]}, {"commands_without_authentication": True}]
+)
+def test_a_setting_admits_another_machine(setting: dict[str, Any]) -> None:
+    with running(_node(), **setting) as (_api, port):
+        assert _status(port, _STRANGER) == 202
+
+
+def test_a_member_behind_nat_can_still_keep_its_lock_and_collect_votes() -> None:
+    body = {"name": "n0", "candidate": "n0"}
+    with running(_node(config={"failsafe_mode": True, "synchronous_mode": "quorum"})) as (_api, port):
+        assert {_status(port, _STRANGER, path=p, body=body) for p in ("/failsafe", "/vote", "/citus", "/mpp")} == {200}
+
+
+def test_a_member_of_another_citus_group_is_trusted() -> None:
+    [port] = free_ports(1)
+    feature = RestFeature(relatives=lambda: [member("c0", api_url=f"http://{_STRANGER}:8008/patroni")])
+    with closing(RestApi(_node(), {"restapi": {"listen": f"127.0.0.1:{port}"}}, features=[feature])) as api:
+        api.start()
+        assert (_status(port, _STRANGER), _status(port, "192.0.2.8")) == (202, 403)
+
+
+@pytest.mark.parametrize("commands", [None, False])
+def test_a_pod_accepts_routine_changes_from_the_operator(
+    commands: bool | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    setting = {} if commands is None else {"commands_without_authentication": commands}
+    with running(_node(config={"postgresql": {"pre_promote": "fence canary"}}), **setting) as (_api, port):
+        assert _status(port, _STRANGER) == 202
+        assert _status(port, _STRANGER, "PATCH", "/config", {"ttl": 40}) == 200
+        command = {"postgresql": {"parameters": {"archive_command": "true"}}}
+        assert _status(port, _STRANGER, "PATCH", "/config", command) == (200 if commands is None else 403)
+        assert ("canary" in call(port, "GET", "/config", x_patroni_client=_STRANGER).text) == (commands is None)
+
+
+@pytest.mark.parametrize("path", ["/config", "/config?view=last"])
+@pytest.mark.parametrize(
+    ("restapi", "refused", "admitted"),
+    [
+        ({"authentication": _LOGIN}, {}, _PASSWORD),
+        ({"authentication": _LOGIN}, {"authorization": basic_credentials("admin", "wrong")}, _PASSWORD),
+        ({"allowlist": ["127.0.0.1"]}, {"x_patroni_client": _MEMBER}, {}),
+        ({}, {"x_patroni_client": _STRANGER}, {"x_patroni_client": _MEMBER}),
+    ],
+)
+def test_only_a_client_that_may_change_secrets_can_read_them(
+    path: str, restapi: dict[str, Any], refused: dict[str, Any], admitted: dict[str, Any]
+) -> None:
+    with running(_node(), **restapi) as (_api, port):
+        assert json.loads(call(port, "GET", path, **admitted).text) == _CONFIG
+        public = call(port, "GET", path, **refused)
+    assert (public.status, "canary" in public.text) == (200, False)
+    server = json.loads(public.text)["postgresql"]
+    assert _HARMLESS.items() < server["parameters"].items()
+    assert server["pg_hba"] == [
+        "local all all peer",
+        "host all all all ldap ldapbindpasswd=***hidden-1*** ldapserver=a",
+    ]
+
+
+def test_the_mask_depends_on_the_version_and_not_on_the_value() -> None:
+    def public(revision: int, command: str) -> str:
+        with running(_node(revision, {"postgresql": {"pre_promote": command}}), authentication=_LOGIN) as (_api, port):
+            return call(port, "GET", "/config").text
+
+    assert public(1, "a") == public(1, "b") != public(2, "b")
+
+
+@pytest.mark.parametrize("method", ["PATCH", "PUT"])
+@pytest.mark.parametrize(
+    ("server", "status"),
+    [
+        ({"parameters": {"archive_command": "***hidden-1***"}}, 422),
+        ({"parameters": {"archive_command": "nice ***hidden-9***"}}, 422),
+        ({"parameters": {"archive_command": "***"}}, 422),
+        ({"pg_hba": ["host all all all ldap ldapbindpasswd=***hidden-1*** ldapserver=b"]}, 422),
+        ({"pg_hba": ["host all all all ldap ldapbindpasswd=*** ldapserver=b"]}, 422),
+        ({"parameters": {"log_line_prefix": "*** ", "archive_command": "echo *** %p"}}, 200),
+    ],
+    ids=str,
+)
+def test_a_mask_is_never_stored(method: str, server: dict[str, Any], status: int) -> None:
+    node = _node(config={"ttl": 30})
+    with running(node) as (_api, port):
+        answer = call(port, method, "/config", json.dumps({"postgresql": server}).encode())
+    assert (answer.status, "contains the mask" in answer.text, bool(node.requests)) == (
+        status,
+        status == 422,
+        status == 200,
+    )
