@@ -7,8 +7,8 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -39,6 +39,7 @@ _READ_BACK = (
     "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings"
     " WHERE source IN ('command line', 'environment variable') OR sourcefile = %s OR name = ANY(%s)"
 )
+_UNKNOWN = "SELECT n FROM pg_catalog.unnest(%s::text[]) AS n WHERE pg_catalog.current_setting(n, true) IS NULL"
 _PER_MEMBER = frozenset(("listen_addresses", "port", "cluster_name"))
 
 
@@ -57,6 +58,7 @@ class Configuration:
         self._check, self._recovery_check = self._new_check(), self._new_check()
         self._users_file = UsersFile(runtime.settings, self.files.base, self._check)
         self.written: dict[str, str] = {}
+        self._unknown: set[str] = set()  # The running server lacks these parameters of the installed version.
         self.outdated = False
         self.recovery: dict[str, str] | None = None
         self.history_only = False  # restore_command fetches no segments
@@ -129,9 +131,28 @@ class Configuration:
             self.synchronous_standby_names = text
 
     def write(self, wanted: Mapping[str, str]) -> None:
-        """Write postgresql.conf. Raises ConfigError."""
+        """Write postgresql.conf for the running server. Raises ConfigError."""
+        with self._lock:
+            self._find_unknown(wanted)
+            self._write(wanted)
+
+    def _find_unknown(self, names: Iterable[str]) -> None:
+        """Find the parameters that a minor update has added, because the running server would refuse the whole file.
+
+        If the server does not answer, its last answer still applies."""
+        asked = [name for name in names if "." not in name]
+        with suppress(QueryError):
+            rows = self.runtime.heartbeat.query(_UNKNOWN, (asked,), timeout=self.runtime.query_seconds)
+            self._unknown = {name for (name,) in rows}
+            self._unapplied.unknown_to_server(self._unknown)
+
+    def _without_unknown(self, values: Mapping[str, str]) -> dict[str, str]:
+        return {name: value for name, value in values.items() if name not in self._unknown}
+
+    def _write(self, wanted: Mapping[str, str]) -> None:
         with self._lock:
             self.files.prepare()
+            wanted = self._without_unknown(wanted)
             accepted = self._accepted_recovery() or self._left_by_promotion
             self.files.write_postgresql_conf(
                 wanted,
@@ -142,7 +163,7 @@ class Configuration:
                 included=self._users_file.stand_in(wanted),
                 defaults=syncfs.default_parameters(self.runtime.settings.data_dir, self.runtime.major),
             )
-            self.written = dict(wanted)
+            self.written = wanted
             self.runtime.remarks.put("upstream")
             self.runtime.remarks.put("included file", self._users_file.remark)
 
@@ -182,11 +203,13 @@ class Configuration:
         return arguments
 
     def _write_for_start(self, control: ControlData) -> list[str]:
+        self._unknown = set()
+        self._unapplied.unknown_to_server(())
         self._check.forget_corrections()
         self._check.forget_libraries()
         wanted = self.wanted()
         if self._missing_session_library(wanted):  # The check reads the server's files, which may be outdated.
-            self.write(wanted)
+            self._write(wanted)
             self._check.forget_libraries()
             wanted = self.wanted()
         if problem := self._missing_session_library(wanted) or self._users_file.start_refusal():
@@ -202,7 +225,7 @@ class Configuration:
         )
         self._unapplied.starting(configured, wanted)
         self._make_directories(wanted)
-        self.write(wanted)
+        self._write(wanted)
         if self.runtime.settings.dynamic.synchronous_mode != "off":
             # Otherwise commits might not wait for any standby until the next cycle.
             self._reset_altered_standby_names()
@@ -354,7 +377,7 @@ class Configuration:
         settings = self._running_values(names)
         self._unapplied.reconfigured(wanted, settings)
         found = parameters.changes(settings, wanted, self.written, runtime.settings.postgresql_conf)
-        wanted = {name: value for name, value in wanted.items() if name.lower() not in found.unknown}
+        self._find_unknown(wanted)
         former, refused = self.files.hba_content(saved=runtime.bootstrapping), self.hba_refused
         hba, ident = self.files.configured_rules(runtime.config_role)
         changed = new_hba = self._write_checked_hba(former) if hba != self._applied_hba or refused else False
@@ -364,11 +387,11 @@ class Configuration:
             changed |= self.files.write_hosts()
         self._applied_hba, self._applied_ident, self._applied_hosts = hba, ident, hosts
         if found.rewrite or force or not self.files.includes_users_file():
-            self.write(wanted)
+            self._write(wanted)
             changed = True
         else:  # The results are cached, so that clients need not wait for these checks during a failover.
             self._accepted_recovery()
-            self._users_file.stand_in(wanted)
+            self._users_file.stand_in(self._without_unknown(wanted))
         if not changed:
             logger.info("No PostgreSQL configuration items changed, nothing to reload.")
             return

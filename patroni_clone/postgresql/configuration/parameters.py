@@ -311,13 +311,11 @@ class Changes(Struct, frozen=True):
 
     * `rewrite`: the file must be written and reloaded.
     * `restart`: these parameters need a restart.
-    * `unknown`: the server does not know these parameters, so they must not be written.
     * `address`: listen_addresses, port or the socket directories change. The old address applies until a restart.
     """
 
     rewrite: bool = False
     restart: Mapping[str, PendingChange] = field(default_factory=dict)
-    unknown: tuple[str, ...] = ()
     address: bool = False
 
 
@@ -332,7 +330,7 @@ def changes(
     running = {row.name.lower(): row for row in rows}
     new = {name.lower(): value for name, value in wanted.items()}
     old = {name.lower(): value for name, value in written.items()}
-    rewrite, address, unknown, custom = False, False, [], []
+    rewrite, address, custom = False, False, []
     restart: dict[str, PendingChange] = {}
     for name in sorted((new.keys() | old.keys()) - _EXEMPT):
         value = new.get(name)
@@ -342,7 +340,7 @@ def changes(
                 logger.warning(
                     "Removing unexpected parameter=%s value=%s from the config", name, concealed(value, name)
                 )
-                unknown.append(name)
+                rewrite |= name in old
             elif value != old.get(name):
                 rewrite = True
                 change = _without_secrets(name, old.get(name, ""), value or "")
@@ -365,7 +363,7 @@ def changes(
             rewrite = True  # changed back to the running value, but the file still has another one
     for line in abridged(custom, "changed parameters"):
         logger.info("%s", line)
-    return Changes(rewrite, restart, tuple(unknown), address)
+    return Changes(rewrite, restart, address)
 
 
 def _without_secrets(name: str, old: str, new: str) -> PendingChange:

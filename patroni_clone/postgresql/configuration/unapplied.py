@@ -61,6 +61,15 @@ class UnappliedParameters:
         ]
         self._remarks.put("overridden parameters", *overridden)
 
+    def unknown_to_server(self, names: Iterable[str]) -> None:
+        """Report the parameters that are withheld from the running server."""
+        texts = [
+            f"Parameter {name} is not used yet, because only the installed version of PostgreSQL knows it. "
+            "Run patronictl restart"
+            for name in sorted(names)
+        ]
+        self._remarks.put("unknown parameters", *abridged(texts, "parameters"))
+
     def reloaded(self, rows: Iterable[tuple[str, int, str | None, str]]) -> None:
         """Report the rows of `FILE_ERRORS_QUERY`."""
         texts = [

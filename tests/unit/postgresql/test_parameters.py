@@ -308,9 +308,9 @@ def test_removed_parameter_rewrites():
 
 
 def test_unknown_names():
-    result = changes(ROWS, {"nonsense": "1", "pg_stat_statements.max": "2"}, {"pg_stat_statements.max": "1"})
-    assert result.unknown == ("nonsense",)
-    assert result.rewrite
+    assert changes(ROWS, {"pg_stat_statements.max": "2"}, {"pg_stat_statements.max": "1"}).rewrite
+    assert not changes(ROWS, {"nonsense": "1"}, {}).rewrite
+    assert changes(ROWS, {"nonsense": "1"}, {"nonsense": "1"}).rewrite
 
 
 @pytest.mark.parametrize(("segment", "unit"), [("16777216", "B"), ("2048", "8kB")])
