@@ -178,6 +178,27 @@ def test_a_primary_with_pre_promote_waits_until_its_port_is_opened() -> None:
         assert (attempts, leader(world), first.server.writable) == ([], first, True)
 
 
+@pytest.mark.parametrize(("mode", "nodes"), [("async", 2), ("quorum", 3)])
+def test_a_primary_with_pre_promote_waits_for_disk_space(mode: str, nodes: int) -> None:
+    with cluster(mode, nodes) as (world, first):
+        attempts = with_pre_promote(world.nodes.values(), succeeds=False)
+        for _ in range(2):
+            first.disk.becomes("full")
+            world.run(120.0)
+            assert "pre_promote is set" in first.loop.status().outlook.text
+            first.disk.becomes("able")
+            world.run(90.0)
+            assert (attempts, leader(world), first.server.writable) == ([], first, True)
+
+
+def test_the_wait_for_disk_space_ends() -> None:
+    with cluster("quorum", primary_start_timeout=150) as (world, first):
+        with_pre_promote(world.nodes.values(), succeeds=True)
+        first.disk.becomes("full")
+        assert until_led(world, 145, but=first) is None
+        assert until_led(world, 45, but=first) is not None
+
+
 @pytest.mark.parametrize("fault", [hang_for_a_while, fill_disk_for_a_while])
 def test_a_slow_pre_promote_is_awaited_although_the_former_primary_runs_again(fault: Any) -> None:
     with cluster("async", 2) as (world, first):

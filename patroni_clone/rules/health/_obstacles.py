@@ -1,7 +1,7 @@
 """The obstacles that keep a primary from stepping down although another member could be promoted.
 
-They protect a server that may recover in place from a failover that could end worse. None applies to a full or broken
-disk. The conditions for the successor are in `step_down` and `crash_failover`.
+They protect a server that may recover in place from a failover that could end worse. None applies to a broken disk.
+The conditions for the successor are in `step_down` and `crash_failover`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ..model import Observation
 from ..replication import slot_copies
 from . import _unreachable, assessment
 
-_CRASHED, _UNREACHABLE, _FENCE = "crashed", "unreachable", "fence"
+_CRASHED, _UNREACHABLE, _FENCE, _CLEAN, _READ_ONLY = "crashed", "unreachable", "fence", "clean", "read-only"
 _CRASH_LOOP = "crash loop"
 """The methods `clean` and `read-only` if the fault is repeated crashes, between which the server accepts writes."""
 
@@ -41,12 +41,22 @@ def _others(obs: Observation) -> list[Member]:
     return [member for member in obs.cluster.members if member.name != obs.name]
 
 
+def _recovery_is_awaited(obs: Observation) -> bool:
+    """A faulty primary gets as much time as one in crash recovery, unless the operator wants it replaced."""
+    since, dynamic = obs.memory.faults.health.since, obs.dynamic
+    waived = dynamic.unable_may_lose or requested(obs.cluster) is not None
+    return not waived and (since is None or obs.now < since + dynamic.primary_start_timeout)
+
+
 def _hung_server_may_recover(obs: Observation) -> bool:
-    """A hung primary gets as much time as one in crash recovery, unless the operator wants it replaced or restarted."""
-    health, dynamic = obs.memory.faults.health, obs.dynamic
-    waived = dynamic.unable_may_lose or requested(obs.cluster) is not None or obs.action is not None
-    expired = health.since is not None and obs.now >= health.since + dynamic.primary_start_timeout
-    return health.trouble in (Fault.SILENT, Fault.STOPPED) and not (waived or expired)
+    """A long action, such as a requested restart, would wait for the hung server, so it ends the wait."""
+    hangs = obs.memory.faults.health.trouble in (Fault.SILENT, Fault.STOPPED)
+    return hangs and obs.action is None and _recovery_is_awaited(obs)
+
+
+def _may_get_disk_space(obs: Observation) -> bool:
+    """A server that has exited or runs read-only needs a promotion itself, so only a live primary gains by waiting."""
+    return obs.server.primary and _recovery_is_awaited(obs)
 
 
 def _consumers_ahead(obs: Observation) -> Sequence[str]:
@@ -108,6 +118,8 @@ OBSTACLES: Sequence[tuple[set[str], Callable[[Observation], object], str]] = (
         "pre_promote is set, and that script might refuse, take longer than the fault lasts, or fence this member"),
     ({_FENCE}, lambda obs: obs.options.has_pre_promote and _hung_server_may_recover(obs),
         "pre_promote is set, and that script might refuse or take longer than the hang lasts"),
+    ({_CLEAN, _READ_ONLY}, lambda obs: obs.options.has_pre_promote and _may_get_disk_space(obs),
+        "pre_promote is set, and that script might refuse, so disk space is awaited for primary_start_timeout"),
     ({_CRASHED}, lambda obs: obs.dynamic.unable_mode == "off",
         "unable_primary.mode is off, so repeated crashes would not be noticed"),
     ({_CRASHED}, _others_crash, "the other servers have crashed repeatedly, too"),

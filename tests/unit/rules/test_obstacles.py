@@ -124,7 +124,10 @@ ROWS = {
     "nofailover": ([having(tags=Tags({"nofailover": True}))], {"crashed", "unreachable"}),
     "nosync": ([having(tags=Tags({"nosync": True}))], {"unreachable"}),
     "nostream": ([having(tags=Tags({"nostream": True}))], {"unreachable"}),
-    "pre_promote": ([with_pre_promote], {"crashed", "unreachable", "hung", *LOOPS}),
+    "pre_promote": ([with_pre_promote], {"crashed", "unreachable", "hung", "clean", *LOOPS}),
+    "a script, and may_lose": (
+        [with_pre_promote, configured(unable_primary={**SETTINGS["unable_primary"], "may_lose": True})],
+        {"crashed", "unreachable", *LOOPS}),
     "a script, after the timeout": (
         [with_pre_promote, configured(primary_start_timeout=30)], {"crashed", "unreachable", *LOOPS}),
     "no probes": ([configured(unable_primary={"mode": "off"})], set(CASES)),
@@ -163,6 +166,11 @@ def test_an_obstacle_prevents_exactly_its_methods(row):
 def test_each_obstacle_has_a_row(condition, reason):
     found = (condition(obstructed(c, row)) for row in ROWS for c in ROWS[row][1] if not condition(faulty(c)))
     assert any(each and reason.format(each) for each in found), "Add a row for this obstacle to ROWS."
+
+
+def test_a_primary_with_pre_promote_waits_for_disk_space_during_a_crash_recovery_too():
+    obs = with_pre_promote(replace(faulty("read-only"), server=replace(RECOVERING, role=Role.PRIMARY)))
+    assert "pre_promote is set" in _obstacles.find(obs, "read-only", Fault.NO_ROOM)
 
 
 def test_the_interval_after_futile_stops_doubles_up_to_ten_minutes():
