@@ -314,7 +314,7 @@ class ServerSnapshot(Struct, frozen=True):
     archiving: bool = False
     """`archive_mode` was enabled when the server last answered."""
     stored_commit_end: int = 0
-    """No commit in `pg_wal` ends later. Only a live status has this, while `restore_command` holds up the replay."""
+    """No commit in `pg_wal` ends later. Only a live status has this, while the server starts or awaits the archive."""
     unloadable_libraries: tuple[str, ...] = ()
     """The libraries of the installed version that the running server has failed to load, such as `WAL_RECEIVER`."""
     last_timeline: int | None = None

@@ -185,7 +185,7 @@ class Postgresql:
 
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
         seen, limit = self._monitor.live_status(published=published), self.settings.limits.needless_restore_command
-        waits = (seen.starting or seen.replaying) and _restore_commands.command_seconds(self.runtime) >= limit
+        waits = seen.starting or (seen.replaying and _restore_commands.command_seconds(self.runtime) >= limit)
         commits = stored_commit_end(self.settings) if waits and not self.runtime.disk_silent() else 0
         return replace(seen, installed_version=self._installed.now(), stored_commit_end=commits)
 

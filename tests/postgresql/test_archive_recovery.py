@@ -375,11 +375,8 @@ def test_a_former_primary_recovers_without_the_archive_and_reports_when_it_waits
         assert Path(one.settings.wal_dir, "archive_status", f"{segment}.ready").exists()
 
         assert one.server.follow(None, Role.REPLICA, timeout=0.5) is StartResult.STARTING
-        with one.limited(needless_restore_command=600):
-            assert not one.server.live_status().stored_commit_end
-        one.set_limits(needless_restore_command=0.1)
-        eventually(lambda: one.server.live_status().stored_commit_end)
-        assert before < one.server.live_status().stored_commit_end <= committed
+        with one.limited(needless_restore_command=600):  # A start reports its commits whatever delays it.
+            assert before < one.server.live_status().stored_commit_end <= committed
         down.unlink()
         eventually(lambda: one.server.observe().in_recovery)
         assert not one.server.live_status().stored_commit_end

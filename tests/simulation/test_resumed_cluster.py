@@ -138,6 +138,36 @@ def test_a_primary_whose_archive_hangs_is_awaited_only_for_its_commits(pause, la
     assert until_led(world, 15) is (standby if lacks == "nothing" else None)
 
 
+def starting_standby(*, ahead, site_failed):
+    """Return a cluster whose primary is down, a standby whose start does not end, and the other standby."""
+    world, primary = settled(0, untagged=True)
+    starting, other = others(world, primary)
+    world.configure(maximum_lag_on_failover=1 << 40)
+    world.run(world.ttl)
+    lagging, informed = (other, starting) if ahead else (starting, other)
+    lagging.server.stream = lambda: None
+    assert world.run_until(lambda: informed.server.data.commit_end > lagging.server.end, 60)
+    for node in (primary, starting, other) if site_failed else (primary, starting):
+        node.power_off()
+    world.run(2 * world.ttl if site_failed else 0)
+    facts, commits = starting.server.live_status, starting.server.data.commit_end
+    starting.server.live_status = lambda **options: replace(facts(**options), stored_commit_end=commits)
+    starting.server.slow = 10000.0
+    starting.power_on()
+    other.power_on()
+    return world, other
+
+
+@pytest.mark.parametrize(
+    ("ahead", "site_failed", "least", "most"),
+    [(True, True, 295, 330), (False, True, 0, 45), (True, False, 45, 75), (False, False, 0, 40)],
+)
+def test_a_starting_standby_is_awaited_for_a_limited_time_and_only_for_its_commits(ahead, site_failed, least, most):
+    world, other = starting_standby(ahead=ahead, site_failed=site_failed)
+    assert until_led(world, least) is None
+    assert until_led(world, most - least) is other
+
+
 @pytest.mark.parametrize("pause", [True, False], ids=["after a pause", "after a power failure"])
 def test_a_primary_that_cannot_read_its_data_is_awaited_only_briefly(pause):
     world, primary, standby = with_lagging_standby(pause)

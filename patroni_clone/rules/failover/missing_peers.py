@@ -98,15 +98,16 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
 
     A former primary whose server is down, and a standby that replays its own WAL, get as much time as a crashed primary
     that keeps the lock. After a power failure the former primary also has a minimum, because a short
-    `primary_start_timeout` is meant for standbys that were streaming until the crash. A member whose archive hangs is
-    awaited only if it may have a commit that this one lacks.
+    `primary_start_timeout` is meant for standbys that were streaming until the crash. A member that reports where its
+    commits end, as a starting one does, is awaited if it may have a commit that this one lacks.
 
-    A standby that has followed the last primary waits only for that member, and only after a pause or in a new
-    Kubernetes pod. Otherwise the primary would have kept the lock during its recovery. The key of a failed pod does not
-    expire, so its daemon must answer."""
+    A standby that has followed the last primary gives a starting standby only `ttl`. It waits for the former primary
+    only after a pause or in a new Kubernetes pod. Otherwise the primary would have kept the lock during its recovery.
+    The key of a failed pod does not expire, so its daemon must answer."""
     answer, memory = obs.answers.peers.get(member.name), obs.memory.election
-    if answer is None or 0 < answer.stored_commit_end <= obs.server.position or obs.cluster.member(member.name) is None:
+    if answer is None or _has_commits_of(obs, answer) or obs.cluster.member(member.name) is None:
         return 0.0
+    has_more = answer.stored_commit_end > obs.server.position and not (member.diverged or member.trouble)
     was_primary = member.role == Role.DEMOTED or member.name == memory.note.leader
     # If the member key still shows a running server, the whole machine has failed.
     down = comes_back(answer) and (member.role == Role.DEMOTED or not member.running)
@@ -116,11 +117,18 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     if answer.unreadable:  # A volume may be mounted late, but on a broken one no start is tried, so none fails.
         timeout = min(timeout, minimum)
     if not _followed_nobody(obs):
+        if has_more and not was_primary:
+            return min(timeout, obs.dynamic.timing.ttl)
         in_new_pod = member.replaced_pod and (answer.server_down or answer.replaying)
         return timeout if recovers and (memory.free_after_pause or in_new_pod) and clean_stop.last(obs) is None else 0.0
-    if answer.replaying:
-        return timeout
-    return max(timeout, minimum) if recovers else 0.0
+    if recovers and not answer.replaying:
+        return max(timeout, minimum)
+    return timeout if answer.replaying or has_more else 0.0
+
+
+def _has_commits_of(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if this server has every commit in a member's WAL. On a timeline that has ended, it cannot tell."""
+    return 0 < answer.stored_commit_end <= obs.server.position and not 0 < obs.server.timeline < obs.cluster.timeline
 
 
 def _published_more(obs: Observation, member: Member) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.cluster import Status, SyncState
+from patroni_clone.domain.cluster import History, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
 from patroni_clone.domain.model import PeerAnswer
 from patroni_clone.rules.failover import lost_wal, missing_peers, outdated_dcs
@@ -24,6 +24,16 @@ def test_late_members_get_ttl_from_the_start_of_the_standby(daemon, server, dcs,
     view = cluster(None, member("n1"), status=Status(POSITION + lag))
     obs = observation(replace(STANDBY, state_since=server), view, memory=memory)
     assert (missing_peers.wait_reason(obs, []) is not None) is (waits or lag > 0)
+
+
+@pytest.mark.parametrize(("timeline", "waits"), [(1, True), (2, False)])
+def test_a_position_on_an_ended_timeline_does_not_show_that_a_standby_has_all_commits(timeline, waits) -> None:
+    former = member("n2", role="demoted", state="starting")
+    view = cluster(None, member("n1"), former, history=History(((1, POSITION - 800, "no recovery target"),)))
+    answer = PeerAnswer("n2", "starting", starting=True, server_down=True, stored_commit_end=POSITION - 8)
+    memory = memory_with(was_standby=True, unlocked_since=900.0)
+    obs = observation(replace(STANDBY, timeline=timeline), view, memory=memory, answers=Answers(peers=peers(answer)))
+    assert (missing_peers.wait_reason(obs, [former]) is not None) is waits
 
 
 @pytest.mark.parametrize("rule", [lost_wal.wait_reason, outdated_dcs.wait_reason], ids=["lost WAL", "outdated DCS"])
