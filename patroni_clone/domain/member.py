@@ -16,7 +16,7 @@ from .values import computed_once, is_true, lookup, parse_int, split_host_port
 
 EMPTY: Mapping[str, Any] = MappingProxyType({})
 _NO_TAGS = Tags()
-_DOWN = (PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CREATING_REPLICA)
+_DOWN = (PgState.STOPPED, PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CREATING_REPLICA)
 _REMARK_LENGTH = 400  # every member reads the member key in every cycle
 
 
@@ -94,11 +94,10 @@ class Member(Struct, frozen=True, dict=True):
     def feeds_nobody(self) -> bool:
         """True if no standby can stream from this member for some time.
 
-        That is the case if its server fails to start, is being cloned, was stopped by an operator while paused, has
-        data from before an upgrade, or has diverged. A restart does not count.
+        That is the case if its server is stopped, fails to start, is being cloned, has data from before an upgrade, or
+        has diverged. A restart does not count.
         """
-        down = self.state in _DOWN or (self.paused and self.state == PgState.STOPPED)
-        return down or self.diverged or self.upgrade is not None
+        return self.state in _DOWN or self.diverged or self.upgrade is not None
 
     @property
     def role(self) -> str | None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import INITIALIZE, SYNC
 from patroni_clone.domain.tags import Tags
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
-from tests.support.simulation.cluster import leader
+from tests.support.simulation.cluster import leader, others, settled
 
 
 def run_until(world: World, condition) -> None:
@@ -21,6 +23,30 @@ def shut_down(world: World, node: SimNode) -> None:
     assert node.loop is not None
     node.loop.stop()
     run_until(world, lambda: not node.daemon_running)
+
+
+@pytest.mark.parametrize("mode", [True, "quorum"])
+def test_strict_commits_go_on_while_the_middle_of_a_cascade_stops_and_starts_slowly(mode: object) -> None:
+    world, primary = settled(0, untagged=True, dynamic={"synchronous_mode": mode, "synchronous_mode_strict": True})
+    middle, last = others(world, primary)
+    last.config.tags = Tags({"replicatefrom": middle.name})
+
+    def cascades() -> bool:
+        return last.server.source is middle.server and primary.server.standbys() == [middle]
+
+    def confirms() -> bool:
+        names = primary.server.synchronous_standby_names or ""
+        return any(standby.name in names for standby in primary.server.standbys())
+
+    for _ in range(2):
+        run_until(world, cascades)
+        shut_down(world, middle)
+        assert world.run_until(confirms, world.ttl / 2 + 5)
+        middle.server.slow = 40.0
+        middle.start_daemon()
+        assert not world.run_until(lambda: not confirms(), 120)
+        middle.server.slow = 1.0
+    run_until(world, cascades)
 
 
 def test_the_restored_sync_key_keeps_its_cross_site_mode() -> None:

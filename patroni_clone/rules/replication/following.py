@@ -53,6 +53,8 @@ def role_for(obs: Observation, target: Upstream | None) -> Role:
 
 def _member_to_follow(obs: Observation) -> Upstream | None:
     named = cascade.source(obs.cluster, obs.name, fallbacks.own_tags(obs)) or obs.cluster.leader_member
+    if obs.cluster.sync.lists(obs.name):  # Commits wait for this member until the leader has replaced it in `/sync`.
+        named = obs.cluster.leader_member or named
     if fallbacks.has_choice(obs) and _furthest(obs) is not None:
         named = None  # The chosen member may lack the WAL that the election waits for.
     vote = obs.memory.election.vote

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.model import RecoveryChange, Role
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.domain.tags import Tags
@@ -60,7 +61,7 @@ def of(leader: str, *others):
 
 @pytest.mark.parametrize(
     ("state", "source"),
-    [("running", "n3"), ("restarting", "n3"), ("stopped", "n3"), ("start failed", "n2"), ("creating replica", "n2")],
+    [("running", "n3"), ("restarting", "n3"), ("stopped", "n2"), ("start failed", "n2"), ("creating replica", "n2")],
 )
 def test_cascading_standbys_use_the_primary_while_their_upstream_is_down(state: str, source: str) -> None:
     """The upstream member's daemon may run for days, during which they would receive no WAL."""
@@ -71,6 +72,16 @@ def test_cascading_standbys_use_the_primary_while_their_upstream_is_down(state: 
     assert followed.name == source
     leader = replace(observation(PRIMARY, view), name="n2")
     assert (ME in plan(leader).active) is (source == "n2")
+
+
+@pytest.mark.parametrize(("synchronous", "source"), [(ME, "n2"), ("n3", "n3")])
+def test_a_synchronous_standby_returns_to_its_upstream_only_when_it_has_been_replaced(
+    synchronous: str, source: str
+) -> None:
+    """The upstream member confirms no commit before it has caught up."""
+    mine = {"replicatefrom": "n3"}
+    view = replace(of("n2", tagged(ME, **mine), member("n3")), sync=SyncState("n2", (synchronous,)))
+    assert choose_upstream(observation(STANDBY, view, tags=Tags(mine))).name == source
 
 
 # ------------------------------------------------------------------------------ nofailover, failover_priority
