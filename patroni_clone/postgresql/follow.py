@@ -22,6 +22,7 @@ from .configuration import Configuration, recovery
 from .configuration.configfiles import ConfigError
 from .configuration.conninfo import source_conn
 from .configuration.guc import SETTINGS_QUERY, SettingRow
+from .directory import primary_slots
 from .lifecycle import stop
 from .lifecycle._wal_backlog import keep_before_following
 from .lifecycle.replication_login import ReplicationLogin
@@ -73,6 +74,8 @@ class Follower:
         if given == self._as_wanted:
             return RecoveryChange.NONE
         wanted = recovery.recovery_settings(runtime.settings, upstream, str(role), major)
+        if primary_slots.has_stale_conflict_slot(runtime.settings.data_dir, major, wanted):
+            return RecoveryChange.RESTART
         # A walreceiver stays connected after its timeline has ended, so only the upstream can report that end.
         if self._timeline and self._timeline_of(upstream) in (0, self._timeline):
             wanted[_TARGET] = str(self._timeline)

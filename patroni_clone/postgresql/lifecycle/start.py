@@ -154,6 +154,8 @@ class Starter:
             timelines.release(settings.wal_dir)
             if controldata.read_head(settings.data_dir).state not in _STANDBY_STATES:
                 primary_slots.mark_all(settings.data_dir)
+            if primary_slots.has_stale_conflict_slot(settings.data_dir, major, standby):
+                primary_slots.drop_conflict_slot(settings.data_dir)
             recovery.write_signal(settings, standby, major)
         self.configuration.recovery = None if standby is None else dict(standby)
         primary = role is Role.PRIMARY and not controldata.recovery_marker(settings.data_dir)

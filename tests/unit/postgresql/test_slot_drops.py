@@ -106,3 +106,21 @@ def test_a_foreign_logical_slot_is_replaced_only_by_the_slot_of_a_member(name: s
     Slots(query, lambda _: query).apply(rules.plan(leader()), replace(PRIMARY, slots={name: slot}))
     assert (("SELECT pg_catalog.pg_drop_replication_slot", name) in statements) is dropped
     assert (("SELECT pg_catalog.pg_create_physical_replication_slot", name, name) in statements) is dropped
+
+
+@pytest.mark.parametrize(
+    ("major", "recovery", "stale"),
+    [
+        (190000, {"primary_conninfo": "host=n2"}, True),
+        (190000, {"primary_conninfo": ""}, False),
+        (190000, {}, False),
+        (180000, {"primary_conninfo": "host=n2"}, False),
+    ],
+)
+def test_the_conflict_slot_is_stale_only_on_a_standby_with_an_upstream(
+    tmp_path: Path, major: int, recovery: dict[str, str], stale: bool
+) -> None:
+    (tmp_path / "pg_replslot" / "pg_conflict_detection").mkdir(parents=True)
+    assert primary_slots.has_stale_conflict_slot(str(tmp_path), major, recovery) is stale
+    primary_slots.drop_conflict_slot(str(tmp_path))
+    assert not primary_slots.has_stale_conflict_slot(str(tmp_path), major, recovery)
