@@ -54,7 +54,10 @@ ON_EVERY_VERSION = {
         "test_lost_slot_is_made_again",
         "test_xmin_of_a_slot_nobody_uses_here",
     },
-    "test_slots_logical": {"test_client_goes_on_after_a_failover"},
+    "test_slots_logical": {
+        "test_client_goes_on_after_a_failover",
+        "test_a_copy_has_the_snapshot_that_its_consumer_needs",
+    },
     "test_source_fence": {"test_a_source_starts_read_only_until_its_fence_is_removed"},
     "test_standby_leader": {
         "test_the_segment_of_the_shutdown_checkpoint_is_archived",
@@ -88,6 +91,8 @@ ONLY_ON = {
     "test_a_failover_slot_is_not_replaced_once_a_promotion_has_begun": ("18",),
     "test_consumers_wait_for_standbys_from_the_moment_of_a_promotion": ("18",),
     "test_an_invalidated_slot_fails_no_copy_and_a_move_replaces_it": ("18",),
+    "test_a_failover_slot_is_replaced_only_when_its_snapshot_is_here": ("17", "18"),
+    "test_the_conflict_slot_stays_only_until_the_server_follows_another": ("19",),
     "test_a_copied_slot_needs_no_logical_wal_level": ("19",),
     "test_what_the_server_reports_in_other_words_changes_nothing": ("system", "19"),
 }

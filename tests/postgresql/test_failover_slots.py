@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.model import Role, SlotInfo, SlotPlan
 from patroni_clone.postgresql.slots.failover_slots import FailoverSlots
-from tests.support.postgres import Member, eventually, member_config, primary, standby
+from tests.support.postgres import Member, connect, eventually, member_config, primary, standby
 
 DYNAMIC = {
     "synchronous_mode": True,
@@ -83,6 +84,29 @@ def test_slot_of_a_stopped_consumer_survives_a_switchover_and_back(pair: Pair) -
     eventually(lambda: not n1.query("SELECT 1 FROM pg_replication_slots WHERE temporary"))
     switch_over(n2, n1)
     assert consume(n1, "orders") == 102
+
+
+@pytest.mark.ci
+def test_a_failover_slot_is_replaced_only_when_its_snapshot_is_here(pair: Pair) -> None:
+    """Without the snapshot, PostgreSQL completes no copy for as long as the consumer is stopped."""
+    n1, n2 = pair
+    create_with_copy(n1, n2, "orders")
+    switch_over(n1, n2)
+    start = n2.server.observe().flush_lsn
+
+    def moved() -> bool:
+        n2.query("INSERT INTO t VALUES (1)")
+        consume(n2, "orders")
+        return (n2.server.observe().slots["orders"].restart_lsn or 0) > start
+
+    with closing(connect(n2.settings)) as session:
+        session.cursor().execute("BEGIN; SELECT txid_current()")
+        eventually(moved)
+    n2.query("INSERT INTO t SELECT generate_series(1, 100)")
+    await_replay(n2, n1)
+    eventually(lambda: cycle(n1, n2, "orders").synced, 30)
+    switch_over(n2, n1)
+    assert consume(n1, "orders") == 101
 
 
 def test_former_primary_keeps_slots_that_postgresql_cannot_synchronize_yet(pair: Pair) -> None:

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import SlotPlan, StopMode
+from patroni_clone.domain.model import RecoveryChange, Role, SlotPlan, StopMode
 from patroni_clone.domain.ports import CriticalTask
 from tests.support import decoding
 from tests.support.decoding import SLOT, WANTED
@@ -93,6 +93,112 @@ def test_client_goes_on_after_a_failover(pair: Pair, caplog: pytest.LogCaptureFi
     decoding.insert(pair.replica.query, 31, 40)
     assert decoding.read(pair.replica.settings.port, 40) == list(range(21, 41))
     assert "may be unusable after the promotion" not in caplog.text
+
+
+@contextmanager
+def stopped_during_a_transaction(pair: Pair) -> Iterator[None]:
+    """Move the slot to a `restart_lsn` at which a transaction runs, so that decoding needs the saved snapshot."""
+    with closing(decoding.connect(pair.leader.settings.port, None)) as session:
+        session.cursor().execute("SELECT txid_current()")
+        move_slot(pair.leader)
+        yield
+
+
+def move_slot(leader: Member) -> None:
+    """Let the consumer confirm all changes, until its slot needs no WAL from before this call."""
+    start = leader.server.observe().flush_lsn
+
+    def moved() -> bool:
+        leader.query("SELECT pg_logical_emit_message(true, 'x', 'y')")
+        leader.query("CHECKPOINT")
+        leader.query(f"SELECT pg_replication_slot_advance('{SLOT}', pg_current_wal_flush_lsn())")
+        return (leader.server.observe().slots[SLOT].restart_lsn or 0) >= start
+
+    eventually(moved)
+
+
+def remove_snapshots(member: Member) -> None:
+    """Leave a copy as Patroni and release 1.8.1 make it."""
+    [snapshot] = Path(member.settings.data_dir, "pg_logical", "snapshots").iterdir()
+    snapshot.unlink()
+
+
+def rows_after_failover(pair: Pair) -> list[int]:
+    eventually(pair.caught_up)
+    pair.leader.server.stop(StopMode.IMMEDIATE)
+    assert pair.replica.server.promote(wait_seconds=60)
+    pair.replica.query("CHECKPOINT")
+    decoding.insert(pair.replica.query, 4, 4)
+    return decoding.read(pair.replica.settings.port, 4)
+
+
+@pytest.mark.ci
+def test_a_copy_has_the_snapshot_that_its_consumer_needs(pair: Pair) -> None:
+    pair.lead()
+    with stopped_during_a_transaction(pair):
+        decoding.insert(pair.leader.query, 1, 3)
+        pair.leader.query("CHECKPOINT")  # The standby's restartpoint then removes every snapshot that no slot needs.
+        eventually(pair.caught_up)
+        pair.copy()
+    assert rows_after_failover(pair) == [1, 2, 3, 4]
+
+
+@pytest.mark.ci
+def test_a_copy_without_its_snapshot_gets_that_of_the_primary(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    pair.lead()
+    with stopped_during_a_transaction(pair):
+        decoding.insert(pair.leader.query, 1, 3)
+        pair.copy()
+    remove_snapshots(pair.replica)
+    eventually(lambda: pair.cycle() == [] and "is safe to use after a failover" in caplog.text)
+    assert rows_after_failover(pair) == [1, 2, 3, 4]
+
+
+@pytest.mark.ci
+def test_a_copy_whose_snapshot_exists_nowhere_is_replaced(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    pair.lead()
+    with stopped_during_a_transaction(pair):
+        pair.copy()
+        remove_snapshots(pair.replica)
+        move_slot(pair.leader)
+        move_slot(pair.leader)
+        decoding.insert(pair.leader.query, 1, 3)
+    eventually(pair.caught_up)
+    remarks = pair.replica.server.runtime.remarks
+    eventually(lambda: pair.cycle(keep_all=True) == [] and "lacks its snapshot" in str(remarks.all()))
+    assert pair.confirmed(pair.replica), "nothing is dropped while the cluster is paused"
+    pair.copy()
+    assert "is safe to use" not in caplog.text
+    assert rows_after_failover(pair) == [1, 2, 3, 4]
+
+
+@pytest.mark.ci
+def test_an_idle_copy_without_its_wal_is_reported(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
+    """No advance would notice the missing segment."""
+    caplog.set_level("INFO")
+    pair.lead()
+    pair.copy()
+    [(segment,)] = pair.leader.query("SELECT pg_walfile_name(restart_lsn) FROM pg_replication_slots WHERE plugin > ''")
+    pair.leader.query("SELECT pg_switch_wal()")
+    decoding.insert(pair.leader.query, 1, 1)
+    eventually(pair.caught_up)
+    Path(pair.replica.settings.wal_dir, segment).unlink()
+    remarks = pair.replica.server.runtime.remarks
+    eventually(lambda: pair.cycle() == [] and "the WAL that it needs since" in str(remarks.all()), 20)
+    assert "is safe to use" not in caplog.text
+
+
+def test_a_new_slot_needs_no_snapshot_after_a_restart_of_the_daemon(
+    pair: Pair, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    pair.lead()
+    pair.copy()
+    assert not any(Path(pair.replica.settings.data_dir, "pg_logical", "snapshots").iterdir())
+    successor = Pair(pair.leader, Member.of(pair.replica.config, LOGICAL))
+    eventually(lambda: successor.cycle() == [] and "is safe to use after a failover" in caplog.text)
 
 
 @pytest.mark.ci
@@ -502,6 +608,25 @@ def test_a_copy_whose_wal_is_missing_is_replaced(pair: Pair, caplog: pytest.LogC
     assert pair.replica.server.promote(wait_seconds=60)
     decoding.insert(pair.replica.query, 1, 2)
     assert decoding.read(pair.replica.settings.port, 2) == [1, 2]
+
+
+def test_the_conflict_slot_stays_only_until_the_server_follows_another(pair: Pair) -> None:
+    """PostgreSQL 19 has this slot for subscriptions with `retain_dead_tuples`. No SQL function can drop it."""
+    old, new = pair.leader, pair.replica
+    options = "connect = false, retain_dead_tuples = true"
+    old.query(
+        f"CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port={new.settings.port}' PUBLICATION p WITH ({options})"
+    )
+    eventually(lambda: "pg_conflict_detection" in old.server.observe().slots)
+    assert old.server.stop()
+    old.server.follow(None, Role.REPLICA)  # A leader starts like this after a crash, and is then promoted.
+    assert "pg_conflict_detection" in old.server.observe().slots
+    assert new.server.promote(wait_seconds=60)
+    new.query("SELECT pg_create_physical_replication_slot('n1')")
+    old.server.follow(new.upstream, Role.REPLICA)
+    eventually(lambda: old.server.observe().receiving)
+    assert "pg_conflict_detection" not in old.server.observe().slots
+    assert old.server.recovery_change(new.upstream) is RecoveryChange.NONE
 
 
 def test_an_invalidated_slot_is_kept_on_all_members_until_an_operator_drops_it(pair: Pair) -> None:

@@ -5,7 +5,7 @@ Dropping it is not enough. PostgreSQL completes a new copy only if the standby r
 the primary's slot needs, so the standby would have no copy for as long as the consumer is stopped. Therefore:
 
 * If the leftovers retain all that the primary's slots need, they are replaced with synchronized copies. Temporary slots
-  retain the WAL and the rows meanwhile.
+  retain the WAL, the rows and the primary's snapshots meanwhile.
 * Until then they serve as this standby's copies, and are advanced to the positions of the primary's slots.
 * A leftover that the primary has never had is kept, because no other slot has its unread changes.
 
@@ -18,12 +18,12 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 
-from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan
+from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan, Upstream
 from ...system.log_once import LogOnce
 from ..server.connection import Connection, QueryError
 from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
-from .slot_copy import LeaderSlot, leader_slots
+from .slot_copy import LeaderSlot, has_snapshot, leader_slots, read_snapshot, write_snapshot
 
 logger = logging.getLogger(__name__)
 
@@ -101,6 +101,7 @@ class FailoverSlots:
             if (
                 ready
                 and self._ask(session, _REPLAYED, max(positions.values()))
+                and all(self._fetch_snapshot(source, slot, originals[slot.name]) for slot in blocking)
                 and self._replace(session, [*positions], _oldest(blocking, originals))
             ):
                 return {}
@@ -113,6 +114,22 @@ class FailoverSlots:
             text = "This standby keeps its own failover slots until the consumer of %s has read on from the primary"
             self._log_once.log(logging.INFO, text, waiting, topic="waiting")
         return not waiting
+
+    def _fetch_snapshot(self, source: Upstream, leftover: SlotInfo, original: LeaderSlot) -> bool:
+        """Return True once this standby has the snapshot that PostgreSQL needs to complete its copy of the original.
+
+        If the file cannot be fetched, the leftover saves it when it is advanced past the original's `restart_lsn`."""
+        settings, lsn = self._runtime.settings, original.restart_lsn or 0
+        if lsn == leftover.restart_lsn or has_snapshot(settings.data_dir, lsn):
+            return True
+        try:
+            if snapshot := read_snapshot(settings, source, lsn):
+                write_snapshot(settings.data_dir, lsn, snapshot)
+        except (QueryError, OSError) as error:
+            text = "The snapshot of failover slot %s could not be fetched from the primary: %s"
+            self._log_once.log(logging.INFO, text, leftover.name, error, topic="snapshot")
+            return False
+        return True
 
     def _replace(self, session: Connection, names: list[str], oldest: Sequence[str]) -> bool:
         """Replace the leftovers with synchronized copies. Return False if they were not dropped.

@@ -2,8 +2,9 @@
 
 PostgreSQL does not replicate slots before version 17. This module does so in four steps:
 
-1. *Copy.* The state file of the primary's slot is put into pg_replslot during a restart of the standby, because a
-   server reads these files only at its start.
+1. *Copy.* The state file of the primary's slot and its snapshot are put in place during a restart of the standby,
+   because a server reads state files only at its start. A copy that is found without its snapshot gets the primary's,
+   or else is dropped and copied again.
 2. *Protect.* The slot needs old catalog rows. `hot_standby_feedback` reports that to the primary through this standby's
    physical slot (the feedback slot, `tether`). `is_safe` compares the transaction IDs: until the primary retains
    enough, the copy may need rows that the primary has already removed.
@@ -39,7 +40,18 @@ from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
 from ._replacement import differs
 from .failover_slots import FailoverSlots, leftovers
-from .slot_copy import LeaderSlot, leader_slots, place, places_left, prepare, wal_present
+from .slot_copy import (
+    LeaderSlot,
+    has_snapshot,
+    leader_slots,
+    place,
+    places_left,
+    prepare,
+    read_copies,
+    read_snapshot,
+    wal_present,
+    write_snapshot,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -51,8 +63,9 @@ _GONE = ("58P01", "55000")  # undefined_file: the WAL is not there; object_not_i
 _ADVANCE = "SELECT pg_catalog.pg_replication_slot_advance(%s, %s)"
 _DROP_COPY = (
     "SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM pg_catalog.pg_replication_slots"
-    " WHERE slot_name = %s AND NOT active AND NOT synced"
+    " WHERE slot_name = %s AND NOT active AND pg_catalog.pg_is_in_recovery()"
 )
+_DROP_UNSYNCED = f"{_DROP_COPY} AND NOT synced"
 _INTERRUPT = "SELECT pg_catalog.pg_cancel_backend(pid) FROM pg_catalog.pg_stat_activity WHERE application_name = %s"
 _LOCAL = (
     "SELECT pg_catalog.current_setting('hot_standby_feedback') = 'on', pg_catalog.current_setting('wal_level'),"
@@ -61,12 +74,14 @@ _LOCAL = (
     " (SELECT setting::bigint FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'),"
     " COALESCE(pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), '0/0')::bigint, 0),"
     " (SELECT COALESCE(pg_catalog.json_object_agg(slot_name, catalog_xmin::text::bigint), '{}')"
+    " FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical'),"
+    " (SELECT COALESCE(pg_catalog.json_object_agg(slot_name, pg_catalog.pg_wal_lsn_diff(restart_lsn, '0/0')), '{}')"
     " FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical')"
 )
 
 
 class _Local(Struct, frozen=True):
-    """The standby's own state. `xmins` has the catalog_xmin of its logical slots.
+    """The standby's own state. `xmins` and `restart_lsns` have those values of its logical slots.
 
     `synchronizing` is true if PostgreSQL itself synchronizes the slots with `failover`.
     """
@@ -78,6 +93,7 @@ class _Local(Struct, frozen=True):
     segment_bytes: int
     replay_lsn: int
     xmins: Mapping[str, int | None]
+    restart_lsns: Mapping[str, int | None]
 
 
 @dataclass
@@ -144,6 +160,8 @@ class LogicalSlots:
         self._look_at = 0.0
         self._copied: dict[str, LeaderSlot] = {}
         self._spoiled: dict[str, LeaderSlot] = {}  # the state of slots whose copy became unusable
+        self._exact: dict[str, int | None] = {}
+        """The `restart_lsn` at which each local slot needs no snapshot file, because it equals an original."""
         self._log_once = LogOnce(logger)
         self._failures: list[str] = []  # since the last round began
         self._failover_slots = FailoverSlots(runtime, _APPLICATION, lambda: self._halted, self._warn)
@@ -155,6 +173,8 @@ class LogicalSlots:
         fetch."""
         with self._lock:
             source = plan.remote or plan.leader
+            if snapshot.in_recovery is False:
+                self._exact = {name: slot.restart_lsn for name, slot in snapshot.slots.items()}
             if not snapshot.in_recovery or not (plan.logical or leftovers(snapshot)) or source is None:
                 self._found, self._failures = _Findings(), []
                 self._runtime.remarks.put("logical slots")
@@ -280,9 +300,14 @@ class LogicalSlots:
             if leaders is not None and leaders.failover:
                 self._leave_to_server(name, name in found.present, local)
                 continue
+            if self._lacks_wal(local.restart_lsns.get(name), local):
+                found.broken.add(name)
+                found.safe.discard(name)
             if name in found.present and name not in found.broken:
+                if name in found.safe or leaders is None or not self._ensure_snapshot(plan, source, leaders, local):
+                    continue
                 tether, xmin = theirs.get(plan.tether or ""), local.xmins.get(name)
-                if name in found.safe or not (local.feedback and leaders and _retains(tether, xmin)):
+                if not (local.feedback and _retains(tether, xmin)):
                     continue
                 found.protected_at[name] = earlier or leaders
                 if is_safe(earlier or leaders, tether, xmin):
@@ -297,6 +322,45 @@ class LogicalSlots:
             else:
                 found.obtainable.add(name)
 
+    def _lacks_wal(self, restart_lsn: int | None, local: _Local) -> bool:
+        """Return True if this standby has removed the WAL at this position, or has never had it."""
+        if restart_lsn is None or restart_lsn > local.replay_lsn:
+            return False
+        return not wal_present(self._runtime.settings.data_dir, local.segment_bytes, restart_lsn)
+
+    def _ensure_snapshot(self, plan: SlotPlan, source: Upstream, original: LeaderSlot, local: _Local) -> bool:
+        """Return True if the copy has its snapshot or needs none. Patroni and earlier releases copy no snapshot.
+
+        If the primary no longer has the snapshot, the copy is dropped. It then counts as missing, so it is reported and
+        copied again, and after a promotion its consumer gets an error instead of skipping changes."""
+        settings, name = self._runtime.settings, original.name
+        lsn = local.restart_lsns.get(name)
+        if lsn is None or original.lost:
+            return False
+        if self._exact.get(name) == lsn or has_snapshot(settings.data_dir, lsn):
+            return True
+        snapshot = read_snapshot(settings, source, lsn)
+        if snapshot:
+            try:
+                write_snapshot(settings.data_dir, lsn, snapshot)
+            except OSError as error:
+                self._warn(name, f"The snapshot of logical replication slot {name} could not be written: {error}")
+                return False
+            return True
+        # The slot is read again, because a checkpoint removes the snapshot as soon as the slot has moved.
+        if any(slot.restart_lsn == lsn for slot in leader_slots(settings, source, [name]).values()):
+            self._exact[name] = lsn
+            return True
+        text = f"The copy of logical replication slot {name} lacks its snapshot, so its consumer could skip changes"
+        if not plan.keep_all and self._drop(_DROP_COPY, name):
+            logger.warning("%s. It has been dropped, and will be copied again", text)
+        else:
+            self._warn(name, f"{text}. It is replaced when it is not in use and the cluster is not paused")
+        return False
+
+    def _drop(self, statement: str, name: str) -> bool:
+        return bool(run_once(self._runtime.conn_kwargs(), statement, (name,), timeout=self._runtime.query_seconds))
+
     def _leave_to_server(self, name: str, copied: bool, local: _Local) -> None:
         """Drop the copy of a slot with `failover`, because it would stop PostgreSQL's synchronization of all slots."""
         if not local.synchronizing:
@@ -305,7 +369,7 @@ class LogicalSlots:
                 f"Logical replication slot {name} has failover = true on the leader, but sync_replication_slots is "
                 "off on this member. Turn it on and set wal_level = logical; otherwise a failover loses the slot",
             )
-        elif copied and run_once(self._runtime.conn_kwargs(), _DROP_COPY, (name,), timeout=self._runtime.query_seconds):
+        elif copied and self._drop(_DROP_UNSYNCED, name):
             logger.info(
                 "Dropped the copy of logical replication slot %s, because PostgreSQL synchronizes it from now on", name
             )
@@ -328,7 +392,7 @@ class LogicalSlots:
             return "wal_level is not logical on this member"
         if places_left(data_dir, local.max_slots, [name]) < 1:
             return f"all {local.max_slots} slots of max_replication_slots are in use on this member"
-        if slot.restart_lsn <= local.replay_lsn and not wal_present(data_dir, local.segment_bytes, slot.restart_lsn):
+        if self._lacks_wal(slot.restart_lsn, local):
             return (
                 f"the WAL that it needs since {format_lsn(slot.restart_lsn)} is not on this member; "
                 "the slot's client must confirm more changes first"
@@ -351,13 +415,13 @@ class LogicalSlots:
         A slot that differs from its definition is copied too, because the primary may keep it for a long time."""
         runtime = self._runtime
         try:
-            found = leader_slots(runtime.settings, source, wanted, states=True)
+            found = read_copies(runtime.settings, source, wanted)
             local = self._local()
         except QueryError as error:
             logger.warning("Logical replication slots could not be read from %s: %s", source.name, error)
             return False
-        free_slots = places_left(runtime.settings.data_dir, local.max_slots, found)
-        slots = [s for s in found.values() if s.state and not s.failover][:free_slots]
+        free_slots = places_left(runtime.settings.data_dir, local.max_slots, [s.name for s in found])
+        slots = [s for s in found if not s.failover][:free_slots]
         task = task or CriticalTask()
         if not slots or not self._await_replay(max(s.confirmed_flush_lsn or 0 for s in slots), task):
             return False
@@ -372,6 +436,7 @@ class LogicalSlots:
             # A restart that has begun is not cancelled, because that would leave the server stopped.
             task.complete(None)
         self._copied.update((s.name, s) for s in slots)
+        self._exact.update((s.name, s.restart_lsn) for s in slots if not s.snapshot)
         logger.info("Restarting PostgreSQL with logical replication slots of %s", source.name)
         return self._restart(slots, task)
 

@@ -2,6 +2,10 @@
 
 A slot is a file that the server reads at its start. The file is copied unchanged, which works only within one database
 cluster and one major version.
+
+Decoding begins at the slot's `restart_lsn`, with the snapshot that PostgreSQL has saved for that LSN. Without the
+snapshot, it silently skips transactions until it has built a new one. A slot has no snapshot only until its
+`restart_lsn` first moves, and needs none until then. A server that advances a slot saves the later snapshots itself.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import struct
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -19,7 +24,7 @@ from ...domain.model import Upstream
 from ...system.files import fsync_directory
 from ..configuration.conninfo import source_conn
 from ..directory import primary_slots
-from ..server.connection import LONG_ROLE_OPTIONS, Unreachable, run_once
+from ..server.connection import LONG_ROLE_OPTIONS, QueryError, Unreachable, run_once
 from ..server.controldata import major_version, wal_dir
 from ..server.cut_off import segment_name
 from ..server.permissions import directory_mode, file_mode, write_atomically
@@ -37,10 +42,13 @@ _STATE = (
     "CASE WHEN s.slot_type = 'logical'"
     " THEN pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') END"
 )
+_READ_FILE = "SELECT pg_catalog.pg_read_binary_file(%s)"
+_UNDEFINED_FILE = "58P01"
+_RESTART_LSN = struct.Struct("=96xQ")  # in ReplicationSlotOnDisk, which begins alike in all versions
 
 
 class LeaderSlot(Struct, frozen=True):
-    """A replication slot of the primary, with LSNs in bytes. `state` is the content of its file, if requested."""
+    """A replication slot of the primary, with LSNs in bytes. Only `read_copies` sets `state` and `snapshot`."""
 
     name: str
     type: str
@@ -52,6 +60,7 @@ class LeaderSlot(Struct, frozen=True):
     failover: bool = False
     state: bytes | None = None
     lost: bool = False
+    snapshot: bytes | None = None
 
     def fits(self, wanted: Mapping[str, Any]) -> bool:
         """Return True if this is the logical slot that the configuration describes."""
@@ -71,15 +80,7 @@ def leader_slots(
     Raises QueryError, also if the source is not a primary.
     """
     major = major_version(settings.data_dir)
-    conn = {
-        **source_conn(source, login or settings.rewind),
-        "dbname": settings.database,
-        "connect_timeout": CONNECT_TIMEOUT,
-        "fallback_application_name": APPLICATION,
-        "options": LONG_ROLE_OPTIONS,
-    }
-    if "," in str(conn.get("host", "")):  # A standby cluster may list all members of the remote cluster.
-        conn["target_session_attrs"] = "read-write"
+    conn = _conn(settings, source, login or settings.rewind)
     sql = _QUERY.format(
         failover="s.failover" if major >= 170000 else "false",
         state=_STATE if states else "NULL",
@@ -91,6 +92,64 @@ def leader_slots(
         raise Unreachable("it is not a primary")
     found = (LeaderSlot(*row) for row in rows)
     return {s.name: replace(s, state=None if s.state is None else bytes(s.state)) for s in found}
+
+
+def _conn(settings: PgSettings, source: Upstream, login: Credentials) -> dict[str, Any]:
+    conn = {
+        **source_conn(source, login),
+        "dbname": settings.database,
+        "connect_timeout": CONNECT_TIMEOUT,
+        "fallback_application_name": APPLICATION,
+        "options": LONG_ROLE_OPTIONS,
+    }
+    if "," in str(conn.get("host", "")):  # A standby cluster may list all members of the remote cluster.
+        conn["target_session_attrs"] = "read-write"
+    return conn
+
+
+def read_copies(settings: PgSettings, source: Upstream, names: Iterable[str]) -> list[LeaderSlot]:
+    """Read the state file and the matching snapshot of each named logical slot. Raises QueryError.
+
+    The slots may move meanwhile, so `restart_lsn` comes from the state file, and the other values are read last. A slot
+    is omitted if it has moved and has no snapshot, because a checkpoint may just have removed that file."""
+    read = []
+    for slot in leader_slots(settings, source, names, states=True).values():
+        if slot.state:
+            (lsn,) = _RESTART_LSN.unpack_from(slot.state)
+            read.append((slot.name, slot.state, lsn, read_snapshot(settings, source, lsn)))
+    latest = leader_slots(settings, source, [name for name, *_ in read])
+    return [
+        replace(latest[name], restart_lsn=lsn, state=state, snapshot=snapshot)
+        for name, state, lsn, snapshot in read
+        if name in latest and (snapshot or latest[name].restart_lsn == lsn)
+    ]
+
+
+def _snapshot_path(lsn: int) -> str:
+    return f"pg_logical/snapshots/{lsn >> 32:X}-{lsn & 0xFFFF_FFFF:X}.snap"
+
+
+def read_snapshot(settings: PgSettings, source: Upstream, lsn: int) -> bytes | None:
+    """Return the snapshot that the source has saved for this LSN, or None if it has none. Raises QueryError.
+
+    The function's variant with `missing_ok` would need a privilege that reading the state file does not."""
+    conn = _conn(settings, source, settings.rewind)
+    try:
+        return bytes(run_once(conn, _READ_FILE, (_snapshot_path(lsn),), timeout=settings.limits.slot_query)[0][0])
+    except QueryError as error:
+        if error.sqlstate == _UNDEFINED_FILE:
+            return None
+        raise
+
+
+def has_snapshot(data_dir: str, lsn: int) -> bool:
+    return os.path.exists(os.path.join(data_dir, _snapshot_path(lsn)))
+
+
+def write_snapshot(data_dir: str, lsn: int, snapshot: bytes) -> None:
+    """Save the snapshot of an existing slot, which keeps restartpoints from removing it. Raises OSError."""
+    path = os.path.join(data_dir, _snapshot_path(lsn))
+    write_atomically(path, snapshot, mode=file_mode(path, data_dir))
 
 
 def places_left(data_dir: str, limit: int, names: Collection[str]) -> int:
@@ -115,7 +174,8 @@ def wal_present(data_dir: str, segment_bytes: int, lsn: int) -> bool:
 def prepare(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
     """Write the slots under names that end in `.tmp`. Raises OSError.
 
-    The server may be running. It ignores such directories, and removes them when it starts.
+    The server may be running. It ignores such directories, and removes them when it starts. The snapshots wait there
+    too, because the restartpoint of the shutdown would remove them from their final place.
     """
     for slot in slots:
         assert slot.state is not None
@@ -124,8 +184,10 @@ def prepare(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
         for leftover in (new, f"{target}.old.tmp"):
             shutil.rmtree(leftover, ignore_errors=True)
         os.mkdir(new, directory_mode(data_dir))
-        path = os.path.join(new, "state")
-        write_atomically(path, slot.state, mode=file_mode(path, data_dir))
+        for name, content in (("state", slot.state), ("snapshot", slot.snapshot)):
+            if content:
+                path = os.path.join(new, name)
+                write_atomically(path, content, mode=file_mode(path, data_dir))
 
 
 def place(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
@@ -134,6 +196,10 @@ def place(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
     for slot in slots:
         target = os.path.join(parent, slot.name)
         new, old = f"{target}.tmp", f"{target}.old.tmp"
+        if slot.snapshot and slot.restart_lsn:
+            snapshot = os.path.join(data_dir, _snapshot_path(slot.restart_lsn))
+            os.rename(os.path.join(new, "snapshot"), snapshot)
+            fsync_directory(os.path.dirname(snapshot))
         if os.path.isdir(target):
             os.rename(target, old)
         os.rename(new, target)

@@ -78,6 +78,19 @@ def test_placed_as_a_whole_and_over_what_an_interruption_left(tmp_path: Path) ->
     assert (slots / "cdc").stat().st_mode & 0o077 == 0
 
 
+def test_a_snapshot_is_put_in_place_only_while_the_server_is_stopped(tmp_path: Path) -> None:
+    """The restartpoint of the shutdown would remove a snapshot that no slot needs yet."""
+    snapshots = tmp_path / "pg_logical" / "snapshots"
+    for directory in (snapshots, tmp_path / "pg_replslot"):
+        directory.mkdir(parents=True)
+    new = [replace(slot(state=b"state", snapshot=b"snapshot"), restart_lsn=0x1A_0000_0F28)]
+    prepare(str(tmp_path), new)
+    assert not os.listdir(snapshots)
+    place(str(tmp_path), new)
+    assert (snapshots / "1A-F28.snap").read_bytes() == b"snapshot"
+    assert sorted(os.listdir(tmp_path / "pg_replslot" / "cdc")) == ["patroni.primary", "state"]
+
+
 def test_free_slots_are_counted(tmp_path: Path) -> None:
     for name in ("a", "b", "c.tmp"):
         (tmp_path / "pg_replslot" / name).mkdir(parents=True)
