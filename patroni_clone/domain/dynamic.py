@@ -320,10 +320,10 @@ class Dynamic(Struct, frozen=True, dict=True):
     )  # fmt: skip
 
     keep_invalidated_slots = _switch(
-        False,
-        "keep an invalidated permanent logical slot until an operator drops it, so that its consumer stops with an "
-        "error. If false, the slot is recreated, and the consumer misses the changes that it had not read. The "
-        "default is true on members with `bootstrap.founding_members`, which `patronictl setup` sets",
+        True,
+        "do not recreate a permanent logical slot that is invalidated, or that a new primary lacks, so that its "
+        "consumer stops with an error. If false, the slot is recreated, and the consumer misses the changes that it "
+        "had not read",
     )
 
     manage_synchronized_standby_slots = _switch(

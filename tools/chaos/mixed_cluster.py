@@ -276,7 +276,8 @@ def main() -> int:
     parser.add_argument("--mode", choices=list(MODES), default="sync", help="of replication (default sync)")
     parser.add_argument("--planned", action="store_true", help="no faults of processes, machines and the store")
     given = parser.parse_args()
-    dynamic = {**TIMING, "postgresql": SETTINGS, "slots": SLOTS, **MODES[given.mode]}
+    # No operator creates a logical slot that a new primary lacks.
+    dynamic = {**TIMING, "postgresql": SETTINGS, "slots": SLOTS, "keep_invalidated_slots": False, **MODES[given.mode]}
     with networked_cluster(dynamic=dynamic, plain=True) as cluster:
         note(f"files: {cluster.where}")
         chance = random.Random(f"{given.other} {given.mode} {given.seed}")

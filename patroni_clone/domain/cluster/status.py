@@ -96,8 +96,8 @@ class Status(Struct, frozen=True):
     """See `rules.failover.lost_wal`. It is kept until a value without positions is published. Patroni does not write
     it."""
     invalidated_slots: Mapping[str, int] | None = None
-    """The permanent logical slots that must not be recreated, each with the primary's timeline, or with 0 if the
-    primary lacks the slot. See `keep_invalidated_slots`. It is kept. Patroni does not write it."""
+    """The logical slots that a later primary must not recreate, each with the leader's timeline, or with 0 if the
+    leader lacks the slot. See `keep_invalidated_slots`. It is kept. Patroni does not write it."""
 
     def encode(self) -> str:
         content: dict[str, Any] = {"optime": self.optime}

@@ -386,6 +386,11 @@ DIFFERENCES = (
     Difference("becomes invalid", "A slot is kept if its entry is invalid, or if its replacement cannot be created."),
     Difference("for the first time", "An existing slot is kept if its first entry has other attributes."),
     Difference(
+        "has no copy of it",
+        "A permanent logical slot that is invalidated, or that a new primary lacks, is not recreated.",
+        _logical_slots,
+    ),
+    Difference(
         "names a replication slot",
         "Replication slots that the configuration does not name are normally kept instead of dropped, so they retain "
         "WAL.",

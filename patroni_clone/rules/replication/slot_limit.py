@@ -11,6 +11,7 @@ from ...domain.diagnosis import CheckResult, Effect, Topic
 from ...domain.dynamic import Dynamic
 from ...domain.model import ServerSnapshot
 from ...domain.values import format_size, slot_name
+from .slot_copies import names_on
 
 _FIELD = "endangered_slots"
 NEAR_LIMIT = Topic("slots").warning(
@@ -27,6 +28,15 @@ INVALIDATED = Topic("slots").warning(
     "replication slot {subject} has been invalidated{details}",
     "Stop the consumer, run SELECT pg_drop_replication_slot('{subject}') on the primary, and resynchronize "
     "the consumer",
+    alike=True,
+    degrades=True,
+)
+_MISSING = Topic("slots").warning(
+    "missing_slot",
+    Effect.NONE,
+    "logical slot {subject} is missing on the primary, and is not recreated, because its consumer would skip changes",
+    "Stop the consumer, run SELECT pg_create_logical_replication_slot('{subject}', 'PLUGIN') in the slot's database on "
+    "the primary, and resynchronize the consumer{alternative}",
     alike=True,
     degrades=True,
 )
@@ -64,7 +74,7 @@ def near_limit(cluster: Cluster) -> Iterator[CheckResult]:
 
 
 def invalidated(cluster: Cluster) -> Iterator[CheckResult]:
-    """Report the leader's invalidated slots, except those of members, which the daemon recreates."""
+    """Report the leader's invalidated and missing slots, except those of members, which the daemon recreates."""
     members = {*(cluster.status.retain_slots or ()), *(slot_name(member.name) for member in cluster.members)}
     permanent = Dynamic(cluster.config.data if cluster.config else {}).slots
     for name, left in endangered(cluster.leader_member).items():
@@ -73,11 +83,9 @@ def invalidated(cluster: Cluster) -> Iterator[CheckResult]:
             yield replace(result, degrades=name in permanent)
     for name, timeline in (cluster.status.invalidated_slots or {}).items():
         if not timeline:
-            remedy = (
-                f"Stop the consumer, run SELECT pg_create_logical_replication_slot('{name}', 'PLUGIN') in the slot's "
-                "database on the primary, and resynchronize the consumer"
-            )
-            yield INVALIDATED(subject=name, details=" on a former primary, and is not recreated", remedy=remedy)
+            holders = " or ".join(member.name for member in cluster.members if name in names_on(member))
+            alternative = holders and f". To keep its unread changes instead, switch over to {holders}"
+            yield _MISSING(subject=name, alternative=alternative)
 
 
 def lost_wal_remedy(cluster: Cluster, member: Member) -> str | None:

@@ -238,40 +238,38 @@ def plan(obs: Observation) -> SlotPlan:
         drop_former_primary=_replaced_as_primary(obs) and not obs.dynamic.keep_former_primary_slots,
         leader_is_primary=_replaced_as_primary(obs) and not remote.configured(obs),
         last_copies=_last_copies(obs),
-        keep_invalidated=_keeps_invalidated(obs),
+        keep_invalidated=obs.dynamic.keep_invalidated_slots,
         remote=_remote_primary(obs),
     )
     return _with_member_slots(obs, found, permanent) if obs.dynamic.use_slots else found
 
 
-def _keeps_invalidated(obs: Observation) -> bool:
-    """Return `keep_invalidated_slots`. It is the default after `patronictl setup`, which limits the WAL of slots."""
-    unset = obs.dynamic.data.get("keep_invalidated_slots") is None
-    return bool(obs.options.founding_members) if unset else obs.dynamic.keep_invalidated_slots
-
-
 def invalidated_slots(obs: Observation) -> dict[str, int] | None:
     """Return the value of `Status.invalidated_slots` for the lock holder to publish, or None to keep the present one.
 
-    An unreserved slot counts, because the checkpoint of a switchover invalidates it too late for another update."""
-    if obs.server.in_recovery is not False:
+    Every logical slot is listed, because the next primary may lack even a usable one."""
+    server, found = obs.server, {}
+    if server.in_recovery is None:
         return None
-    found, missing = {}, _missing_invalidated(obs)
-    for name in _permanent(obs).logical if _keeps_invalidated(obs) else ():
-        if name in missing:
-            found[name] = 0
-        elif name in obs.server.slots and obs.server.slots[name].wal_status in ("lost", "unreserved"):
-            found[name] = obs.server.timeline
+    if obs.dynamic.keep_invalidated_slots:
+        permanent = _permanent(obs).logical
+        present = [name for name, slot in server.slots.items() if slot.type == "logical" or name in permanent]
+        found = dict.fromkeys(present if server.timeline else (), server.timeline)
+        found |= dict.fromkeys(sorted(_lost_with_primary(obs) & permanent.keys()), 0)
     return found if found or obs.cluster.status.invalidated_slots else None
 
 
-def _missing_invalidated(obs: Observation) -> set[str]:
-    """Return the slots that were invalidated on an earlier primary, and of which this leader has no copy.
+def _lost_with_primary(obs: Observation) -> set[str]:
+    """Return the slots of an earlier primary that this leader lacks. A new slot would skip their unread changes.
 
-    A slot that existed on this primary's own timeline has been dropped by an operator, and is recreated."""
-    server, recorded = obs.server, obs.cluster.status.invalidated_slots
-    if not recorded or not (obs.owner or server.primary) or not _keeps_invalidated(obs):
+    A slot that existed on this primary's own timeline has been dropped by an operator, and is recreated. Patroni and
+    earlier releases publish only the position of a usable slot."""
+    server, status = obs.server, obs.cluster.status
+    if not (obs.owner or server.primary) or not obs.dynamic.keep_invalidated_slots:
         return set()
+    if obs.cluster.initialize and server.system_identifier not in ("", obs.cluster.initialize):
+        return set()  # The keys describe the cluster before a major upgrade.
+    recorded = {**dict.fromkeys(status.slots or (), 0), **(status.invalidated_slots or {})}
     absent = recorded.keys() - server.slots.keys()
     return {name for name in absent if not (server.primary and 0 < recorded[name] == server.timeline)}
 
@@ -384,7 +382,7 @@ def _logical(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> d
     ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, fallbacks.own_tags(obs)))
     if not obs.owner and not ready:
         return {}
-    known, withheld = obs.cluster.status.slots or {}, _missing_invalidated(obs)
+    known, withheld = obs.cluster.status.slots or {}, _lost_with_primary(obs)
     return {name: {**content, "lsn": known.get(name)} for name, content in configured.items() if name not in withheld}
 
 

@@ -528,14 +528,9 @@ def test_the_turns_do_not_expire_while_no_standby_may_copy(pause: bool, dcs_erro
     assert copy(obs, plan(obs), missing) is None
 
 
-@pytest.mark.parametrize(
-    ("setting", "from_setup", "kept"),
-    [(None, False, False), (None, True, True), (False, True, False), (True, False, True)],
-)
-def test_invalidated_slots_are_kept_by_default_only_after_setup(setting: Any, from_setup: bool, kept: bool) -> None:
-    obs = standby(dynamic={"keep_invalidated_slots": setting})
-    options = replace(obs.options, founding_members={"n1": "http://n1:8008"} if from_setup else {})
-    assert plan(replace(obs, options=options)).keep_invalidated is kept
+@pytest.mark.parametrize(("setting", "kept"), [(None, True), (False, False), (True, True)])
+def test_invalidated_slots_are_kept_by_default(setting: Any, kept: bool) -> None:
+    assert plan(standby(dynamic={"keep_invalidated_slots": setting})).keep_invalidated is kept
 
 
 @pytest.mark.parametrize(("leader", "slot", "stale"), [("n1", "site", False), ("n2", None, True)])
