@@ -44,7 +44,8 @@ class Site:
         self.client = machines.boot_at("client", "10.0.0.100", template)
         self.writer = MachineWriter(self.client, "user=postgres passfile=/root/pgpass sslmode=require")
         self.db1, self.db2, self.db3 = self.add(db1="10.0.0.1", db2="10.0.0.2", db3="10.0.0.3")
-        self.db1.run(f"patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 --dcs {dcs}")
+        options = f"--dcs {dcs} --replication async"  # Release 1.1.0 had no other mode.
+        self.db1.run(f"patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 {options}")
         self.old_bundles = {name: self._as_written_by_1_1_0(name) for name in ("db1", "db2", "db3")}
 
     def _as_written_by_1_1_0(self, name: str) -> str:

@@ -25,7 +25,8 @@ def site() -> Iterator[Site]:
     with Machines() as machines:
         site = Site(machines, "db1", "db2", "db3")
         site.follow("start.md", "1. Install the packages")
-        site.db1.run("patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3")  # The DCS is raft.
+        # The DCS is raft. The tests that need a synchronous mode turn it on.
+        site.db1.run("patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 --replication async")
         site.follow("start.md", "3. Install the bundles")
         site.await_streaming(2)
         site.db1.run("patronictl failover-time --set 30 --force")  # A busy host must not cause a failover.
