@@ -113,7 +113,7 @@ _POOLER_BACKEND = """\
     default-server inter 1s fastinter 100ms fall {fall} rise 1
     default-server observe layer4 error-limit 1 on-error fastinter
 {servers}"""
-_TRANSACTION_WARNING = """\
+POOLING_WARNING = """\
 Warning: connect each application directly, unless you have checked that it supports transaction pooling. \
 Through the pooler, these give wrong results without an error:
 * PDO (PHP) reports commits that were rolled back. Set PDO::PGSQL_ATTR_DISABLE_PREPARES => true.
@@ -137,7 +137,7 @@ def pool_mode_warning(before: Pooler | None, pooler: Pooler | None) -> str:
     """Return what the operator must know about a new or changed pool mode, or an empty string."""
     if pooler is None or pooler.mode == (before.mode if before else "session"):
         return ""
-    return _TRANSACTION_WARNING if pooler.mode == "transaction" else _SESSION_WARNING
+    return POOLING_WARNING if pooler.mode == "transaction" else _SESSION_WARNING
 
 
 def _timing(plan: Plan) -> Timing:

@@ -448,7 +448,7 @@ def remove_virtual_ip(directory: Path, dry_run: bool) -> None:
 def _set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
     from .planning.pooler import set_pooler
 
-    set_pooler(directory, given["pooler_port"], given["pool_size"], given["pool_mode"], dry_run=dry_run)
+    set_pooler(directory, given["pooler_port"], given["pool_size"], dry_run=dry_run, mode=given["pool_mode"])
 
 
 @_setup.command("remove-pooler", help="Write bundles that remove PgBouncer.")

@@ -12,12 +12,14 @@ from ..settings.validation import company_root
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
 
-def set_pooler(directory: Path, port: int | None, size: int | None, mode: PoolMode | None, *, dry_run: bool) -> None:
+def set_pooler(
+    directory: Path, port: int | None, pool_size: int | None, *, dry_run: bool, mode: PoolMode | None = None
+) -> None:
     """Write bundles with a pooler. A value that is not given stays as it is, but another mode has its own size."""
     stored = require_plan(directory)
-    before = stored.pooler or new_pooler(port, size, mode)
+    before = stored.pooler or new_pooler(port, pool_size, mode)
     kept_size = before.size if mode in (None, before.mode) else None
-    plan = replace(stored, pooler=new_pooler(port or before.port, size or kept_size, mode or before.mode))
+    plan = replace(stored, pooler=new_pooler(port or before.port, pool_size or kept_size, mode or before.mode))
     if warning := clients.pool_mode_warning(stored.pooler, plan.pooler):
         _output.say(f"{warning}\n")
     if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
