@@ -138,7 +138,7 @@ def _run(section: Mapping[str, Any], source: Source, logs: Logs, notifier: Notif
         try:
             local = _read(source)
             logs.reload(mapping_at(local, "log"))
-            node.use_passwords(RaftSettings.parse(mapping_at(local, "raft")))
+            node.reload(RaftSettings.parse(mapping_at(local, "raft")))
         except (ConfigError, DcsConfigError) as error:
             logger.error("The new configuration is not used: %s", error)
         notifier.ready()

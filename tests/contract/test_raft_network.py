@@ -16,7 +16,7 @@ from pysyncobj.utility import TcpUtility, UtilityException
 
 from patroni_clone.dcs.raft.settings import TIMERS
 from tests.support.etcd import wait_until
-from tests.support.network import Network
+from tests.support.network import Network, address
 from tests.support.ports import free_ports
 from tests.support.raft import QUICK
 from tests.support.stopwatch import Stopwatch
@@ -38,6 +38,7 @@ class Voters:
                 self.run(name, "ip", "neigh", "replace", *where, "dev", "eth0", "nud", "permanent").wait()
             file = directory / f"{name}.yml"
             part = {"self_addr": self.addresses[name], "partner_addrs": list(self.addresses.values())}
+            part["allowlist"] = [address(254)]  # The requests of the test come from there.
             file.write_text(json.dumps({"raft": {**TIMES, **part, "data_dir": str(directory / name)}}))
             process = self.run(name, sys.executable, "-m", "patroni_clone.scripts.raft_controller", str(file))
             stack.callback(process.wait, 60)

@@ -53,14 +53,20 @@ def require_no_route(target: str) -> None:
 class Network:
     """`ports`: what each node listens on and is wanted outside; `prefix`: of addresses. Use as a context manager.
 
-    If several nodes listen on one port, `ports` has other numbers for it, which `forward` maps to the nodes' port."""
+    If several nodes listen on one port, `ports` has other numbers for it, which `forward` maps to the nodes' port.
+    `second` gives some nodes a second address, with its prefix length."""
 
     def __init__(
-        self, ports: Mapping[str, Sequence[int]], prefix: str = PREFIX, forward: Mapping[int, int] | None = None
+        self,
+        ports: Mapping[str, Sequence[int]],
+        prefix: str = PREFIX,
+        forward: Mapping[int, int] | None = None,
+        second: Mapping[str, str] | None = None,
     ) -> None:
         self._forward = forward or {}
         self._prefix = prefix
         self.nodes = {name: number for number, name in enumerate(ports, 1)}
+        self._second = {str(self.nodes[name]): each for name, each in (second or {}).items()}
         self._ports = ports
         self._loss: dict[str, float] = {}
 
@@ -102,7 +108,14 @@ class Network:
         doors = [[(port, socket.create_server((LOCALHOST, port))) for port in ports] for ports in self._ports.values()]
         told = [[(self._forward.get(port, port), door.fileno()) for port, door in row] for row in doors]
         self._switch = subprocess.Popen(
-            [*_UNSHARE, sys.executable, "-m", "tests.support.network", self._prefix, json.dumps(told)],
+            [
+                *_UNSHARE,
+                sys.executable,
+                "-m",
+                "tests.support.network",
+                self._prefix,
+                *map(json.dumps, (told, self._second)),
+            ],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=[descriptor for row in told for _, descriptor in row],
@@ -222,7 +235,7 @@ async def _run(ends: Mapping[int, socket.socket], doors: Sequence[tuple[str, int
     await switch.obey()
 
 
-def main(prefix: str, nodes: Sequence[Sequence[tuple[int, int]]]) -> None:
+def main(prefix: str, nodes: Sequence[Sequence[tuple[int, int]]], second: Mapping[str, str]) -> None:
     """`nodes`: of each its ports, with the listening sockets of ours that stand for them outside."""
     doors = [
         (address(number, prefix), port, socket.socket(fileno=descriptor))
@@ -234,9 +247,11 @@ def main(prefix: str, nodes: Sequence[Sequence[tuple[int, int]]]) -> None:
     nets, ends = [], {}
     for number in (*range(1, len(nodes) + 1), _OUTSIDE):  # this process stays outside
         net, ends[number] = _node(number, prefix, switch, inside.pid)
+        if further := second.get(str(number)):
+            _ip("addr", "add", further, "dev", "eth0", *(["nodad"] if ":" in further else []))
         nets.append(f"/proc/{os.getpid()}/fd/{net}")
     asyncio.run(_run(ends, doors, [f"/proc/{os.getpid()}/ns/user", *nets[:-1]]))
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], json.loads(sys.argv[2]))
+    main(sys.argv[1], *map(json.loads, sys.argv[2:]))

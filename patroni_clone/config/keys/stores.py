@@ -117,6 +117,12 @@ _RAFT: tuple[_Row, ...] = (
         None,
         "second password that this voter accepts from other voters while you change `raft.password`",
     ),
+    (
+        "allowlist",
+        "list",
+        None,
+        "hosts, addresses and networks that a voter without `raft.password` admits besides the voters and the members",
+    ),
     ("append_entries_period", "number", 0.1, "seconds between heartbeats", "restart"),
     ("min_timeout", "number", 0.4, "minimum number of seconds without a heartbeat before an election", "restart"),
     ("max_timeout", "number", 1.4, "maximum number of seconds without a heartbeat before an election", "restart"),

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from ...domain import cluster as keys
@@ -18,6 +17,7 @@ from ...domain.cluster import Cluster, Leader, RawKey
 from ...domain.inspection import DcsServer
 from ...domain.timing import Deadline, Timing
 from ...domain.values import split_host_port
+from ...system.log_once import LogOnce
 from ..backend import Backend, DcsSettings, Grant, OnChange, kind_of
 from ..errors import DcsError, Vacant
 from ..groups import KeysByGroup, split_by_group
@@ -62,7 +62,7 @@ class RaftBackend(Backend):
             except NoNetworkYet as error:
                 logger.warning("%s. Trying again", error)
             time.sleep(_WAITING_LOG_PERIOD)
-        ready = False
+        ready, refusals = False, LogOnce(logger)
         while not ready:
             try:
                 self._node.read_barrier(self.base, budget.remaining() if self.settings.ctl else _WAITING_LOG_PERIOD)
@@ -73,12 +73,15 @@ class RaftBackend(Backend):
                     found = self.ask_voters(_EXPLAIN_SECONDS) if self.settings.ctl else Survey({})
                     self._node.close()
                     advice = "Check that a majority of the voters is running, with the same raft.password"
-                    advice = (found.has_state and found.describe_wait()) or advice
+                    advice = found.describe_refusal() or (found.has_state and found.describe_wait()) or advice
                     details = f"within {self.timing.retry_timeout} s, tried {addresses}. {advice}"
                     raise DcsError(
                         f"no answer from the raft cluster {details}", brief=f"no answer {details}", names_remedy=True
                     ) from None
                 logger.info("waiting on raft")
+                observer = self._node.settings.self_addr is None  # A voter's `Membership` reports a refusal.
+                if observer and (refusal := self.ask_voters(_EXPLAIN_SECONDS).describe_refusal()):
+                    refusals.log(logging.ERROR, "%s", refusal)
         if not self.settings.ctl:  # Automation may stop the next member as soon as this one is up.
             self._node.seated.wait(_SEAT_SECONDS)
         self._watching = True
@@ -92,10 +95,7 @@ class RaftBackend(Backend):
         self._node.set_timing(timing)
 
     def reload(self, section: Mapping[str, Any]) -> Sequence[str]:
-        """Take the new passwords and `partner_addrs`. The latter only name whom to ask, not the voters."""
-        wanted = RaftSettings.parse(section)
-        self._node.settings = replace(self._node.settings, partner_addrs=wanted.partner_addrs)
-        self._node.use_passwords(wanted)
+        self._node.reload(RaftSettings.parse(section))
         return ()
 
     def probe_servers(self, seconds: float) -> Sequence[DcsServer]:

@@ -84,6 +84,8 @@ class Membership:
                 send_command(self._node.settings, address, ["add", self._own])
         elif not self._settled and found.has_leader:
             self._settle(found)
+        if report and (refusal := found.describe_refusal()):
+            self._log.log(logging.ERROR, "%s", refusal, topic="refusal", again_after=_REMIND_SECONDS)
         if report and self._contact.votes.cluster_exists and not self._contact.removed and found.describe_wait():
             self._log.log(logging.WARNING, "%s", found.describe_wait(), topic="wait", again_after=_REMIND_SECONDS)
 

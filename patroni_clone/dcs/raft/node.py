@@ -32,12 +32,13 @@ from ...domain.values import split_host_port
 from ...system.threads import Thread, start_thread
 from ..errors import DcsConfigError, DcsError
 from ..private_attributes import require_attributes
+from .admission import Admission
 from .keyring import Keyring
 from .membership import Membership
 from .replacements import PYSYNCOBJ_ATTRIBUTES
 from .settings import RaftSettings
 from .store import Entry, KVStoreTTL, OnApplied
-from .survey import VoterStatus, send_command, survey
+from .survey import VoterStatus, ask_status, send_command, survey
 from .transport import Contact
 
 logger = logging.getLogger(__name__)
@@ -108,9 +109,11 @@ class RaftNode:
             known = self.ask_members()
         self._contact.unlisted = bool(known) and settings.self_addr not in (known or ())
         others = [a for a in known if a != settings.self_addr] if known else settings.partner_addrs
+        admission = Admission(self) if settings.self_addr and settings.password is None else None
+        conf = self._conf(listen)
         try:
             self._store = KVStoreTTL(
-                settings.self_addr, others, self._conf(listen), self._contact, self._on_applied, self._keyring
+                settings.self_addr, others, conf, self._contact, self._on_applied, self._keyring, admission
             )
         except SyncObjException:
             raise DcsConfigError(f"raft: cannot listen on {settings.bind_addr}") from None
@@ -121,6 +124,11 @@ class RaftNode:
             self._spawn(Membership(self, self._contact, self._closing).run, "raft-join")
         else:
             self.seated.set()
+
+    def reload(self, settings: RaftSettings) -> None:
+        """Take the passwords, `allowlist` and `partner_addrs`. The latter do not change the voters."""
+        self.settings = replace(self.settings, partner_addrs=settings.partner_addrs, allowlist=settings.allowlist)
+        self.use_passwords(settings)
 
     def use_passwords(self, settings: RaftSettings) -> None:
         """Change the passwords of all connections. Turning the encryption on or off needs a restart, and is ignored."""
@@ -257,9 +265,8 @@ class RaftNode:
     def is_free(self, address: str) -> bool:
         """Return True if no other voter is at this address. This voter itself may be, if only its name has changed."""
         for _ in range(3):  # A single answer may be late.
-            answer = self._admin_command(address, ["status"], 2)
-            if answer is not None:
-                return isinstance(answer, dict) and str(answer.get("self")) == self.settings.self_addr
+            if (status := ask_status(self.settings, address)) is not None:
+                return status.address == self.settings.self_addr
         return True
 
     def remove_voter(self, address: str, deadline: Deadline | None = None) -> bool:

@@ -68,6 +68,8 @@ def _check(settings: RaftSettings, found: Survey, listed: list[str]) -> None:
             f"No raft voter answers at {', '.join(settings.as_observer().partner_addrs)}. Check raft.password, and run "
             "the command as the daemon's OS user on a machine that has its raft files"
         )
+    if refusal := found.describe_refusal():
+        raise DcsError(refusal)
     if running := [address for address in listed if address in found.answers]:
         raise DcsError(f"The voter {running[0]} is still running. Stop it, and repeat the command")
 

@@ -9,6 +9,7 @@ from pysyncobj import SyncObj
 from pysyncobj.config import SERIALIZER_STATE
 from pysyncobj.pipe_notifier import PipeNotifier
 from pysyncobj.serializer import Serializer
+from pysyncobj.tcp_connection import TcpConnection
 from pysyncobj.tcp_server import TcpServer
 from pysyncobj.transport import TCPTransport
 from pysyncobj.utility import TcpUtility
@@ -23,15 +24,16 @@ PYSYNCOBJ_ATTRIBUTES: Attributes = {
         *("__doChangeCluster", "__generateRaftTimeout", "__loadDumpFile", "__parseChangeClusterRequest"),
         *("__pipeNotifier", "__raftCommitIndex", "__raftCurrentTerm", "__raftElectionDeadline", "__raftLastApplied"),
         *("__raftLog", "__raftMatchIndex", "__serializer", "__setCurrentTerm", "__transport", "__votedForNodeId"),
-        *("__connectedToAnyone", "__raftLeader", "__raftState", "_getLeader", "_isLeader"),
+        *("__connectedToAnyone", "__raftLeader", "__raftState", "_getLeader", "_isLeader", "_poller"),
     ),
     TCPTransport: (
         *("_connToNode", "_connectIfNecessarySingle", "_connections", "_lastBindAttemptTime", "_lastConnectAttempt"),
         *("_onIncomingMessageReceived", "_onMessageReceived", "_onReadonlyNodeDisconnected", "_onTick", "_server"),
-        *("_shouldConnect", "_syncObj"),
+        *("_onNewIncomingConnection", "_shouldConnect", "_syncObj"),
     ),
     Serializer: ("__inMemorySerializedData", "__pid"),
     TcpUtility: ("__connection",),
+    TcpConnection: ("__socket",),
     TcpServer: ("__fileno",),
     PipeNotifier: ("__pipeR", "__pipeW"),
 }

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+import re
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 from ...config.keys.stores import KNOWN
 from ...config.section import default_of
 from ...domain.values import split_host_port
+from ...system.addresses import is_network
 from ..errors import DcsConfigError, InvalidSetting
 from ..section import strict_section
 
@@ -37,6 +39,7 @@ class RaftSettings:
     password: str | None = field(repr=False)
     timers: Mapping[str, float]
     second_password: str | None = field(default=None, repr=False)
+    allowlist: tuple[str, ...] = ()
 
     def file(self, suffix: str) -> str:
         """Return the path of one of this voter's files."""
@@ -75,6 +78,7 @@ class RaftSettings:
             password=values["password"],
             timers=_timers(section),
             second_password=values["second_password"],
+            allowlist=_allowlist(values["allowlist"] or ()),
         )
 
 
@@ -87,6 +91,15 @@ def parse_address(name: str, text: object) -> str:
     if not host or "," in host:
         raise InvalidSetting(name, f"{str(text)!r} is not HOST:PORT")
     return f"{host}:{port}"
+
+
+def _allowlist(given: Iterable[object]) -> tuple[str, ...]:
+    entries = tuple(entry for item in given if (entry := str(item).strip()))
+    for entry in entries:
+        if not (is_network(entry) or re.fullmatch(r"[\w.-]*[A-Za-z][\w.-]*", entry)):
+            problem = f"{entry!r} is not a host name, an address or a network such as 10.0.0.0/24. Omit any port"
+            raise InvalidSetting("raft.allowlist", problem)
+    return entries
 
 
 def _timers(section: Mapping[str, Any]) -> Mapping[str, float]:

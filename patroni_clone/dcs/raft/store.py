@@ -22,6 +22,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated
 from pysyncobj.node import TCPNode
 
 from ..errors import DcsConfigError
+from .admission import Admission
 from .disk import FIRST, Disk
 from .keyring import Keyring
 from .replacements import Dump, Journal, Snapshots
@@ -58,8 +59,9 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         contact: Contact,
         on_applied: OnApplied,
         keyring: Keyring | None = None,
+        admission: Admission | None = None,
     ) -> None:
-        self.__on_applied, self.__contact = on_applied, contact
+        self.__on_applied, self.__contact, self.__admission = on_applied, contact, admission
         self.__disk = disk = Disk(Path(conf.journalFile), Path(conf.fullDumpFile)) if conf.journalFile else None
         conf = copy(conf)
         conf.journalFile = None  # Otherwise pysyncobj would write to the file itself.
@@ -67,7 +69,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         def transport(store: SyncObj, me: Any, them: Any) -> Transport:
             if keyring is not None:  # The transport creates its connections at once.
                 keyring.attach(store)
-            return Transport(store, me, them, contact, disk)
+            return Transport(store, me, them, contact, disk, admission)
 
         try:
             super().__init__(own, others, conf, transportClass=transport)
@@ -201,12 +203,15 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         return found | {"member": self.__contact.member}
 
     def getStatus(self) -> dict[str, Any]:
-        return {**super().getStatus(), **self.describe()}
+        sources = [] if self.__admission is None else self.__admission.trust.sources()
+        return {**super().getStatus(), **self.describe(), "sources": sources}
 
     def destroy(self) -> None:
         """Close the files before the port, because the next daemon can start as soon as it is able to listen."""
         if self.__disk is not None:
             self._SyncObj__raftLog._destroy()
+        if self.__admission is not None:
+            self.__admission.close()
         super().destroy()
 
     def live(self) -> dict[str, Entry]:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import queue
+import socket
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
-from msgspec import Struct
+from msgspec import DecodeError, Struct, json
+from pysyncobj.node import TCPNode
 from pysyncobj.utility import UtilityException
 
 from ...domain.timing import Deadline
@@ -18,6 +21,7 @@ LogEnd = tuple[int, int]
 """The term and index of the last entry of a raft log. The greater value belongs to the newer log."""
 EMPTY: LogEnd = (0, 1)
 ANSWER_SECONDS = 2.0
+_MAX_REFUSAL_BYTES = 1 << 16
 _PARTNER = "partner_node_status_server_"
 
 
@@ -41,6 +45,10 @@ class VoterStatus(Struct, frozen=True):
     disk_errors: tuple[str, ...] = ()
     disconnected: frozenset[str] = frozenset()
     """The voters to which it has no connection. Every voter reports them."""
+    sources: tuple[str, ...] = ()
+    """The addresses from which its machine connects to the other voters. Only a voter without a password has them."""
+    refuses: str = ""
+    """The address of this machine as the voter sees it, if the voter does not admit that address."""
 
     @classmethod
     def parse(cls, answer: Any) -> VoterStatus | None:
@@ -61,6 +69,7 @@ class VoterStatus(Struct, frozen=True):
             answer.get("member", ""),
             answer.get("disk_errors", ()),
             frozenset(key.removeprefix(_PARTNER) for key in answer if key.startswith(_PARTNER) and not answer[key]),
+            tuple(answer.get("sources", ())),
         )
 
 
@@ -101,6 +110,17 @@ class Survey(Struct, frozen=True):
         """Return True if the voters that have answered can elect a raft leader, once `without` are removed."""
         return self.has_majority(without) or set(self.missing) <= set(without)
 
+    def describe_refusal(self) -> str:
+        """Return which voters refuse this machine and what the operator can do, or "" if none does."""
+        refusing = {address: status.refuses for address, status in self.answers.items() if status.refuses}
+        if not refusing:
+            return ""
+        return (
+            f"This machine is refused by the raft voters {', '.join(sorted(refusing))}, because they have no "
+            f"raft.password and do not know its address. Add {', '.join(sorted(set(refusing.values())))} to "
+            "raft.allowlist on all voters, and reload them"
+        )
+
     def describe_wait(self) -> str:
         """Return why no raft leader can be elected and what the operator can do, or "" if nothing prevents it."""
         if self.has_leader or self.can_elect():
@@ -124,6 +144,25 @@ def send_command(settings: RaftSettings, address: str, command: list[str], secon
         return None
 
 
+def ask_status(settings: RaftSettings, address: str, seconds: float = ANSWER_SECONDS) -> VoterStatus | None:
+    """Return the status of a voter, even of one that refuses this machine, or None if it does not answer in time."""
+    deadline = Deadline(seconds)
+    status = VoterStatus.parse(send_command(settings, address, ["status"], seconds))
+    if status is None and settings.password is None and not deadline.passed:
+        return _read_refusal(TCPNode(address), deadline.remaining())
+    return status
+
+
+def _read_refusal(voter: Any, seconds: float) -> VoterStatus | None:
+    """Connect without sending anything. A voter that admits this machine then closes the connection silently."""
+    if (ip := voter.ip) is not None:
+        with suppress(OSError, DecodeError), socket.create_connection((ip, voter.port), seconds) as connection:
+            connection.shutdown(socket.SHUT_WR)
+            with connection.makefile("rb") as stream:
+                return json.decode(stream.read(_MAX_REFUSAL_BYTES), type=VoterStatus)
+    return None
+
+
 def survey(
     settings: RaftSettings,
     known: Iterable[VoterStatus] = (),
@@ -140,7 +179,7 @@ def survey(
     asked, waiting, deadline = {settings.self_addr, *answers}, 0, Deadline(seconds)
 
     def ask(address: str) -> None:
-        results.put(VoterStatus.parse(send_command(settings, address, ["status"], seconds)))
+        results.put(ask_status(settings, address, seconds))
 
     while not (until_leader and any(status.is_leader for status in answers.values())):
         for address in {*settings.partner_addrs, *Survey(answers).voters} - asked:

@@ -7,16 +7,18 @@ they are on disk, and does not rewrite entries that are already in the log.
 from __future__ import annotations
 
 import random
+import socket
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
 from pysyncobj.node import TCPNode
-from pysyncobj.tcp_connection import CONNECTION_STATE
+from pysyncobj.tcp_connection import CONNECTION_STATE, TcpConnection
 from pysyncobj.transport import TCPTransport
 
 from ...system.addresses import Names, UnknownAddress
+from .admission import Admission
 from .disk import Disk
 from .votes import VoteGuard
 
@@ -77,9 +79,17 @@ class Transport(TCPTransport):  # type: ignore[misc]
 
     _lastBindAttemptTime: float
 
-    def __init__(self, store: Any, own: Any, others: Iterable[Any], contact: Contact, disk: Disk | None = None) -> None:
+    def __init__(
+        self,
+        store: Any,
+        own: Any,
+        others: Iterable[Any],
+        contact: Contact,
+        disk: Disk | None = None,
+        admission: Admission | None = None,
+    ) -> None:
         super().__init__(store, own, others)
-        self._contact, self._disk = contact, disk
+        self._contact, self._disk, self._admission = contact, disk, admission
         self._names = Names(_NAME_SECONDS)
         self._votes: list[tuple[Any, dict[str, Any]]] = []
         """The messages that wait for this node's vote to be on disk, with their recipients."""
@@ -106,6 +116,25 @@ class Transport(TCPTransport):  # type: ignore[misc]
             self._syncObj.forceLogCompaction()
         self._listen_again()
         super()._onTick()
+        if self._admission is not None:
+            for admitted in self._admission.release():
+                self._admit(admitted)
+
+    def _onNewIncomingConnection(self, connection: Any) -> None:
+        """Take the socket away from pysyncobj until it is admitted, because pysyncobj unpickles whatever it reads."""
+        if self._admission is None:
+            super()._onNewIncomingConnection(connection)
+            return
+        accepted, connection._TcpConnection__socket = connection._TcpConnection__socket, None
+        connection.disconnect()
+        if self._admission.examine(accepted):
+            self._admit(accepted)
+
+    def _admit(self, accepted: socket.socket) -> None:
+        conf = self._syncObj.conf
+        sizes = {"sendBufferSize": conf.sendBufferSize, "recvBufferSize": conf.recvBufferSize}
+        connection = TcpConnection(self._syncObj._poller, socket=accepted, timeout=conf.connectionTimeout, **sizes)
+        super()._onNewIncomingConnection(connection)
 
     def _listen_again(self) -> None:
         """Reopen the port. pysyncobj closes it for good if it cannot accept a connection, for example for lack of
