@@ -144,3 +144,27 @@ def test_a_voter_that_joined_an_earlier_release_stays_admitted_after_the_upgrade
     first.wait(60)
     machines.start("a", "a")
     machines.await_cluster("ab")
+
+
+@pytest.mark.parametrize("machines", [{"b": "10.77.0.102/24"}], indirect=True)
+@pytest.mark.parametrize(
+    ("own", "allowed", "warning"),
+    [
+        ("10.77.0.2:1", "", ""),
+        ("10.77.0.102:1", "", "from 10.77.0.2, which is not its raft.self_addr"),
+        ("10.77.0.102:1", "10.77.0.2", ""),
+        ("10.77.0.200:1", "", "behind NAT"),
+        (None, "", "because it has no vote"),
+    ],
+)
+def test_the_migration_check_names_an_address_that_would_be_refused(
+    machines: Machines, own: str | None, allowed: str, warning: str
+) -> None:
+    file = Path(machines.configure("b", "a", allowed, self_addr=own))
+    member = {"name": "db2", "postgresql": {"data_dir": str(machines.directory / "data")}}
+    file.write_text(json.dumps(json.loads(file.read_text()) | member))
+    done = machines.run("b", sys.executable, "-m", "patroni_clone.ctl", "-c", str(file), "doctor", "--migration")
+    output = " ".join(done.stdout.split())
+    assert "a voter behind NAT" in output, done.stderr
+    assert ("Before the migration, add" in output) == bool(warning)
+    assert warning in output

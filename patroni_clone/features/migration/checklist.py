@@ -124,6 +124,18 @@ def _grpc(facts: Facts) -> _Results:
             yield ok("etcd3", f"{address} accepts gRPC")
 
 
+def _raft(facts: Facts) -> _Results:
+    if not facts.raft_lacks_password:
+        return
+    for text, remedy in facts.raft_refusals:
+        yield _warning("raft", text, remedy, facts.local_member)
+    yield Unchecked(
+        "raft",
+        "the other clients of raft, such as a voter behind NAT, a new member, or a remote patronictl",
+        "Without raft.password, the voters refuse them. Add their addresses to raft.allowlist on all voters",
+    )
+
+
 def _members(facts: Facts) -> _Results:
     if not facts.members:
         return
@@ -261,6 +273,7 @@ CHECKLIST: Mapping[str, Callable[[Facts], _Results]] = {
     "`citus.group` and `citus.database`": _citus,
     "do not run in pods": _pods,
     "accepts gRPC": _grpc,
+    "`raft.allowlist`": _raft,
     "the cluster is not paused": _members,
     "a backup that you can restore": _backup,
     "are quoted": _configuration,

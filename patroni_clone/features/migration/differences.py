@@ -497,6 +497,11 @@ DIFFERENCES = (
         "A change in the DCS is confirmed only when a majority of the voters has it on disk.",
         _dcs("raft"),
     ),
+    Difference(
+        "connects to a raft voter",
+        "A voter refuses all machines but the voters, the members and those in raft.partner_addrs and raft.allowlist.",
+        lambda facts: _because(facts.raft_lacks_password, "raft.password is not set"),
+    ),
     Difference("`bootstrap.users`", "The roles of bootstrap.users are created in a new cluster.", _bootstrap_users),
     Difference(
         "`recovery_init_sync_method`",

@@ -59,6 +59,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     in_pod: bool = False
     grpc_errors: Mapping[str, str] = field(default_factory=dict)
     """The error of each `etcd3` address, which is empty if the address accepts gRPC."""
+    raft_refusals: Sequence[tuple[str, str]] = ()
+    """Why raft voters without a password could refuse the local member or each other, with the remedies."""
     cluster: Cluster = Cluster()
     dcs_error: str = ""
     members: Sequence[MemberFacts] = ()
@@ -72,6 +74,11 @@ class Facts(Struct, frozen=True, kw_only=True):
     @property
     def dynamic(self) -> Dynamic:
         return dynamic(self.cluster)
+
+    @property
+    def raft_lacks_password(self) -> bool:
+        section = mapping_at(self.config, "raft")
+        return self.dcs == "raft" and not any(section.get(f"password{each}") for each in ("", "_file", "_command"))
 
     @property
     def logical_slots(self) -> list[str]:
@@ -108,6 +115,8 @@ def collect(session: Session, name: str | None, group: int | None) -> Facts:
         facts = replace(facts, dcs=section_of(facts.config))
         if facts.dcs == "etcd3":
             facts = replace(facts, grpc_errors=_try_grpc(facts.config["etcd3"]))
+        if facts.raft_lacks_password and facts.local_member:
+            facts = replace(facts, raft_refusals=_find_raft_refusals(facts.config["raft"]))
     if facts.dcs_error:
         return facts
     members = map_in_parallel(lambda member: _ask(session, member, dcs.name), facts.cluster.members)
@@ -156,6 +165,14 @@ def _try_grpc(section: Mapping[str, Any]) -> dict[str, str]:
         return endpoint.address, ""
 
     return dict(map_in_parallel(call, endpoints))
+
+
+def _find_raft_refusals(section: Mapping[str, Any]) -> list[tuple[str, str]]:
+    try:
+        from .raft import refusals
+    except ImportError:  # Reading the DCS reports the missing library.
+        return []
+    return list(refusals(section))
 
 
 def _ask(session: Session, member: Member, scope: str) -> MemberFacts:
