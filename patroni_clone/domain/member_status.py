@@ -58,6 +58,7 @@ class MemberStatus(dict[str, Any]):
 
         self.state, self.role = _string(get("state")), _string(get("role"))
         self.failover_from = _string(get("failover_from"))
+        self.promotion_lossless = is_true(get("promotion_lossless"))
         self.start_time = _string(get("postmaster_start_time"))
         self.server_version, self.installed_version = _number(get("server_version")), _number(get("installed_version"))
         self.system_identifier = _string(get("database_system_identifier"))

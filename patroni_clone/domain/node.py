@@ -80,6 +80,8 @@ class NodeStatus(Struct, frozen=True):
     timers: Timers = Timers()
     name_conflicts: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the replication connections with a member's name, if one of them serves another server."""
+    promotion_lossless: bool = False
+    """This daemon has promoted its server, and knows that no commit was lost."""
 
     def is_leader(self, now: float) -> bool:
         """Return True while this member's lease on the leader lock has not expired."""

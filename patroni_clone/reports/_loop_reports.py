@@ -53,6 +53,7 @@ class LoopReports:
             status,
             promotion_reason=self._story.history_reason,
             failover_from=self._story.failover_from,
+            promotion_lossless=self._story.lossless,
             vetoes=self._vetoes,
             timers=timers.advance(status),
             name_conflicts=self._name_conflicts,

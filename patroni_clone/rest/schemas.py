@@ -99,6 +99,7 @@ STATUS = object_of(
         "logical_slots": OBJECT,
         "warm_cache": OBJECT,
         "failover_from": TEXT,
+        "promotion_lossless": _FLAG,
         "crash_recovery_seconds": {"type": "number", "minimum": 0},
     },
     "state", "role", "dcs_last_seen", "patroni",

@@ -240,6 +240,7 @@ class Facts:
         result |= _nonempty(stale=self.silent, dcs_error=status.dcs_error)
         if status.promotion_reason and self.role is Role.PRIMARY:
             result |= _nonempty(promotion_reason=status.promotion_reason, failover_from=status.failover_from)
+            result |= _nonempty(promotion_lossless=status.promotion_lossless)
         return result | _nonempty(election_vetoes=dict(status.vetoes)) | self._health()
 
     def _health(self) -> dict[str, Any]:

@@ -70,6 +70,8 @@ class Story(Struct, frozen=True):
     failover_from: str = ""
     """The former primary, if an automatic failover has promoted this leader."""
     signs: Signs = Signs()
+    lossless: bool = False
+    """The promotion of this leader is known to have lost no commit."""
 
 
 def advance(
@@ -91,7 +93,7 @@ def _tell(story: Story, obs: Observation, decision: s.Decision) -> tuple[Story, 
         return _without_leader(story, obs, decision)
     if obs.owner and not remote.configured(obs):
         return _as_leader(story, obs, decision)
-    settled = replace(story, incident=None, history_reason="", failover_from="")
+    settled = replace(story, incident=None, history_reason="", failover_from="", lossless=False)
     return _note_leader(settled, obs), _new_leader(story, obs)
 
 
@@ -223,11 +225,13 @@ def _fate(story: Story, obs: Observation) -> str:
 def _as_leader(story: Story, obs: Observation, decision: s.Decision) -> tuple[Story, list[Sentence]]:
     incident, request = story.incident, requested(obs.cluster)
     if _begins(decision, s.Promote):
-        return _promotion(story, obs)
+        return _promotion(replace(story, lossless=False), obs)
     if incident is not None and incident.won is not None and obs.server.in_recovery is not False:
         return story, []  # The promotion is still to come, or is in progress.
     facts = outcome_facts(story, obs)
     sentences = _outcome(incident.kind, facts) if incident is not None and facts is not None else []
+    if facts is not None:
+        story = replace(story, lossless=bool(outcome.loss(facts)[1]))
     if request is not None and _begins(decision, s.GracefulDemote):
         text = f"{describe_request(request)}, so {obs.name} stops PostgreSQL and hands over the leader lock"
         sentences.append(_sentence(SWITCHOVER if request.leader else FAILOVER, text))

@@ -12,7 +12,7 @@ from ...domain.diagnosis import UNLESS_SETUP_IS_PENDING, CheckResult, Effect, Me
 from ...domain.python310 import UTC
 from ...domain.values import format_size, slot_name
 from ...rules.replication import slot_copies, slot_limit
-from . import checks, comparison, findings, probed, quotes, threats
+from . import checks, comparison, findings, lost_commits, probed, quotes, threats
 from .situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of
 
 _REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
@@ -241,12 +241,19 @@ def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
         return _AWAITS_DCS(name)
     if member.state == UNREACHABLE:
         check = f"Check `scope` in its configuration file. {check}" if facts.other_scope else check
-        return MEMBER_UNREACHABLE(name, error=facts.problem, check=check)
+        return _with_warning(now, member, MEMBER_UNREACHABLE(name, error=facts.problem, check=check))
     if facts.status is not None:
         return _UNLISTED(name)
     if facts.other_scope:
         return _OTHER_SCOPE(name, scope=facts.other_scope)
-    return _MISSING(name, remedy=_POD_REMEDY) if now.pods else _MISSING(name)
+    return _with_warning(now, member, _MISSING(name, remedy=_POD_REMEDY) if now.pods else _MISSING(name))
+
+
+def _with_warning(now: Situation, member: Member, result: CheckResult) -> CheckResult:
+    """Precede the advice to start a member with what that start may discard."""
+    if not lost_commits.may_have_lost_commits(now, member):
+        return result
+    return replace(result, remedy=f"{lost_commits.WARNING}. {result.remedy}")
 
 
 _NO_SOURCE = _MEMBERS.error(

@@ -1,0 +1,30 @@
+"""Tell whether an absent member may have commits that a failover has lost. Only the member itself knows for certain."""
+
+from __future__ import annotations
+
+from ...domain.cluster import Member
+from ...domain.values import parse_int, slot_name
+from .checks import settings_of
+from .situation import Situation
+
+WARNING = (
+    "It is not known to have rejoined since a failover, so it may have the only copy of commits that the primary "
+    "lacks. A rewind at its start would discard them, and would save only their WAL, if that fits. If you may need "
+    "these commits, first copy its data directory"
+)
+
+
+def may_have_lost_commits(now: Situation, member: Member) -> bool:
+    """Return True if a promotion may have lost commits, and nothing shows that the member has rejoined since."""
+    cluster = now.cluster
+    if not now.leader_serves or now.standby_cluster or member.name == cluster.leader_name or not cluster.history:
+        return False
+    ends = {parse_int(row[0]) or 0: parse_int(row[1]) or 0 for row in cluster.history.rows if len(row) > 1}
+    last = ends.get(cluster.history.timeline - 1, 0)
+    # The member's replication slot passes the end of a timeline only if the member has followed the next one.
+    reached = (cluster.status.slots or {}).get(slot_name(member.name), last)
+    missed = {timeline: end for timeline, end in ends.items() if end >= reached and timeline >= (member.timeline or 0)}
+    if settings_of(cluster).synchronous_mode != "off" and cluster.status.lossless_since:
+        missed = {timeline: end for timeline, end in missed.items() if timeline < cluster.status.lossless_since}
+    lossless = now.status(cluster.leader_name or "").promotion_lossless
+    return any(end != last or not lossless for end in missed.values())
