@@ -17,6 +17,7 @@ _NEW_ARGUMENTS = (
     ("stop", "wal_is_safe"),
     ("clear_data_directory", "reusable"),
     ("clear_data_directory", "disposal"),
+    ("rewind", "replicated"),
 )
 """The keyword arguments that methods of `Server` have gained. Without them, a method behaves as it did."""
 
@@ -40,7 +41,7 @@ def adapt(parts: Parts) -> Parts:
     # The winner of an election treats a voter that cannot detach like a Patroni member.
     of_server = _missing(server, detach=lambda upstream, may_stop: None)
     of_server |= _missing(server, wal_ends_before=lambda timeline, position: False)
-    of_server |= _missing(server, check_restart=lambda: True)
+    of_server |= _missing(server, check_restart=lambda: True, limit_saving=lambda commits_wait: None)
     of_server |= _missing(server, end_blocking_queries=lambda: 0)
     of_server |= _missing(server, give_up_archive=lambda waited: False, set_waiver=lambda waiver: None)
     of_server |= _missing(server, refusal_to_clear=lambda keep, source, disposal: "")

@@ -400,6 +400,9 @@ class Server(Protocol):
     def set_waiver(self, waiver: Waiver) -> None:
         """Set what a promotion, or a start without an upstream, may do without in the long action that begins."""
 
+    def limit_saving(self, commits_wait: Callable[[], bool]) -> None:
+        """Limit the time for archiving and copying WAL before the server follows, while `commits_wait` returns True."""
+
     def give_up_archive(self, waited: float) -> bool:
         """Let the promotion continue without the WAL archive, if its `restore_command` has run for `waited` seconds.
 
@@ -442,8 +445,11 @@ class Server(Protocol):
         """
         ...
 
-    def rewind(self, source: Upstream) -> RewindResult:
-        """Long. Archive the stopped server's remaining WAL, then run pg_rewind against `source`."""
+    def rewind(self, source: Upstream, *, replicated: bool = False) -> RewindResult:
+        """Long. Archive the stopped server's remaining WAL, then run pg_rewind against `source`.
+
+        Diverged WAL that may contain acknowledged commits is saved first. `replicated` means that `source`, or the
+        archive, has every commit that has waited for a synchronous standby."""
         ...
 
     # ---- Manages replication slots and synchronous replication.

@@ -35,9 +35,10 @@ from ..rules.memory import (
     rewind_memory,
 )
 from ..rules.memory.bootstrap_memory import PostBootstrap
-from ..rules.model import upstream_of
+from ..rules.model import DivergenceFacts, upstream_of
 from ..rules.remote_cluster.remote import clone_source
-from ..rules.startup import paused_restart
+from ..rules.replication.awaited import commits_wait_for
+from ..rules.startup import paused_restart, reason_to_keep
 from ..rules.startup.bootstrap import clone_sources
 from ..rules.steps import (
     AfterBootstrap,
@@ -121,6 +122,7 @@ def run(
     if isinstance(procedure, StepDown) and memory.primary_timeline and memory.contenders is None:
         state.apply(promotion_memory.STEP_DOWN_BEGUN)
     state.parts.server.set_waiver(_waiver(procedure, state))
+    state.parts.server.limit_saving(lambda: commits_wait_for(state.parts.name, state.view, state.dynamic(state.view)))
     return known[type(procedure)](procedure, state, task)
 
 
@@ -455,7 +457,12 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
     state.apply(rewind_memory.ALLOWED_IN_PAUSE)  # the server is down until it is done
     if not _stop_standby(state, StopMode.FAST) or task.cancelled:
         return False
-    result = parts.server.rewind(source)
+    replicated = (
+        obs is not None
+        and reason_to_keep.commits_are_synchronous(obs)
+        and reason_to_keep.loss_is_ruled_out(obs, DivergenceFacts(parts.server.local_position(), remote))
+    )
+    result = parts.server.rewind(source, replicated=replicated)
     if result is RewindResult.OK:
         # If the cluster was promoted or demoted meanwhile, this member must follow another server, which may have
         # a timeline with the same number.

@@ -163,6 +163,8 @@ class Postgresql:
         self._last = replace(seen, unloadable_libraries=self._libraries.unloadable(seen))
         if self._last.in_recovery is False and not self.runtime.bootstrapping and not self.runtime.disk_silent():
             recovery.remove_stale_signal(self.settings)
+        if self._last.receiving or self._last.in_recovery is False:
+            self.runtime.wal_budget.renew()
         self._update_remarks(self._last)
         return self._last
 
@@ -411,6 +413,9 @@ class Postgresql:
     def set_waiver(self, waiver: Waiver) -> None:
         self.runtime.waiver = waiver
 
+    def limit_saving(self, commits_wait: Callable[[], bool]) -> None:
+        self.runtime.wal_budget.commits_wait = commits_wait
+
     def give_up_archive(self, waited: float) -> bool:
         return _restore_commands.give_up_archive(self.runtime, waited)
 
@@ -446,9 +451,9 @@ class Postgresql:
 
     def archive_complete_segments(self, *, only_save: bool = False) -> None:
         if not only_save:
-            archive.archive_ready_segments(self.settings, self.runtime.commands)
+            archive.archive_ready_segments(self.settings, self.runtime.commands, self.runtime.wal_budget)
         if not self.runtime.commands.cancelled:
-            save_unarchived(self.settings)
+            save_unarchived(self.settings, self.runtime.wal_budget)
 
     def archive_shutdown_checkpoint(self) -> bool:
         if self.runtime.commands.cancelled:
@@ -516,18 +521,26 @@ class Postgresql:
     def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
         return self._rewinder().same_wal(source, local, remote, stopped=not self.runtime.postmaster())
 
-    def rewind(self, source: Upstream) -> RewindResult:
+    def rewind(self, source: Upstream, *, replicated: bool = False) -> RewindResult:
         if self.runtime.commands.cancelled or not self._provisioner.claim_data_directory():
             return RewindResult.RETRY
         with self._monitor.acting(), self.runtime.remarks.attempt("rewind"):
             undo_moves(self.settings)
-            result = self._rewinder().rewind(source)
+            result = self._rewinder().rewind(source, replicated=replicated)
         if result is RewindResult.OK:
             self.runtime.remarks.put("rewind")
         return result
 
     def _rewinder(self) -> Rewinder:
-        return Rewinder(self.settings, self.runtime.commands, self.runtime.set_progress, self._complaints)
+        runtime = self.runtime
+        return Rewinder(
+            self.settings,
+            runtime.commands,
+            runtime.set_progress,
+            self._complaints,
+            runtime.wal_budget,
+            runtime.inventory,
+        )
 
     # -- slots and synchronous replication
 

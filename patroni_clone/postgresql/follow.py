@@ -137,7 +137,7 @@ class Follower:
         running = runtime.postmaster() is not None
         if upstream is not None:
             runtime.set_without_archive(False)
-            keep_before_following(runtime.settings, may_copy=not running, hung=runtime.archiver_terminated)
+            keep_before_following(runtime, may_copy=not running)
             runtime.set_archiver_terminated(False)
         if runtime.without_archive or (runtime.waiver is not Waiver.NONE and upstream is None and not running):
             wanted.pop("restore_command", None)

@@ -185,7 +185,11 @@ class Provisioner:
         needed = self._clone_size(keep, source)
         space = CloneSpace(data_dir, needed)
         keeper = Keeper(
-            self.settings, keep_data=keep_data, cancelled=lambda: commands.cancelled, inventory=self.runtime.inventory
+            self.settings,
+            keep_data=keep_data,
+            cancelled=lambda: commands.cancelled,
+            inventory=self.runtime.inventory,
+            budget=self.runtime.wal_budget,
         )
         with self._monitor.acting(), self.runtime.remarks.attempt("data directory"):
             if not keeper.clear(keep, needed, disposal):

@@ -507,6 +507,9 @@ class SimProcess:
     def set_waiver(self, waiver: Waiver) -> None:
         self.waiver = waiver
 
+    def limit_saving(self, commits_wait: Callable[[], bool]) -> None:
+        pass
+
     def give_up_archive(self, waited: float) -> bool:
         return False
 

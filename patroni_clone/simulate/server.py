@@ -324,7 +324,7 @@ class SimServer(SimProcess):
         last = (end - FIRST) // RECORD - 1
         return self.data.wal[last : last + 1] == node.server.data.wal[last : last + 1]
 
-    def rewind(self, source: Upstream) -> RewindResult:
+    def rewind(self, source: Upstream, *, replicated: bool = False) -> RewindResult:
         first = self._node.world.reached(self._node.name, source.name)
         generation = first and first.server.generation
         self._sleep(0.5, 3.0)

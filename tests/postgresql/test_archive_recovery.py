@@ -7,6 +7,7 @@ import os
 import shutil
 import struct
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,9 +18,13 @@ import pytest
 from patroni_clone.domain.model import PgState, RewindResult, Role, StartResult, StopMode
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.configuration.parameters import value_after_restart
+from patroni_clone.postgresql.directory.note_names import ARCHIVE_GAP
+from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.lifecycle import archive
-from patroni_clone.postgresql.lifecycle.archive import archive_ready_segments, keep_unarchived
+from patroni_clone.postgresql.lifecycle._saved_segments import gap_remark, save_unarchived
+from patroni_clone.postgresql.lifecycle.archive import archive_ready_segments
 from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.wal_budget import WalBudget
 from patroni_clone.system.remarks import Remarks
 from tests.support.postgres import (
     NO_SLOTS,
@@ -36,6 +41,18 @@ from tests.support.postgres import (
 
 def archiving(archive: Path) -> dict[str, str]:
     return {"archive_mode": "on", "archive_command": f"test ! -e {archive}/%f && cp %p {archive}/%f"}
+
+
+def save(settings: PgSettings) -> bool:
+    """Save the unarchived WAL, and return True if no gap is reported."""
+    save_unarchived(settings, WalBudget())
+    return not gap_remark(settings)
+
+
+def awaited(seconds: float) -> WalBudget:
+    budget = WalBudget(lambda: seconds)
+    budget.commits_wait = lambda: True
+    return budget
 
 
 @pytest.fixture
@@ -210,7 +227,7 @@ def test_a_rewind_saves_unarchived_wal_if_it_fits_and_proceeds_in_any_case(
         saved = Path(f"{one.settings.data_dir}.unarchived", segment)
         content = Path(one.settings.data_dir, "pg_wal", segment).read_bytes()
         if not fits:  # The copy alone would fit, but not together with the files that pg_rewind writes.
-            usage = shutil.disk_usage(tmp_path)._replace(free=archive.unarchived_bytes(one.settings) + (65 << 20))
+            usage = shutil.disk_usage(tmp_path)._replace(free=2 * (128 << 20) + len(content))
             monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
         assert one.server.rewind(two.upstream) is RewindResult.OK
         assert saved.exists() is fits
@@ -385,8 +402,52 @@ def test_a_former_primary_recovers_without_the_archive_and_reports_when_it_waits
 @pytest.mark.ci
 def test_no_segment_is_archived_after_the_time_limit(waiting: tuple[PgSettings, list[str]]) -> None:
     settings, names = waiting
-    archive.archive_ready_segments(settings, Commands(), 0.0)
+    archive.archive_ready_segments(settings, Commands(), awaited(0.0))
     assert len(list(Path(settings.data_dir, "pg_wal", "archive_status").glob("*.ready"))) == len(names)
+
+
+@pytest.mark.ci
+def test_a_hung_archive_leaves_time_for_the_copies_while_commits_wait(waiting: tuple[PgSettings, list[str]]) -> None:
+    settings, names = waiting
+    hangs = "archive_mode = on\narchive_command = 'touch tried; sleep 60'\n"
+    Path(settings.data_dir, "postgresql.conf").write_text(hangs)
+    budget, began = awaited(5.0), time.monotonic()
+    for _ in range(3):  # A rewind is repeated until the new primary has completed a checkpoint.
+        archive_ready_segments(settings, Commands(), budget)
+    assert Path(settings.data_dir, "tried").exists()
+    assert time.monotonic() - began < 30
+    save_unarchived(settings, budget)
+    assert sorted(os.listdir(f"{settings.data_dir}.unarchived")) == names
+
+
+@pytest.mark.ci
+def test_a_failing_command_does_not_truncate_what_the_successor_has_archived(
+    waiting: tuple[PgSettings, list[str]],
+) -> None:
+    settings, names = waiting
+    data = Path(settings.data_dir)
+    (archived := data.parent / "archive").mkdir()
+    shutil.copy(data / "pg_wal" / names[1], archived)
+    (archived / "00000003.history").write_text("of the successor")
+    (data / "postgresql.conf").write_text("archive_mode = on\narchive_command = ': > ../archive/%f; false'\n")
+    archive_ready_segments(settings, Commands())
+    assert [(archived / name).read_text() for name in names] == ["", names[1]]
+    assert archive._ready_segments(settings.wal_dir) == names[:1]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("fitting", [0, 1, 2])
+def test_the_copies_leave_twice_max_wal_size_free_and_the_rest_is_reported(
+    waiting: tuple[PgSettings, list[str]], monkeypatch: pytest.MonkeyPatch, fitting: int
+) -> None:
+    settings, names = waiting
+    with Path(settings.data_dir, "postgresql.conf").open("a") as file:
+        file.write("max_wal_size = 3GB\n")
+    free = (6 << 30) + sum(map(len, names[:fitting]))
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=free))
+    assert save(settings) is (fitting == len(names))
+    assert sorted(os.listdir(f"{settings.data_dir}.unarchived")) == names[:fitting]
+    assert Note(settings.data_dir, ARCHIVE_GAP).read() == next(iter(names[fitting:]), None)
 
 
 def test_pgbackrest_takes_a_file_at_once(waiting: tuple[PgSettings, list[str]]) -> None:
@@ -416,7 +477,7 @@ def test_what_is_saved_from_a_rewind_is_on_disk_before(
     settings, names = waiting
     synced: set[int] = set()
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
-    assert keep_unarchived(settings) == ""
+    assert save(settings)
     directory = Path(f"{settings.data_dir}.unarchived")
     assert sorted(os.listdir(directory)) == names
     assert {path.stat().st_ino for path in (directory.parent, directory, *directory.iterdir())} <= synced
@@ -508,10 +569,10 @@ def test_a_disk_that_says_nothing_is_free_may_take_what_a_rewind_would_remove(
     rewind. A disk that is really full rejects the copy itself."""
     settings, names = waiting
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=0))
-    assert keep_unarchived(settings) == ""
+    assert save(settings)
     assert sorted(os.listdir(f"{settings.data_dir}.unarchived")) == sorted(names)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1 << 20))
-    assert keep_unarchived(settings) == "", "they are there already"
+    assert save(settings), "they are there already"
 
 
 @pytest.mark.parametrize("library", ["", "basic_archive"])
@@ -524,14 +585,13 @@ def test_wal_is_saved_from_a_rewind_only_if_there_is_an_archive(
     Path(settings.data_dir, "postgresql.conf").write_text(f"archive_mode = on\narchive_library = '{library}'\n")
     if value_after_restart(settings, "archive_library") == "?":
         pytest.skip("archive_library needs PostgreSQL 15")
-    assert bool(archive.unarchived_bytes(settings)) == bool(library)
-    assert keep_unarchived(settings) == ""
+    assert save(settings)
     assert Path(f"{settings.data_dir}.unarchived").exists() == bool(library)
 
 
 @pytest.mark.parametrize("prepared", [False, True])
 def test_wal_is_saved_below_an_unwritable_parent_if_its_directory_exists(
-    waiting: tuple[PgSettings, list[str]], prepared: bool
+    waiting: tuple[PgSettings, list[str]], caplog: pytest.LogCaptureFixture, prepared: bool
 ) -> None:
     """The parent of a directory such as /data/patroni often belongs to root."""
     settings, names = waiting
@@ -540,32 +600,33 @@ def test_wal_is_saved_below_an_unwritable_parent_if_its_directory_exists(
         directory.mkdir()
     directory.parent.chmod(0o555)
     try:
-        assert ("Permission denied" in keep_unarchived(settings)) != prepared
+        save_unarchived(settings, WalBudget())
+        assert ("Permission denied" in caplog.text) != prepared
     finally:
         directory.parent.chmod(0o755)
     assert sorted(path.name for path in directory.glob("*")) == (names if prepared else [])
 
 
 def test_what_cannot_be_saved_from_a_rewind_fills_no_disk(
-    waiting: tuple[PgSettings, list[str]], monkeypatch: pytest.MonkeyPatch
+    waiting: tuple[PgSettings, list[str]], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The archive is down for days. If the saved WAL filled the disk, no rewind could start even after the archive is
     back."""
     settings, names = waiting
     directory, copy = Path(f"{settings.data_dir}.unarchived"), shutil.copy2
 
-    def fills(source: str, target: str) -> None:
+    def fills(source: Path, target: Path) -> None:
         copy(source, target)
-        if names[1] in target:
+        if names[1] in target.name:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(shutil, "copy2", fills)
-    assert "No space left on device" in keep_unarchived(settings)
+    assert not save(settings)
+    assert "No space left on device" in caplog.text
     assert not list(directory.iterdir())
     monkeypatch.setattr(shutil, "copy2", copy)
-    assert archive.unarchived_bytes(settings) == sum(map(len, names))
-    assert keep_unarchived(settings) == ""
-    assert archive.unarchived_bytes(settings) == 0
+    save_unarchived(settings, WalBudget())
+    assert sorted(os.listdir(directory)) == names
 
 
 def test_restore_without_target_action_waits_at_its_target(backup: Member, tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from patroni_clone.postgresql import housekeeping
 from patroni_clone.postgresql.lifecycle import _wal_backlog, archive
 from patroni_clone.postgresql.lifecycle._saved_segments import _CLONE_WAL_BYTES
 from patroni_clone.postgresql.lifecycle._wal_backlog import WalBacklog
+from patroni_clone.postgresql.server import wal_budget
 from patroni_clone.system.free_space import disk_space
 from tests.support.postgres import Member, eventually, member_config, primary, standby
 from tests.support.released import released_tree
@@ -242,7 +243,7 @@ def test_saved_segments_that_the_archive_refuses_do_not_hold_up_the_others(tmp_p
     with archiving_primary(tmp_path) as member:
         names = write_segments(member, 5)
         restart_read_only(member)
-        assert not archive.keep_unarchived(member.settings)
+        member.server.archive_complete_segments(only_save=True)
         (tmp_path / "archive").mkdir()
         for name in archive._ready_segments(member.settings.wal_dir)[:-2]:
             shutil.copy(Path(member.settings.wal_dir, name), tmp_path / "archive")
@@ -290,7 +291,7 @@ def test_wal_whose_copies_do_not_fit_is_given_up_and_the_gap_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, running: bool
 ) -> None:
     """Otherwise the disk stays full, and commits wait for this standby."""
-    monkeypatch.setattr(archive, "_SPARE_BYTES", 1 << 60)
+    monkeypatch.setattr(wal_budget, "_SPARE_BYTES", 1 << 60)
     monkeypatch.setattr(housekeeping, "_LISTING_SECONDS", 0.05)
     with archiving_primary(tmp_path) as member:
         [name], note = write_segments(member, 1), Path(f"{member.settings.data_dir}.archive-gap")
@@ -317,7 +318,7 @@ def test_no_gap_is_reported_for_wal_that_is_archived_before_the_standby_removes_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, earlier_gap: bool
 ) -> None:
     """A working archive lags by a few segments when the disk fills for another reason."""
-    monkeypatch.setattr(archive, "_SPARE_BYTES", 1 << 60)
+    monkeypatch.setattr(wal_budget, "_SPARE_BYTES", 1 << 60)
     with archiving_primary(tmp_path) as member:
         names, note = write_segments(member, 2), Path(f"{member.settings.data_dir}.archive-gap")
         if earlier_gap:
@@ -350,7 +351,7 @@ def test_a_former_primary_with_free_space_saves_its_wal_only_if_the_archiver_has
 def test_the_gap_stays_reported_if_the_standby_removes_the_wal_during_an_upload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archive, "_SPARE_BYTES", 1 << 60)
+    monkeypatch.setattr(wal_budget, "_SPARE_BYTES", 1 << 60)
     with archiving_primary(tmp_path) as member:
         write_segments(member, 2)
         assert member.server.stop(StopMode.IMMEDIATE)

@@ -61,7 +61,7 @@ def test_a_failed_rewind_otherwise_replaces_only_damaged_data(allowed: bool, dam
     world, node = diverged(remove_on_interrupted_rewind=allowed)
     removals, data, position = record_removals(node), node.server.data, node.server.local_position
 
-    def fail(_: object) -> RewindResult:
+    def fail(_: object, **__: object) -> RewindResult:
         left = replace(position(), damaged=damaged)
         node.server.local_position = lambda: left if node.server.data is data else position()
         return RewindResult.FAILED

@@ -498,7 +498,7 @@ def test_a_server_is_not_stopped_for_a_rewind_from_a_source_in_recovery(primary:
 
 def test_a_rewind_that_can_be_repeated_does_not_count_as_failed(primary: SimNode, faults: Any, caplog: Any) -> None:
     standby = standby_of(primary)
-    faults.setattr(standby.server, "rewind", lambda _: RewindResult.RETRY)
+    faults.setattr(standby.server, "rewind", lambda _, replicated: RewindResult.RETRY)
     assert not run_procedure(standby, steps.RewindFrom(leader_as_upstream(standby)))
     assert state_of(standby).memory.divergence.rewind is not Rewind.FAILED
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
@@ -509,6 +509,6 @@ def test_data_are_not_removed_after_a_rewind_that_has_failed_because_it_was_canc
 ) -> None:
     standby, task = standby_of(primary), CriticalTask()
     alter_result(faults, standby.server, "options", remove_on_rewind_failure=True)
-    faults.setattr(standby.server, "rewind", lambda _: task.cancel() and RewindResult.FAILED)
+    faults.setattr(standby.server, "rewind", lambda _, replicated: task.cancel() and RewindResult.FAILED)
     assert run_procedure(standby, steps.RewindFrom(leader_as_upstream(standby)), task)
     assert standby.server.data is not None

@@ -240,11 +240,11 @@ def test_a_standby_streams_if_the_cluster_is_promoted_during_its_rewind_to_the_r
     (standby,) = others(world, first)
     remote, rewind, sources = world.outside.server.data, standby.server.rewind, []
 
-    def rewind_during_the_promotion(source):
+    def rewind_during_the_promotion(source, **options):
         sources.append(source.remote)
         world.configure(standby_cluster=None)
         standby.host.sleep(20.0)
-        return rewind(source)
+        return rewind(source, **options)
 
     faults.setattr(standby.server, "rewind", rewind_during_the_promotion)
     world.cut_outside({first.name})

@@ -61,13 +61,12 @@ OTHERS = {
     "postgresql/directory/unfinished.py": "mark_complete",
     "postgresql/lifecycle/_saved_segments.py": "undo_moves",
     "postgresql/lifecycle/_wal_backlog.py": "_archive_saved _remove_archived _linked",
-    "postgresql/lifecycle/archive.py": (
-        "_mark_archived can_restore mark_copied_wal_archived keep_unarchived request_absent_file"
-    ),
+    "postgresql/lifecycle/archive.py": "_mark_archived can_restore mark_copied_wal_archived request_absent_file",
     "postgresql/lifecycle/crash_recovery.py": "_hide_done_files recall_archived",
     "postgresql/lifecycle/promote.py": "withdraw",
     "postgresql/server/postmaster.py": "remove_unusable_pid_file",
     "postgresql/server/timelines.py": "release",
+    "postgresql/server/wal_budget.py": "copy _copy_file",
     # Replication slots, and the files of etcd
     "features/setup/installing/etcd_servers.py": "_rename_data",
     "features/upgrade/postgresql/rollback_slots.py": "drop",

@@ -4,7 +4,8 @@ A promotion ends the old timeline at a switch point. A member that has WAL past 
 diverged: it has records that the new primary never had. It cannot stream until those are undone.
 
 1. `local_position` and `remote_position` collect the facts, and `rules.startup.divergence` decides.
-2. `rewind` first archives the remaining WAL files, because pg_rewind removes them.
+2. `rewind` first archives the remaining WAL files, because pg_rewind removes them. Those that stay unarchived, and
+   those with commits that the source lacks, are saved after the dry run, as far as `server.wal_budget` allows.
 3. The source must have completed its first checkpoint as a primary. Until then its pg_control shows the old timeline,
    and pg_rewind would find nothing to do. The same applies to this server; see `_behind_its_timeline`.
 4. A dry run finds most problems while the data directory is still intact. It is stopped once pg_rewind knows what it
@@ -47,19 +48,22 @@ from ..configuration.pgpass import secret_environment
 from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import mark, mark_path, marked, marked_source, unmark, was_completed
 from ..lifecycle._saved_segments import save_unarchived
-from ..lifecycle.archive import archive_ready_segments, mark_copied_wal_archived, unarchived_bytes
+from ..lifecycle.archive import archive_ready_segments, mark_copied_wal_archived
 from ..lifecycle.crash_recovery import crash_recovery
 from ..lifecycle.spare_wal import held_open
 from ..server.commands import Commands, Completed, user_options
 from ..server.connection import Connection, QueryError
 from ..server.controldata import major_version, read_control_data, run_tool
 from ..server.durable import make_durable
+from ..server.inventory import Inventory
 from ..server.orphans import marker_environment
 from ..server.progress import ProgressReader, without_counts
 from ..server.settings import Credentials, PgSettings
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from ..server.timelines import local_history, newest_segment, parse_history
+from ..server.wal_budget import WalBudget
 from . import lineage, rehearsal
+from .diverged_wal import DivergedWal
 from .flushing import prepare_flush
 from .last_records import checkpoint_end, last_record
 from .missing_wal import MissingWal, missing_segment
@@ -103,8 +107,13 @@ class Rewinder:
         commands: Commands,
         publish: Callable[[Progress | None], None] = lambda _: None,
         complaints: set[str] | None = None,
+        budget: WalBudget | None = None,
+        inventory: Inventory | None = None,
     ) -> None:
-        """`publish` receives the progress of a rewind. `complaints` has the warnings that were already logged."""
+        """`publish` receives the progress of a rewind. `complaints` has the warnings that were already logged.
+
+        `budget` limits the saving of WAL, and `inventory` receives the diverged WAL that was not saved."""
+        self._budget, self._inventory = budget or WalBudget(), inventory or Inventory(settings.name)
         self._settings = settings
         self._commands = commands
         self._publish = publish
@@ -269,17 +278,18 @@ class Rewinder:
 
     # -- the repair
 
-    def rewind(self, source: Upstream) -> RewindResult:
+    def rewind(self, source: Upstream, *, replicated: bool = False) -> RewindResult:
         """Make the stopped server's data usable for a standby of `source`. Failures are logged.
 
-        The data directory is marked while files are being copied; see `directory.rewind_marker`.
+        The data directory is marked while files are being copied; see `directory.rewind_marker`. For `replicated`,
+        see `Server.rewind`.
         """
         if problem := missing_external_dirs(self._settings.data_dir):
             logger.error("pg_rewind is postponed: %s", problem)
             return RewindResult.RETRY
         data_dir = self._settings.data_dir
         if not marked(data_dir):  # an interrupted run leaves truncated segments, and the source's status files
-            archive_ready_segments(self._settings, self._commands)
+            archive_ready_segments(self._settings, self._commands, self._budget)
         if not self._source_ready(source):
             return RewindResult.RETRY
         remote = self.remote_position(source)
@@ -298,13 +308,14 @@ class Rewinder:
             logger.error("pg_rewind cannot run, because a point-in-time recovery went back before an earlier promotion")
             return RewindResult.FAILED
         self._source_history = remote.history
+        diverged = DivergedWal(self._settings, timeline, remote, replicated=replicated)
         for _ in range(_TRIES):
-            result = self._copy(source, _origin(remote))
+            result = self._copy(source, _origin(remote), diverged)
             if result is not None:
                 return result
         return RewindResult.RETRY if self._interrupted else RewindResult.FAILED
 
-    def _copy(self, source: Upstream, origin: str) -> RewindResult | None:
+    def _copy(self, source: Upstream, origin: str, diverged: DivergedWal) -> RewindResult | None:
         """Do a dry run, then the real run with the marker set. None means to try again; see `_handle_failure`."""
         data_dir = self._settings.data_dir
         repeated = marked(data_dir)
@@ -332,7 +343,8 @@ class Rewinder:
                 return RewindResult.RETRY
             planned = rehearsal.planned_bytes(done.stderr)
         if not repeated:
-            save_unarchived(self._settings, planned if unarchived_bytes(self._settings) else 0)
+            diverged.save(self._budget, planned)
+            save_unarchived(self._settings, self._budget, planned)
         try:
             mark(data_dir, origin)
         except OSError as error:
@@ -345,13 +357,14 @@ class Rewinder:
             return RewindResult.RETRY
         with preserved_log(self._settings), held_open(self._settings):
             done = self._run(source, archives)
+        same_timeline = done.ok and _SAME_TIMELINE in done.stdout + done.stderr
+        if not repeated and (same_timeline or (not done.ok and rehearsal.changed_nothing(done))):
+            unmark(data_dir)
+        else:
+            diverged.report_discarded(self._inventory)
         if not done.ok:
-            if not repeated and rehearsal.changed_nothing(done):
-                unmark(data_dir)
             return self._handle_failure(source, done)
-        if _SAME_TIMELINE in done.stdout + done.stderr:
-            if not repeated:
-                unmark(data_dir)
+        if same_timeline:
             return self._same_timeline(source, repeated)
         logger.info("pg_rewind from %s has succeeded", source.name)
         result = self._finish()

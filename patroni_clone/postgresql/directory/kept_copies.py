@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -26,6 +27,7 @@ from ..server.inventory import Inventory
 from ..server.permissions import write_atomically
 from ..server.postmaster import runs_in
 from ..server.settings import PgSettings
+from ..server.wal_budget import Share, Unsaved, WalBudget
 from . import _replaced_version, directories, reuse, saved_wal, unfinished
 from .disk_usage import CloneSpace, is_short_of_space, needs_space_of, size_of
 from .note_names import BEFORE, FORMER
@@ -40,6 +42,8 @@ _SETTING = "postgresql.keep_data_directories"
 _DISCARD = "patronictl reinit --discard-data"
 _SHORT = "Less than 10% of its disk was free."
 _deleting = threading.Lock()  # Both the housekeeper and a long action delete kept directories.
+_saving = threading.Lock()
+"""It keeps a new directory of saved WAL, which may remain empty, from displacing an older one."""
 _freeing_space = threading.Lock()
 """It keeps the housekeeper from deleting saved WAL for the space that its data directory is about to free."""
 
@@ -101,6 +105,11 @@ def _is_from_rebuild(path: str) -> bool:
     return _read_label(path).reason == UNCOMPARED
 
 
+def _is_from_rewind(path: str) -> bool:
+    """Return True for WAL that was saved before a rewind. The remains of an interrupted rewind must not displace it."""
+    return Path(path).suffix.startswith(_WAL) and _read_label(path).expendable and not _is_from_rebuild(path)
+
+
 def _kept_at(path: str) -> float:
     """Return the time in the name, or 0 if it is invalid."""
     match = _STAMP.search(path)
@@ -150,11 +159,13 @@ class Keeper:
         keep_data: bool = False,
         cancelled: Callable[[], bool] = lambda: False,
         inventory: Inventory | None = None,
+        budget: WalBudget | None = None,
     ) -> None:
         """`keep_data` means that the replica method restores over the old files, so `clear` leaves them or a copy in
-        place. `inventory` receives the deletions."""
+        place. `inventory` receives the deletions, and `budget` limits the time for saving WAL."""
         self._data_dir, self._keep_data, self._cancelled = settings.data_dir, keep_data, cancelled
         self._inventory = inventory or Inventory(settings.name)
+        self._budget = budget or WalBudget()
         values = Section(_SETTING, settings.keep_data_directories)
         self._count: int = values["count"]
         self.days: int = values["days"]
@@ -274,24 +285,43 @@ class Keeper:
 
     def _save_wal(self, reason: str, space: CloneSpace, disposal: Disposal) -> None:
         """Save the WAL that the primary lacks, if it fits beside the clone. Errors are logged."""
-        path = self._data_dir + self._new_suffix(_WAL)
+        path = Path(self._data_dir + self._new_suffix(_WAL))
         try:
             segments = saved_wal.unshared_segments(self._data_dir, dict(disposal.shared_wal))
             if not segments:
                 return
-            if not space.leaves(sum(segment.stat().st_size for segment in segments), os.path.dirname(path)):
+            # These files take no additional space, because their originals are deleted next.
+            if not space.leaves(sum(segment.stat().st_size for segment in segments), str(path.parent)):
                 raise OSError("it does not fit beside a new base backup")
-            os.mkdir(path, 0o700)
-            # A replica method with keep_data could overwrite a linked file.
-            saved_wal.save(segments, path, link=not self._keep_data)
         except OSError as error:
             logger.warning("The WAL that the primary may lack is not saved: %s", error)
-            with contextlib.suppress(OSError):
-                directories.remove_tree(path, self._data_dir)
-        else:
-            if reason == UNCOMPARED:
-                write_label(path, reason, expendable=True)
+            return
+        # A replica method with keep_data could overwrite a linked file.
+        left, why = self.save_wal(segments, path, reason if reason == UNCOMPARED else "", math.inf, not self._keep_data)
+        if len(left) < len(segments):
             logger.warning("The WAL that the primary may lack has been saved in %s", path)
+        if left:
+            logger.warning("The WAL that the primary may lack is not saved from %s on: %s", left[0].name, why)
+
+    def saved_wal_path(self, reason: str) -> Path:
+        """Return the directory for WAL that is saved for this reason. A repeated attempt gets the same directory."""
+        earlier = (path for path in _stamped(self._data_dir, _WAL) if _read_label(path).reason == reason)
+        return Path(next(earlier, self._data_dir + self._new_suffix(_WAL)))
+
+    def save_wal(self, files: Sequence[Path], path: Path, reason: str, space: float, link: bool = False) -> Unsaved:
+        """Copy up to `space` bytes of WAL into a directory that expires, and label it with the `reason`, if any."""
+        if not self._count:
+            return Unsaved(files, f"{_SETTING}.count is 0")
+        with _saving:
+            with contextlib.suppress(OSError):  # The copy reports this error.
+                path.mkdir(0o700, exist_ok=True)
+                if reason:
+                    write_label(str(path), reason, expendable=True)
+            unsaved = self._budget.copy(files, path, Share.DIVERGED, space, link=link)
+            if not any(path.glob("[0-9A-F]*")):
+                with contextlib.suppress(OSError):
+                    directories.remove_tree(str(path), self._data_dir)
+        return unsaved
 
     def _give_up(self, keep: str, cause: str) -> bool:
         size = size_of(self._data_dir)
@@ -335,7 +365,9 @@ class Keeper:
         """Describe the kept directories and the saved WAL, in the order in which they are given up."""
         found = []
         for path in _copies_and_wal(self._data_dir):
-            if Path(path).suffix.startswith(_WAL):
+            if _is_from_rewind(path):
+                reason, expendable = _read_label(path).reason, True
+            elif Path(path).suffix.startswith(_WAL):
                 reason, expendable = "the primary may lack this WAL of a deleted data directory", True
             else:
                 label = _read_label(path)
@@ -414,7 +446,7 @@ class Keeper:
     def prune(self) -> None:
         """Remove the directories beyond the configured number or age, but only if the data directory holds a database
         cluster."""
-        if read_head(self._data_dir).system_identifier:
+        if read_head(self._data_dir).system_identifier and not _saving.locked():
             self._prune()
 
     def release_superseded(self, primary: RemotePosition) -> None:
@@ -435,7 +467,9 @@ class Keeper:
         for kind in (_COPY, _WAL):
             paths = _stamped(self._data_dir, kind)
             # A copy never displaces one that is more likely to have the only copy of some data.
-            worth = {path: (path not in expendable, not _is_from_rebuild(path)) for path in paths}
+            worth = {
+                path: (path not in expendable, not _is_from_rebuild(path), _is_from_rewind(path)) for path in paths
+            }
             for index, path in enumerate(paths):
                 newer = {other for other in paths[:index] if worth[other] >= worth[path]}
                 expires = self.expiry(_kept_at(path))

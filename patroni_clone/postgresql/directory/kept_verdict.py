@@ -53,7 +53,7 @@ class NotedVerdict:
         note, self._last = self._note(), text
         try:
             if text:
-                note.write(f"{text} {data_identity(self._location())}")
+                note.write_or_leave_empty(f"{text} {data_identity(self._location())}")
             elif note.read() is not None:
                 note.remove()
         except OSError as error:

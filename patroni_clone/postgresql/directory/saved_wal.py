@@ -1,16 +1,12 @@
-"""Saves the WAL that the primary lacks, before a diverged data directory is deleted."""
+"""Finds the WAL that the primary lacks, so that it can be saved before a data directory is rewound or deleted."""
 
 from __future__ import annotations
 
-import contextlib
-import os
 import re
-import shutil
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 
-from ...system.files import fsync, fsync_directory
 from .protection import WAL_LINKS
 
 _SEGMENT = re.compile(r"([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(\.partial)?")
@@ -34,18 +30,3 @@ def _first_address(segment: Path) -> int:
     """Return the position of the first page. In a recycled segment that is still unused, it does not match the name."""
     with segment.open("rb") as file:
         return int(_PAGE_ADDRESS.unpack(file.read(_PAGE_ADDRESS.size))[0])
-
-
-def save(segments: Iterable[Path], directory: str, *, link: bool) -> None:
-    """Copy segments durably. With `link`, hard links are tried first, which need no disk space. Raises OSError."""
-    for segment in segments:
-        saved = Path(directory, segment.name)
-        if link:
-            with contextlib.suppress(OSError):
-                os.link(segment, saved)
-        if not saved.exists():
-            shutil.copy(segment, saved)
-        with saved.open("rb") as file:
-            fsync(file.fileno())
-    fsync_directory(directory)
-    fsync_directory(os.path.dirname(directory))

@@ -20,6 +20,7 @@ from . import note_names
 logger = logging.getLogger(__name__)
 
 _NOT_HERE = (errno.EACCES, errno.EPERM, errno.EROFS)
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 class Note:
@@ -70,6 +71,16 @@ class Note:
             except OSError:
                 raise error from None
             fsync_directory(self._data_dir)
+
+    def write_or_leave_empty(self, text: str) -> None:
+        """Write a note that has its main effect even if it is damaged. An empty file fits on a full disk."""
+        try:
+            self.write(text)
+        except OSError as error:
+            if error.errno not in _NO_SPACE:
+                raise
+            os.close(os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600))
+            fsync_directory(os.path.dirname(self.path) or ".")
 
     def remove(self) -> None:
         """Remove the note durably. If it reappeared after a power failure, complete data would count as incomplete."""

@@ -124,7 +124,7 @@ def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
         return False
     note = _note(data_dir)
     try:
-        note.write(kind)
+        note.write_or_leave_empty(kind) if kind is Unfinished.COPY else note.write(kind)
         return True
     except OSError as error:
         logger.info(

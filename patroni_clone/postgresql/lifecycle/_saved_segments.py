@@ -1,6 +1,6 @@
 """The segments in `<data_dir>.unarchived`, where they are safe from a standby, which removes WAL without archiving it.
 
-They are copied there if they fit, and given up otherwise, because a full standby would block synchronous commits.
+They are copied there as far as `server.wal_budget` allows, and the others are given up.
 Release 1.8.0 has also moved segments there, and has left symbolic links to them in the WAL directory.
 """
 
@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from ..configuration.parameters import value_after_restart
 from ..directory import directories, note_names
 from ..directory.disk_usage import CloneSpace, size_of
 from ..directory.kept_copies import kept_directories
@@ -22,6 +23,7 @@ from ..server.controldata import read_head
 from ..server.cut_off import segment_name
 from ..server.inventory import Inventory
 from ..server.settings import PgSettings
+from ..server.wal_budget import Share, WalBudget, usable_space
 from . import archive
 
 logger = logging.getLogger(__name__)
@@ -68,23 +70,46 @@ def unsaved(settings: PgSettings) -> list[str]:
     return [name for name in archive._ready_segments(settings.wal_dir) if not (location(settings) / name).exists()]
 
 
-def save_unarchived(settings: PgSettings, reserve: int = 0) -> None:
-    """Copy the unarchived segments of a stopped server if that leaves `reserve` bytes free, or report the gap."""
-    if problem := archive.keep_unarchived(settings, reserve):
-        report_gap(settings, problem, unsaved(settings))
+def save_unarchived(settings: PgSettings, budget: WalBudget, planned: int = 0) -> None:
+    """Copy the unarchived segments of a stopped server, the oldest first, and report a gap for those that do not fit.
+
+    `planned` is the number of bytes that pg_rewind is about to write."""
+    segments = [Path(settings.wal_dir, name) for name in archive._ready_segments(settings.wal_dir)]
+    if not segments or not archive._has_archive(settings):
+        return
+    directory = location(settings)
+    space = usable_space(settings, directory, value_after_restart(settings, "max_wal_size"), planned)
+    left, reason = budget.copy(segments, directory, Share.UNARCHIVED, space)
+    if saved := sorted(set(segments).difference(left)):
+        logger.warning(
+            "archive_command has not archived %d WAL segments (%s ...), which a standby does not keep. They were saved "
+            "in %s. The daemon archives them as soon as archive_command works. With an archive_library, copy them "
+            "yourself",
+            *(len(saved), saved[0].name, directory),
+        )
+    if left:
+        what = f"archive_command has not archived {len(left)} WAL segments ({left[0].name} ...)"
+        report_gap(settings, f"{what}, and they cannot be saved in {directory}: {reason}", [each.name for each in left])
 
 
 def report_gap(settings: PgSettings, cause: str, remaining: list[str]) -> None:
     """The note names the first of the `remaining` files, because the daemon may still archive them in time."""
     logger.error("%s. The archive may have a gap. Fix archive_command, and then take a new base backup", cause)
-    note = Note(settings.data_dir, note_names.ARCHIVE_GAP)
-    with suppress(OSError):  # With built-in backups, the primary finds the gap in the repository.
-        if not settings.dynamic.data.get("backup") and not (remaining and note.exists()):
-            note.write(min(remaining, default=""))
+    note = gap_note(settings)
+    if settings.dynamic.data.get("backup") or (remaining and note.exists()):
+        return  # With built-in backups, the primary finds the gap in the repository.
+    try:
+        note.write_or_leave_empty(min(remaining, default=""))
+    except OSError as error:
+        logger.error("patronictl status will not report this gap, because %s cannot be written: %s", note, error)
+
+
+def gap_note(settings: PgSettings) -> Note:
+    return Note(settings.data_dir, note_names.ARCHIVE_GAP)
 
 
 def gap_remark(settings: PgSettings) -> str:
-    note = Note(settings.data_dir, note_names.ARCHIVE_GAP)
+    note = gap_note(settings)
     text = f"The archive may have a gap, because unarchived WAL was given up. Take a new backup, and then delete {note}"
     return text if note.exists() else ""
 

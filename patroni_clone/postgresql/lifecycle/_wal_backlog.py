@@ -48,14 +48,15 @@ def _disk_is_full(settings: PgSettings) -> bool:
     return False
 
 
-def keep_before_following(settings: PgSettings, *, may_copy: bool, hung: bool = False) -> None:
-    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver has `hung` during the shutdown.
+def keep_before_following(runtime: ServerRuntime, *, may_copy: bool) -> None:
+    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver has hung during the shutdown.
 
     The first restartpoint would remove it. Copies take too long for the HA loop, which must not set `may_copy`."""
+    settings, hung = runtime.settings, runtime.archiver_terminated
     unsaved = saved.unsaved(settings)
     if unsaved and (hung or _disk_is_full(settings)) and value_after_restart(settings, "archive_mode") == "on":
         if may_copy:
-            saved.save_unarchived(settings)
+            saved.save_unarchived(settings, runtime.wal_budget)
         elif archive._has_archive(settings):
             saved.report_gap(settings, "The running standby may remove its unarchived WAL", unsaved)
 
@@ -81,7 +82,10 @@ class WalBacklog:
         settings = self._runtime.settings
         full = _disk_is_full(settings)
         due = self._next_attempt.passed or (full and self._next_attempt.remaining() > _FULL_RETRY_SECONDS)
-        if due and not (self._thread and self._thread.is_alive()) and (full or os.path.isdir(saved.location(settings))):
+        if not due or (self._thread and self._thread.is_alive()):
+            return
+        # A full disk may have had no space for the directory.
+        if full or os.path.isdir(saved.location(settings)) or saved.gap_note(settings).exists():
             self._thread = try_start_thread("WAL backlog", self.attempt)
 
     def attempt(self) -> None:
@@ -162,7 +166,7 @@ class WalBacklog:
         settings, commands = self._runtime.settings, Commands()
         if not (command := archive._command(settings)):
             return False
-        if archive._would_overwrite(settings, str(path), commands):
+        if archive._would_overwrite(settings, str(path), commands, command):
             return True
         script = f"(\n{command}\n) && {{ {shlex.join(record).replace('%', '%%')} || true; }}"
         done = archive.run_command(

@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import contextlib
-import errno
 import filecmp
 import logging
-import math
 import os
 import re
-import shutil
 import struct
 import time
 from collections.abc import Callable
 from itertools import pairwise, takewhile
 
 from ...domain.model import ControlData
-from ...system.files import fsync, fsync_directory
 from ..configuration.parameters import value_after_restart
 from ..directory.note_names import ARCHIVE_GAP
 from ..directory.sidecar_notes import Note
-from ..server.commands import Commands, Completed
+from ..server.commands import Commands, Completed, Supervisor
 from ..server.controldata import major_version, read_head, wal_dir
 from ..server.cut_off import segment_name
 from ..server.permissions import script_umask
 from ..server.settings import PgSettings
+from ..server.timelines import file_name
+from ..server.wal_budget import Share, WalBudget
 
 logger = logging.getLogger(__name__)
 
@@ -32,14 +30,19 @@ _READY = re.compile(r"^([0-9A-F]{24}(?:\.partial)?|[0-9A-F]{8}\.history)\.ready$
 _ABSENT_FILE = "7FFFFFFF.history"
 _SEGMENT = re.compile(r"^[0-9A-F]{24}$")
 _QUICK_SECONDS = 5.0  # a reachable archive refuses or returns a file within this time
-_SPARE_BYTES = 64 << 20  # left free for the server and the rewind marker
 _OLDEST_SEGMENT = "000000010000000000000001"
 _PRIMARY = ("in production", "shutting down", "shut down", "in crash recovery")  # states in pg_control
 _PAGE = struct.Struct("=HHIQ")  # XLogPageHeaderData since 9.3: magic number, flags, timeline, position
 
 
 def run_command(
-    command: str, data_dir: str, segment: str, commands: Commands, timeout: float | None = None, name: str = ""
+    command: str,
+    data_dir: str,
+    segment: str,
+    commands: Commands,
+    timeout: float | None = None,
+    name: str = "",
+    supervisor: Supervisor | None = None,
 ) -> Completed:
     """Run an archive_command or restore_command for one file. `name` is its local name, if not that in the archive.
 
@@ -53,7 +56,14 @@ def run_command(
     # given one.
     at_once = {"PGBACKREST_ARCHIVE_ASYNC": "n"}
     return commands.run(
-        text, shell=True, cwd=data_dir, script=True, timeout=timeout, env=at_once, umask=script_umask(data_dir)
+        text,
+        shell=True,
+        cwd=data_dir,
+        script=True,
+        timeout=timeout,
+        env=at_once,
+        umask=script_umask(data_dir),
+        supervisor=supervisor,
     )
 
 
@@ -74,14 +84,13 @@ def _ready_segments(directory: str) -> list[str]:
     return [segment for segment in found if os.path.exists(os.path.join(directory, segment))]
 
 
-def archive_ready_segments(settings: PgSettings, commands: Commands, seconds: float = math.inf) -> None:
+def archive_ready_segments(settings: PgSettings, commands: Commands, budget: WalBudget | None = None) -> None:
     """Run archive_command for each segment that is marked as ready. A failure is logged, and the segment stays ready.
 
-    The remaining segments also stay ready after `seconds`, or after a slow failure. That means the archive is
-    unreachable, and commits may be waiting for this member."""
+    The remaining segments also stay ready when the time of the `budget` is used up, or after a slow failure, which
+    means that the archive is unreachable."""
     mark_finished(settings)
-    directory = settings.wal_dir
-    segments = _ready_segments(directory)
+    segments = _ready_segments(settings.wal_dir)
     if not segments or not _archive_mode(settings):
         return
     command = _command(settings)
@@ -90,20 +99,28 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, seconds: fl
             "%d WAL segments are waiting to be archived, but there is no archive_command to run", len(segments)
         )
         return
-    until = time.monotonic() + seconds
-    for segment in takewhile(lambda _: time.monotonic() < until, segments):
-        end = time.monotonic() + min(_QUICK_SECONDS, settings.limits.archive_command)
-        if not _archive(command, settings, segment, commands, settings.limits.archive_command):
-            path = os.path.join(directory, segment)
-            known = time.monotonic() < end and _is_archived(settings, path, commands, refused=True)
-            if not known and time.monotonic() >= end:
+    budget, timeout = budget or WalBudget(), settings.limits.archive_command
+
+    def overdue(*_: int) -> str:
+        return "" if budget.allows(Share.RUNNING_COMMAND) else "commits may be waiting for this member"
+
+    with budget.spending():
+        for segment in takewhile(lambda _: budget.allows(Share.NEW_COMMAND), segments):
+            path = os.path.join(settings.wal_dir, segment)
+            archived = _archived_by_successor(settings, path, commands, command)
+            if not archived and not budget.allows(Share.NEW_COMMAND):
                 return
-            if not known:
-                continue
-        try:
-            _mark_archived(settings, segment)
-        except OSError as error:
-            logger.error("WAL segment %s is archived, but its status file could not be renamed: %s", segment, error)
+            end = time.monotonic() + min(_QUICK_SECONDS, timeout)
+            if not archived and not _archive(command, settings, segment, commands, timeout, overdue):
+                may_check = time.monotonic() < end and budget.allows(Share.NEW_COMMAND)
+                if not (may_check and _is_archived(settings, path, commands, refused=True)):
+                    if time.monotonic() >= end:
+                        return
+                    continue
+            try:
+                _mark_archived(settings, segment)
+            except OSError as error:
+                logger.error("WAL segment %s is archived, but its status file could not be renamed: %s", segment, error)
 
 
 def _mark_archived(settings: PgSettings, name: str) -> None:
@@ -118,11 +135,20 @@ def _mark_archived(settings: PgSettings, name: str) -> None:
         note.write(min(rest)) if rest else note.remove()
 
 
-def _would_overwrite(settings: PgSettings, path: str, commands: Commands) -> bool:
-    """Return True if the archive has the file already, because a command such as `cp` could truncate that copy.
+def _would_overwrite(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
+    """Return True if the archive has the file already, because a `command` such as `cp` could truncate that copy.
 
     pgBackRest never overwrites a file, and another of its repositories may still lack it."""
-    return "pgbackrest" not in _command(settings) and _is_archived(settings, path, commands)
+    return "pgbackrest" not in command and _is_archived(settings, path, commands)
+
+
+def _archived_by_successor(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
+    """Return True if `command` would overwrite a file that a later primary may have archived.
+
+    That primary archives its history first. Without it, the file comes from a failed run on this member, which may
+    have missed a second archive."""
+    next_history = file_name(int(os.path.basename(path)[:8], 16) + 1)
+    return _would_overwrite(settings, path, commands, command) and can_restore(settings, next_history, commands)
 
 
 def _is_archived(settings: PgSettings, path: str, commands: Commands, *, refused: bool = False) -> bool:
@@ -287,65 +313,6 @@ def _was_written(path: str) -> bool:
     return segment_name(timeline, position, size) == os.path.basename(path)
 
 
-def unarchived_bytes(settings: PgSettings) -> int:
-    """Return the disk space that `keep_unarchived` would use on the data directory's file system."""
-    data_dir = settings.data_dir.rstrip("/")
-    path, directory = f"{data_dir}.unarchived", settings.wal_dir
-    try:
-        if os.stat(os.path.dirname(path) or ".").st_dev != os.stat(data_dir).st_dev or not _has_archive(settings):
-            return 0
-        return _missing_bytes(directory, path, _ready_segments(directory))
-    except OSError:
-        return 0
-
-
-def _missing_bytes(directory: str, path: str, segments: list[str]) -> int:
-    new = [segment for segment in segments if not os.path.exists(os.path.join(path, segment))]
-    return sum(os.path.getsize(os.path.join(directory, segment)) for segment in new)
-
-
-def keep_unarchived(settings: PgSettings, reserve: int = 0) -> str:
-    """Copy the unarchived segments to `<data_dir>.unarchived`, because pg_rewind and a standby remove them.
-
-    Return an error message, or ''. The copies must leave `reserve` bytes free, and are removed after an error. If they
-    filled the disk, neither a rewind nor the server could start.
-    """
-    directory = settings.wal_dir
-    segments = _ready_segments(directory)
-    if not segments or not _has_archive(settings):
-        return ""
-    location = f"{settings.data_dir.rstrip('/')}.unarchived"
-    made: list[str] = []
-    try:
-        os.makedirs(location, 0o700, exist_ok=True)
-        free, missing = shutil.disk_usage(location).free, _missing_bytes(directory, location, segments)
-        if missing and 0 < free < missing + reserve + _SPARE_BYTES:  # some writable file systems report 0
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        for segment in segments:
-            target = os.path.join(location, segment)
-            made += [f"{target}.new"] if os.path.exists(target) else [f"{target}.new", target]
-            shutil.copy2(os.path.join(directory, segment), f"{target}.new")
-            with open(f"{target}.new", "rb") as stream:
-                fsync(stream.fileno())  # this will soon be the only copy
-            os.replace(f"{target}.new", target)
-        fsync_directory(location)
-        fsync_directory(os.path.dirname(location))
-    except OSError as error:
-        for path in made:
-            with contextlib.suppress(OSError):
-                os.unlink(path)
-        return (
-            f"archive_command has not archived {len(segments)} WAL segments ({segments[0]} ...), and they cannot be "
-            f"saved in {location}: {error.strerror or error}"
-        )
-    logger.warning(
-        "archive_command has not archived %d WAL segments (%s ...), which a standby does not keep. They were saved in "
-        "%s. The daemon archives them as soon as archive_command works. With an archive_library, copy them yourself",
-        *(len(segments), segments[0], location),
-    )
-    return ""
-
-
 def archives_wal(settings: PgSettings) -> bool:
     """Return True if the server archives its WAL with an archive_command."""
     return _archive_mode(settings) and bool(_command(settings))
@@ -383,10 +350,15 @@ def _command(settings: PgSettings) -> str:
 
 
 def _archive(
-    command: str, settings: PgSettings, segment: str, commands: Commands, timeout: float | None = None
+    command: str,
+    settings: PgSettings,
+    segment: str,
+    commands: Commands,
+    timeout: float | None = None,
+    supervisor: Supervisor | None = None,
 ) -> bool:
     """Run the command for one file of the WAL directory. A failure is logged."""
-    done = run_command(command, settings.data_dir, segment, commands, timeout)
+    done = run_command(command, settings.data_dir, segment, commands, timeout, supervisor=supervisor)
     if not done.ok:
         text = f"archive_command failed for WAL segment {segment}: code {done.code}"
         logger.error("%s, %s", text, done.tail(), extra={"remark": text})

@@ -23,6 +23,7 @@ from .inventory import Inventory
 from .permissions import script_umask
 from .postmaster import ExitWatcher, Postmaster
 from .settings import PgSettings, without_timeouts
+from .wal_budget import WalBudget
 
 _CRASHES = 100  # more than any sensible limit
 
@@ -69,6 +70,7 @@ class ServerRuntime:
         self._abandoned: Postmaster | None = None
         self.remarks = Remarks()
         self.inventory = Inventory(settings.name)
+        self.wal_budget = WalBudget(lambda: self.settings.limits.saving_wal)
         self.callbacks = Callbacks(lambda: self.settings.callbacks, settings.scope, self.remarks)
         self.commands = Commands()
         self.heartbeat = Connection(self.conn_kwargs, "Patroni heartbeat")

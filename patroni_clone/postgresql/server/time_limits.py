@@ -111,5 +111,10 @@ class TimeLimits:
     promotion_script: float = 30.0
     """One `recovery_end_command`."""
 
+    # -- a member that is about to follow a new primary
+
+    saving_wal: float = 15.0
+    """All archiving and copying of its WAL while commits wait for it; see `wal_budget`."""
+
 
 DEFAULT_LIMITS = TimeLimits()

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from ...domain.model import ControlData, ServerSnapshot
 from ...domain.values import format_lsn
 from .. import protected_commits
+from .._member_key import LOCAL_COMMITTERS
 from ..memory.rewind_memory import Rewind
 from ..model import DivergenceFacts, Observation
 from ..remote_cluster.remote import configured as is_standby_cluster
@@ -71,12 +72,18 @@ def reason_to_protect(obs: Observation, control: ControlData, facts: DivergenceF
     if remote is None or not healthy or not identifier or remote.system_identifier != identifier:
         return "no healthy primary is known to have the same database"
     promised = obs.dynamic.synchronous_mode != "off" or note.protected is not None
-    if promised and not half_rewound and not _loss_is_ruled_out(obs, facts):
+    if promised and not half_rewound and not loss_is_ruled_out(obs, facts):
         return "the primary may lack acknowledged commits"
     return ""
 
 
-def _loss_is_ruled_out(obs: Observation, facts: DivergenceFacts) -> bool:
+def commits_are_synchronous(obs: Observation) -> bool:
+    """Return True if a synchronous mode is on, and the primary names no sessions whose commits do not wait."""
+    leader = obs.cluster.leader_member
+    return obs.dynamic.synchronous_mode != "off" and not (leader and leader.data.get(LOCAL_COMMITTERS))
+
+
+def loss_is_ruled_out(obs: Observation, facts: DivergenceFacts) -> bool:
     """Return True if the primary is known to have every commit in these data that a synchronous mode acknowledged."""
     local, remote, note, status = facts.local, facts.remote, obs.memory.election.note, obs.cluster.status
     if remote is None or note.broken or obs.memory.divergence.rewind is Rewind.FOREIGN:

@@ -13,6 +13,7 @@ from patroni_clone.postgresql.directory import directories, links, saved_wal
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.server import cut_off
+from patroni_clone.postgresql.server.wal_budget import Share, WalBudget
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
 from tests.support.postgres import member_config, settings_of
 
@@ -77,7 +78,7 @@ def test_saved_wal_shares_its_files_only_if_they_cannot_be_overwritten(tmp_path:
     segment = write(tmp_path / "pg_wal/00000002.history").with_name(SEGMENT)
     segment.write_bytes(struct.pack("=8xQ", 16))
     (saved := tmp_path / "saved").mkdir()
-    saved_wal.save(saved_wal.unshared_segments(str(tmp_path), {}), str(saved), link=link)
+    WalBudget().copy(saved_wal.unshared_segments(str(tmp_path), {}), saved, Share.DIVERGED, 1 << 20, link=link)
     assert (os.listdir(saved), segment.samefile(saved / SEGMENT)) == ([SEGMENT], link)
 
 

@@ -147,7 +147,7 @@ class Procedures:
             return _RewindOutcome(needs_clone=True, reason=f"{_OUTDATED}, and cannot be rewound: {support.reason}")
         if server.control_data().state not in _CLEAN:
             server.crash_recovery()
-        result = server.rewind(leader)
+        result = server.rewind(leader, replicated=True)
         if result is RewindResult.FAILED:
             return _RewindOutcome(needs_clone=True, reason=f"{_OUTDATED}, and pg_rewind has failed")
         return _RewindOutcome(try_again=result is not RewindResult.OK)

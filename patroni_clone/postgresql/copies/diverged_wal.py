@@ -1,0 +1,105 @@
+"""Saves the commits that pg_rewind is about to discard, as WAL in `<data_dir>.saved-wal-<time>`."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from ...domain.model import HistoryLine, RemotePosition
+from ...domain.values import format_lsn, parse_lsn
+from ..configuration.parameters import value_after_restart
+from ..directory.kept_copies import Keeper
+from ..directory.saved_wal import unshared_segments
+from ..server.controldata import read_control_data
+from ..server.inventory import Inventory
+from ..server.last_commit import commits_after
+from ..server.settings import PgSettings
+from ..server.timelines import file_name, local_history
+from ..server.wal_budget import Unsaved, WalBudget, usable_space
+
+logger = logging.getLogger(__name__)
+
+
+def divergence_point(timeline: int, history: tuple[HistoryLine, ...], primary: RemotePosition) -> HistoryLine | None:
+    """Return the local timeline and position at which the primary's history differs, or None if it does not."""
+    begin = 0
+    for line in history:
+        if line.timeline == primary.timeline:
+            return HistoryLine(line.timeline, line.lsn)
+        if (shared := primary.switchpoint(line.timeline) or begin) != line.lsn:
+            return HistoryLine(line.timeline, min(shared, line.lsn))
+        begin = line.lsn
+    return None if timeline == primary.timeline else HistoryLine(timeline, primary.switchpoint(timeline) or begin)
+
+
+class DivergedWal:
+    """The WAL that a stopped server on `timeline` has and `primary` lacks."""
+
+    def __init__(self, settings: PgSettings, timeline: int, primary: RemotePosition, *, replicated: bool) -> None:
+        """For `replicated`, see `Server.rewind`."""
+        self._settings, self._timeline, self._replicated = settings, timeline, replicated
+        self._point = divergence_point(timeline, local_history(settings.wal_dir, timeline), primary)
+        self._unsaved, self._unsaved_bytes = Unsaved(), 0
+
+    def save(self, budget: WalBudget, planned: int) -> None:
+        """Save this WAL if it may contain acknowledged commits. Errors are logged.
+
+        `planned` is the number of bytes that pg_rewind will write."""
+        settings, point = self._settings, self._point
+        if point is None or (self._replicated and _commits_are_synchronous(settings)) or not self._has_commits(point):
+            return
+        start = f"{format_lsn(point.lsn)} on timeline {point.timeline}"
+        try:
+            files = self._files(point)
+            sizes = {file: file.stat().st_size for file in files}
+        except OSError as error:
+            logger.error("The WAL after %s, which the primary lacks, cannot be saved: %s", start, error)
+            return
+        if not files:
+            return
+        keeper = Keeper(settings, budget=budget)
+        reason = f"this WAL may have commits after {start} that the primary lacks"
+        path = keeper.saved_wal_path(reason)
+        space = usable_space(settings, path, value_after_restart(settings, "max_wal_size"), planned)
+        self._unsaved = keeper.save_wal(files, path, reason, space)
+        self._unsaved_bytes = sum(sizes[file] for file in self._unsaved.files)
+        if len(self._unsaved.files) < len(files):
+            logger.warning(
+                "The primary lacks the WAL after %s, which may contain acknowledged commits. It has been saved in %s",
+                *(start, path),
+            )
+        if self._unsaved.files:
+            logger.warning(
+                "%d WAL files (%s ...) may contain commits that the primary lacks, but are not saved: %s",
+                *(len(self._unsaved.files), self._unsaved.files[0].name, self._unsaved.reason),
+            )
+
+    def report_discarded(self, inventory: Inventory) -> None:
+        """Record the loss of the files that were not saved. Call this once pg_rewind has changed the data directory."""
+        if files := self._unsaved.files:
+            why = f"It may have had commits that the primary lacks, but was not saved: {self._unsaved.reason}."
+            inventory.record_deletion(f"the diverged WAL from {files[0].name} on", self._unsaved_bytes, why)
+            self._unsaved = Unsaved()
+
+    def _has_commits(self, point: HistoryLine) -> bool:
+        """Return False if the WAL after this point certainly has no commit."""
+        control = read_control_data(self._settings)
+        size, page = control.segment_size, control.number("WAL block size")
+        checkpoint = control.labels.get("Latest checkpoint location")
+        if point.timeline != self._timeline or not (size and page and checkpoint):
+            return True
+        return commits_after(self._settings.wal_dir, point.timeline, point.lsn, parse_lsn(checkpoint), size, page)
+
+    def _files(self, point: HistoryLine) -> list[Path]:
+        """Return the segments after the point, and the history files that their replay needs. Raises OSError."""
+        history = local_history(self._settings.wal_dir, self._timeline)
+        later = sorted(each for each in (*(line.timeline for line in history), self._timeline) if each > point.timeline)
+        own = {f"{timeline:08X}" for timeline in (point.timeline, *later)}
+        unshared = unshared_segments(self._settings.data_dir, {point.timeline: point.lsn})
+        segments = [path for path in unshared if path.name[:8] in own]
+        histories = (Path(self._settings.wal_dir, file_name(timeline)) for timeline in later)
+        return [*filter(Path.exists, histories), *segments] if segments else []
+
+
+def _commits_are_synchronous(settings: PgSettings) -> bool:
+    return value_after_restart(settings, "synchronous_commit") in ("on", "remote_write", "remote_apply")
