@@ -34,7 +34,7 @@ from .passwords import resolved, unreadable_files
 from .redact import changes
 from .sources import ConfigError, EmptyConfigError, Local, Source, with_current_keys
 from .usable import file_warnings, prepare_local, usable_dynamic, with_previous_values, without_invalid_values
-from .validation import validate_dynamic
+from .validation import mask_findings, validate_dynamic
 from .verification import with_verification_default
 from .versions import CACHE
 
@@ -247,6 +247,7 @@ class Config:
         ]
         if new_cluster:  # A server that is being adopted has data, so its creation errors were not checked.
             wrong += [f"{self._where(each.path)}{each.text}" for each in placeholder_passwords(self.local)]
+            wrong += map(self._bootstrap_message, mask_findings(first))
             self._refuse_creation(wrong)
         self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
         self._logged.update(finding.text for finding in result.problems)

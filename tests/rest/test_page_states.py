@@ -416,6 +416,17 @@ def test_the_password_is_asked_before_the_action(driver: webdriver.Chrome) -> No
         assert shown.script("return [localStorage.length, sessionStorage.length, document.cookie]") == [0, 0, ""]
 
 
+def test_only_the_editor_shows_a_command(driver: webdriver.Chrome) -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node, authentication={"username": "admin", "password": "pw"}) as (_api, port):
+        shown = Shown(driver, node, port)
+        shown.show(view(config=ClusterConfig({"postgresql": {"pre_promote": "fence canary"}}, 7)))
+        shown.wait(lambda: "***hidden-7***" in shown.script("return document.body.textContent"), "the mask")
+        shown.press("#edit")
+        shown.enter_password("admin", "pw")
+        assert "fence canary" in shown.script("return arguments[0].value", shown.element("textarea"))
+
+
 def test_a_client_that_is_not_on_the_allowlist_is_warned_before_the_action(driver: webdriver.Chrome) -> None:
     node = LivingNode(node_status(Role.PRIMARY, lock=True))
     with running(node, allowlist=["127.0.0.2"]) as (_api, port):

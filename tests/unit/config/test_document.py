@@ -366,6 +366,13 @@ def test_a_level_that_was_logged_stays_readable(caplog: pytest.LogCaptureFixture
     assert shown == {"a": "postgres://u:***@h/d password=***"}
 
 
+def test_a_copy_with_a_mask_creates_no_cluster(tmp_path: Path) -> None:
+    document = yaml.safe_load(TEXT) | {"bootstrap": {"dcs": {"postgresql": {"pre_promote": "***hidden-7***"}}}}
+    with pytest.raises(ConfigError, match=r"postgresql.pre_promote: contains the mask"):
+        load(tmp_path, yaml.safe_dump(document)).start_dynamic(None, new_cluster=True)
+    assert load(tmp_path, yaml.safe_dump(document)).start_dynamic({"ttl": 30}) == "store"
+
+
 @pytest.mark.parametrize("adopted", [False, True])
 def test_a_placeholder_password_prevents_only_a_new_cluster(tmp_path: Path, adopted: bool) -> None:
     data = tmp_path / "data"

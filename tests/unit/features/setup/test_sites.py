@@ -11,13 +11,17 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.cli import settings
+from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.model import Role
 from patroni_clone.features.setup import bundle, certificates
 from patroni_clone.features.setup.installing import sites as member
-from patroni_clone.features.setup.plan import OtherSite, Plan, parse_member
+from patroni_clone.features.setup.plan import OtherSite, Plan, SetupError, parse_member
 from patroni_clone.features.setup.planning import sites as commands
 from patroni_clone.features.setup.planning.directory import publish, require_plan
 from patroni_clone.features.setup.sites import link
+from tests.support.api import LivingNode, node_status, running, view
+from tests.support.certificates import CertificateAuthority
 from tests.support.setup_directory import CREATE, DIRECTORY, generated, install_files, read, run
 
 WEST = Path("west")
@@ -55,6 +59,25 @@ def test_the_second_site_has_the_settings_of_the_first_but_not_its_archive() -> 
     assert dynamic["postgresql"]["parameters"] == {"max_connections": "300"}
     assert (dynamic["synchronous_mode"], dynamic["synchronous_mode_strict"]) == ("quorum", True)
     assert dynamic["standby_cluster"]["host"] == "192.0.2.11,192.0.2.12,192.0.2.13"
+
+
+def test_the_settings_of_the_first_site_are_read_with_their_secrets(tmp_path: Path) -> None:
+    ca = CertificateAuthority(tmp_path)
+    shutil.copy(ca.cafile, DIRECTORY / "ca.pem")
+    certfile, keyfile = ca.issue("db1")
+    password_file = DIRECTORY / "secrets" / "restapi"
+    login = {"username": "admin", "password": password_file.read_text().strip()}
+    config = {"postgresql": {"parameters": {"ssl_passphrase_command": "echo canary"}}}
+    node = LivingNode(node_status(Role.PRIMARY, lock=True, cluster=view(config=ClusterConfig(config, 1))))
+    with running(node, certfile=certfile, keyfile=keyfile, authentication=login) as (_api, port):
+        first = require_plan(DIRECTORY)
+        first = replace(
+            first, members=(replace(first.members[0], ip="127.0.0.1"),), ports=replace(first.ports, rest=port)
+        )
+        assert commands._read_running(first, DIRECTORY)[1].data == config
+        password_file.write_text("outdated\n")
+        with pytest.raises(SetupError, match="db1 hides a part of its configuration"):
+            commands._read_running(first, DIRECTORY)
 
 
 def test_only_postgresql_trusts_the_ca_of_the_other_site() -> None:
