@@ -33,7 +33,7 @@ from .system.arguments import Parser
 _RULES = (upgrade.UPGRADE.rules, restore.RULES)
 _TYPES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)
 _SENTENCES = ("message", "text", "why")
-_LATER_FIELDS = (("Status", "flushed"),)
+_LATER_FIELDS = (("Status", "flushed"), ("Status", "primary"))
 """What earlier releases did not publish. Every renewal in their recordings would otherwise count as a difference."""
 
 

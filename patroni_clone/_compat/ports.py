@@ -42,7 +42,7 @@ def adapt(parts: Parts) -> Parts:
     of_server = _missing(server, detach=lambda upstream, may_stop: None)
     of_server |= _missing(server, wal_ends_before=lambda timeline, position: False)
     of_server |= _missing(server, check_restart=lambda: True, limit_saving=lambda commits_wait: None)
-    of_server |= _missing(server, end_blocking_queries=lambda: 0)
+    of_server |= _missing(server, end_blocking_queries=lambda: 0, set_cluster_wal=lambda wal: None)
     of_server |= _missing(server, give_up_archive=lambda waited: False, set_waiver=lambda waiver: None)
     of_server |= _missing(server, refusal_to_clear=lambda keep, source, disposal: "")
     for name, argument in _NEW_ARGUMENTS:

@@ -110,6 +110,11 @@ class ControlData(Struct, frozen=True):
         """The size of a WAL segment in bytes, or 0 if unknown."""
         return self.number("Bytes per WAL segment")
 
+    @property
+    def timeline(self) -> int:
+        """The server's timeline, or 0 if unknown. The checkpoint's timeline is outdated just after a promotion."""
+        return max(self.number("Latest checkpoint's TimeLineID"), self.number("Min recovery ending loc's timeline"))
+
     def number(self, label: str) -> int:
         """Return the value of a numeric label, or 0 if it is missing or invalid."""
         return parse_int(self.labels.get(label, "")) or 0
@@ -402,6 +407,17 @@ class HistoryLine(Struct, frozen=True):
     time: str | None = None
 
 
+class ClusterWal(Struct, frozen=True):
+    """The newest timeline that the cluster has begun, and a position that its primary has reached on it."""
+
+    timeline: int
+    position: int
+
+    def excludes(self, timeline: int, begun: int) -> bool:
+        """Return True if a timeline that began at `begun`, which is 0 if unknown, has branched off before this WAL."""
+        return timeline > self.timeline and 0 < begun < self.position
+
+
 class LocalPosition(Struct, frozen=True):
     """Where the WAL of this server ends, for the divergence check."""
 
@@ -625,3 +641,4 @@ class ServerOptions(Struct, frozen=True):
     dcs_on_members: bool | None = None
     """Whether the servers of the DCS run on the members' machines, or None if the configuration does not say."""
     has_pre_promote: bool = False
+    has_restore_command: bool = False

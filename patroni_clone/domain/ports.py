@@ -19,6 +19,7 @@ from .cluster import Cluster, Member
 from .health import Vitals, Watch
 from .kept_data import PROTECTED, Disposal
 from .model import (
+    ClusterWal,
     Consent,
     ControlData,
     FailsafePing,
@@ -402,6 +403,9 @@ class Server(Protocol):
 
     def limit_saving(self, commits_wait: Callable[[], bool]) -> None:
         """Limit the time for archiving and copying WAL before the server follows, while `commits_wait` returns True."""
+
+    def set_cluster_wal(self, wal: ClusterWal | None) -> None:
+        """Set the WAL by which a starting standby recognizes a foreign timeline in the archive. None means unknown."""
 
     def give_up_archive(self, waited: float) -> bool:
         """Let the promotion continue without the WAL archive, if its `restore_command` has run for `waited` seconds.

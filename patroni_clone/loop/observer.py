@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ..dcs import DcsError
 from ..domain.cluster import Cluster
 from ..domain.model import DataDir, PgState, Role, ServerSnapshot
-from ..rules.failover import failsafe
+from ..rules.failover import failsafe, foreign_timeline
 from ..rules.health import assessment
 from ..rules.memory import election_memory, observed_memory, promotion_memory
 from ..rules.model import Observation
@@ -97,6 +97,7 @@ class Observer:
             cluster_at=state.view_at,
             stop_at=state.lease.stop_at if state.lease.until else 0.0,
         )
+        parts.server.set_cluster_wal(foreign_timeline.cluster_wal(state.last))
         with log_and_continue:
             state.last = replace(state.last, vitals=parts.fitness.look(assessment.watch(state.last)))
         return state.last

@@ -16,6 +16,7 @@ from ..domain.diagnosis import SUPERUSER_REFUSED, RefusedLogin
 from ..domain.kept_data import PROTECTED, Disposal
 from ..domain.model import (
     PRIMARY_ROLES,
+    ClusterWal,
     ControlData,
     HistoryLine,
     LocalPosition,
@@ -48,7 +49,7 @@ from .follow import Follower
 from .health._libraries import LibraryCheck
 from .health.wal_end import has_record_after, stored_commit_end
 from .housekeeping import Cleanup, Housekeeper
-from .lifecycle import _restore_commands, archive, stop
+from .lifecycle import _restore_commands, archive, foreign_history, stop
 from .lifecycle import crash_recovery as single_user
 from .lifecycle import promote as promotion
 from .lifecycle._promotion_attempt import PromotionAttempt, withdraw_remark
@@ -178,6 +179,8 @@ class Postgresql:
             self._follower.login.check(None)
             for topic in ("data directory", "clone", "rewind"):
                 remarks.put(topic)
+        if seen.in_recovery is False:
+            remarks.put(foreign_history.TOPIC)
         withdraw_remark(self.runtime, seen)
         too_low = "" if self.runtime.bootstrapping else ", ".join(seen.limits_too_low)
         remarks.put("limits", too_low and f"WAL replay is paused until a restart of PostgreSQL raises {too_low}")
@@ -416,6 +419,9 @@ class Postgresql:
     def limit_saving(self, commits_wait: Callable[[], bool]) -> None:
         self.runtime.wal_budget.commits_wait = commits_wait
 
+    def set_cluster_wal(self, wal: ClusterWal | None) -> None:
+        self._follower.cluster_wal = wal
+
     def give_up_archive(self, waited: float) -> bool:
         return _restore_commands.give_up_archive(self.runtime, waited)
 
@@ -602,4 +608,5 @@ def _options(settings: PgSettings) -> ServerOptions:
         removed_members=settings.removed_members,
         dcs_on_members=settings.dcs_on_members,
         has_pre_promote=bool(settings.pre_promote),
+        has_restore_command=archive.has_restore_command(settings),
     )

@@ -1,8 +1,9 @@
 """Makes the server a standby of another one, with a reload where that is enough.
 
 A standby replays the latest timeline that it finds, also in the archive. If a foreign server has archived one there,
-PostgreSQL refuses to start ("requested timeline ... is not a child of this server's history"). Then the standby starts
-with the number of its leader's timeline instead, and returns to the latest one when the leader has a new timeline.
+PostgreSQL follows it, or refuses to start ("requested timeline ... is not a child of this server's history"). Then the
+standby starts with the number of the cluster's timeline instead, and returns to the latest one when the leader has a
+new timeline.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..domain._waiver import Waiver
-from ..domain.model import PgState, RecoveryChange, Role, StartResult, StopMode, Upstream
+from ..domain.model import ClusterWal, PgState, RecoveryChange, Role, StartResult, StopMode, Upstream
 from ..domain.ports import CriticalTask
 from ..domain.values import format_lsn
 from .configuration import Configuration, recovery
@@ -23,7 +24,7 @@ from .configuration.configfiles import ConfigError
 from .configuration.conninfo import source_conn
 from .configuration.guc import SETTINGS_QUERY, SettingRow
 from .directory import primary_slots
-from .lifecycle import stop
+from .lifecycle import foreign_history, stop
 from .lifecycle._wal_backlog import keep_before_following
 from .lifecycle.replication_login import ReplicationLogin
 from .lifecycle.start import Starter
@@ -50,6 +51,7 @@ class Follower:
         self.starter = starter
         self.monitor = monitor
         self.upstream: Upstream | None = None
+        self.cluster_wal: ClusterWal | None = None
         self._timeline = 0  # the target timeline of the running standby; 0 means the latest
         self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None
         self._as_wanted: tuple[Any, ...] | None = None
@@ -180,13 +182,25 @@ class Follower:
         task: CriticalTask | None,
         callback: Action | None,
     ) -> StartResult:
-        self._timeline = 0
-        result = self.starter.start(role, wanted, timeout=timeout, task=task, callback=callback)
+        def start(timeline: int) -> StartResult:
+            target = {_TARGET: str(timeline or "latest")} if timeline or self._timeline else {}
+            result = self.starter.start(role, wanted and wanted | target, timeout=timeout, task=task, callback=callback)
+            self._timeline = 0 if result is StartResult.FAILED else timeline
+            return result
+
+        self.runtime.remarks.put(foreign_history.TOPIC)
+        restores = bool(wanted and wanted.get("restore_command"))
+        own = self._timeline_to_keep() if restores else 0
+        result = start(own)
         failed = result is StartResult.FAILED and self.runtime.state is PgState.START_FAILED
         kept = self.upstream is not None and self.upstream.kept_timeline
-        if not failed or not wanted or not (kept or wanted.get("restore_command")):
+        if own or not failed or not wanted or not (kept or restores):
             return result
+        if own := self._timeline_to_keep():
+            return start(own)
         found = self._timeline_of(self.upstream)
+        if not found:
+            foreign_history.report_refused(self.runtime, self.monitor.control_data())
         # PostgreSQL keeps the history file of the timeline that it has tried. Only a newer timeline can be to blame.
         if not 0 < found < timelines.newest_history(self.runtime.settings.wal_dir):
             return result
@@ -197,10 +211,11 @@ class Follower:
                 "Restarting on the leader's timeline %d, because the archive may hold an unrelated newer timeline",
                 found,
             )
-        wanted = {**wanted, _TARGET: str(found)}
-        result = self.starter.start(role, wanted, timeout=timeout, task=task, callback=callback)
-        self._timeline = 0 if result is StartResult.FAILED else found
-        return result
+        return start(found)
+
+    def _timeline_to_keep(self) -> int:
+        wal = self.cluster_wal
+        return 0 if wal is None else foreign_history.timeline_to_keep(self.runtime, wal, self.monitor.control_data())
 
     def _timeline_of(self, upstream: Upstream | None) -> int:
         """Return the timeline to stay on: the kept one, or else the upstream's; 0 if that does not answer."""

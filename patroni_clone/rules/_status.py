@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from ..domain.cluster import CleanStop, Followed, Status
+from ..domain.cluster import CleanStop, Followed, PublishedPrimary, Status
 from ..domain.model import Role
 from ..domain.values import slot_name
 from .model import Observation
@@ -85,7 +85,15 @@ def publishable(obs: Observation) -> Status | None:
         current_site=site,
         flushed=flushed_wal(obs),
         invalidated_slots=invalidated_slots(obs),
+        primary=_primary(obs),
     )
+
+
+def _primary(obs: Observation) -> PublishedPrimary | None:
+    """Return this member if it is the primary, an empty value in a standby cluster, or None to keep the last one."""
+    if remote.configured(obs):
+        return obs.cluster.status.primary and PublishedPrimary()
+    return None if obs.server.in_recovery else PublishedPrimary(obs.name, obs.server.timeline)
 
 
 def _optime(obs: Observation) -> int:

@@ -12,7 +12,15 @@ from msgspec.structs import replace
 
 from ..domain.cluster import primary_role, valid_system_identifier
 from ..domain.model import PgState, Role
-from .failover import _old_data, _own_failover, leader_on_request, lost_wal, outdated_dcs, quorum_barrier
+from .failover import (
+    _old_data,
+    _own_failover,
+    foreign_timeline,
+    leader_on_request,
+    lost_wal,
+    outdated_dcs,
+    quorum_barrier,
+)
 from .health import assessment, crash_failover, step_down
 from .memory import (
     bootstrap_memory,
@@ -307,6 +315,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     outdated_dcs.update_contact,
     outdated_dcs.update_note,
     lost_wal.update_note,
+    foreign_timeline.note_written_timeline,
     _forget_failsafe_position,
     _forget_promotion,
     _own_failover.update_memory,

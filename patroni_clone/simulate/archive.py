@@ -19,6 +19,18 @@ class Archive:
         self.last_writer: Data | None = None
         """The data directory of the primary on the highest timeline."""
         self._writers: dict[tuple[str, int], Data] = {}
+        self.foreign_timeline = 0
+        """The timeline that a restored copy of the cluster has archived, or 0. A promotion skips its number."""
+
+    def store_restore_test(self, source: Data, records: list[int]) -> None:
+        """Archive the timeline of a copy that was restored up to the end of `source`, and then wrote `records`."""
+        self.foreign_timeline = max(source.timeline, self.newest_timeline(source.system_identifier)) + 1
+        self._timelines[source.system_identifier, self.foreign_timeline] = replace(
+            source.copy(),
+            wal=[*source.wal, *records],
+            timeline=self.foreign_timeline,
+            ended=[*source.ended, (source.timeline, source.end)],
+        )
 
     def store(self, data: Data, *, switch: bool = False) -> None:
         """Archive a primary's complete segments. With `switch`, as at a clean shutdown, include the current one."""

@@ -546,7 +546,8 @@ class SimProcess:
             self.crash()  # there is no space for the first WAL segment of the new timeline
             return
         self.data.ended.append((self.data.timeline, self.end))
-        self.data.timeline = max(self.data.timeline, self._reserved) + 1
+        archive = self._node.world.archive
+        self.data.timeline = max(self.data.timeline, self._reserved, archive.foreign_timeline if archive else 0) + 1
         self.data.standby, self.recovering, self.upstream, self.unreplayed = False, False, None, 0
         self.data.control = "in production"
         self.data.wal.append(self._node.world.record())

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ..domain.kept_data import PROTECTED, Disposal
 from ..domain.model import (
+    ClusterWal,
     ControlData,
     DataDir,
     HistoryLine,
@@ -144,8 +145,13 @@ class SimServer(SimProcess):
         )
 
     def options(self) -> ServerOptions:
-        founders = self._node.founding_members
-        return replace(_OPTIONS, founding_members=founders) if founders else _OPTIONS
+        founders, restores = self._node.founding_members, self._node.world.archive is not None
+        if not founders and not restores:
+            return _OPTIONS
+        return replace(_OPTIONS, founding_members=founders or {}, has_restore_command=restores)
+
+    def set_cluster_wal(self, wal: ClusterWal | None) -> None:
+        """A simulated standby always follows the archive's latest timeline, as a real one does while it runs."""
 
     def control_data(self) -> ControlData:
         if self.data is None:

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.book import TOP
-from tests.support.by_hand.cluster import NEW_VERSION, ManualCluster
-from tests.support.by_hand.procedures import PROCEDURES, SYNCHRONOUS, lose_all_but_n3
+from tests.support.by_hand.cluster import NEW_VERSION, RESTORE_COMMAND, ManualCluster
+from tests.support.by_hand.procedures import ARCHIVE_RECOVERY, PROCEDURES, SYNCHRONOUS, lose_all_but_n3
 from tests.support.by_hand.run import carry_out, prepare
 from tests.support.by_hand.table import RECORDED, Procedure, worse
+from tests.support.cluster import merged
 from tests.support.programs import needed
 from tests.support.versions import BINARIES
 
@@ -41,6 +42,56 @@ def test_the_outcome_is_not_worse_than_with_patroni(name: str, programs: str, te
     outcome = carry_out(PROCEDURES[name], programs, template, expected)
     facts = worse(outcome, expected)
     assert not facts, "\n".join(f"{fact}: {outcome.get(fact)} instead of {expected.get(fact)}" for fact in facts)
+
+
+WITH_ARCHIVE = (
+    "delete_all_keys_of_a_running_cluster",
+    "restore_the_dcs_from_before_a_switchover",
+    "promote_a_lagging_standby_with_pg_ctl",
+    "switch_over_with_pg_ctl_while_paused",
+    "recover_to_a_point_while_paused",
+    "recover_to_a_point_and_keep_the_keys",
+    "promote_a_standby_cluster_and_follow_it",
+)
+
+
+@pytest.mark.parametrize("name", WITH_ARCHIVE)
+def test_an_operators_timeline_is_not_taken_for_a_foreign_one(name: str, programs: str, template: Path) -> None:
+    """With a `restore_command`, the standbys find timelines in the archive that the DCS does not know."""
+    plain = PROCEDURES[name]
+    procedure = Procedure(plain.steps, plain.source, merged(plain.settings, ARCHIVE_RECOVERY), {})
+    outcome = carry_out(procedure, programs, template, plain.expected)
+    assert (outcome["writable"], outcome["rows"]) == (plain.expected["writable"], plain.expected["rows"])
+
+
+@pytest.mark.parametrize("warned", [True, False], ids=["it is kept from it", "it is rewound"])
+def test_a_standby_returns_after_a_restore_test(warned: bool, programs: str, template: Path) -> None:
+    """Unless `warned`, the archive refuses the daemon's own request, so the server follows the copy's timeline."""
+
+    def steps(c: ManualCluster) -> None:
+        c.stop(c.n2)
+        c.back_up(c.n1, "backup")
+        c.sql(c.n1, "SELECT pg_create_restore_point('good')")
+        c.archive_wal(c.n1)
+        c.n3.data_dir.mkdir()
+        c.restore(c.n3, "backup", "good")
+        c.start_restored_server(c.n3)
+        c.write(c.n3, "test")
+        c.archive_wal(c.n3)
+        c.stop_server(c.n3)
+        c.write(c.n1, "afterwards")
+        c.n2.start()
+        c.until_logged(c.n2, "this cluster has not begun" if warned else "is beyond the leader's timeline")
+        c.until_streaming(c.n2, c.n1)
+        c.until_value(c.n2, "SELECT count(*) FROM orders WHERE name = 'afterwards'", 1)
+        c.power_off(c.n1)
+        c.until_primary(c.n2)
+
+    command = RESTORE_COMMAND if warned else f"case %p in *.history.patroni) exit 1;; esac; {RESTORE_COMMAND}"
+    procedure = Procedure(steps, "", {"postgresql": {"recovery_conf": {"restore_command": command}}}, {})
+    outcome = carry_out(procedure, programs, template, {})
+    assert "unfinished" not in outcome
+    assert (outcome["writable"], outcome["rows"]) == (["n2"], ["first", "second", "afterwards"])
 
 
 @pytest.mark.parametrize("strict", [False, True], ids=["synchronous", "strict"])

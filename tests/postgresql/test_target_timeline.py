@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult
+import pytest
+
+from patroni_clone.domain.model import ClusterWal, RecoveryChange, Role, StartResult, StopMode
+from patroni_clone.domain.values import format_lsn
 from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 
 
@@ -47,3 +50,37 @@ def test_a_pinned_standby_follows_the_next_promotion(tmp_path: Path) -> None:
         assert replica.server.follow(new.upstream, Role.REPLICA) is StartResult.UP
         new.query("CREATE TABLE t ()")
         eventually(lambda: replica.query("SELECT 1 FROM pg_class WHERE relname = 't'"))
+
+
+@pytest.mark.ci
+def test_without_a_leader_servers_start_on_the_timeline_of_the_last_primary(tmp_path: Path) -> None:
+    """The standby's last checkpoint precedes the foreign timeline, so PostgreSQL would follow it and skip the table.
+    The primary's does not, so PostgreSQL would refuse to start."""
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    fetch = {"restore_command": f"cp {archive}/%f %p"}
+    with (
+        primary(member_config(tmp_path, recovery_conf=fetch), NO_SLOTS) as old,
+        standby(member_config(tmp_path, "n2", recovery_conf=fetch), old, NO_SLOTS) as replica,
+    ):
+        old.query("SELECT pg_switch_wal()")
+        branch = format_lsn(old.server.observe().position)
+        (archive / "00000002.history").write_text(f"1\t{branch}\tno recovery target specified\n")
+        old.query("CREATE TABLE t ()")
+        wal = ClusterWal(1, old.server.observe().position)
+        eventually(lambda: replica.server.observe().replay_lsn >= wal.position)
+        assert replica.server.stop(StopMode.IMMEDIATE)
+        assert old.server.stop()
+
+        assert old.server.follow(None, Role.REPLICA) is StartResult.FAILED  # Without the DCS's record it is unsure.
+        assert "cannot follow 00000002.history" in old.server.runtime.remarks.get("foreign timeline")[0]
+
+        Path(old.settings.wal_dir, "00000002.history").unlink()
+        for member in (replica, old):
+            member.server.set_cluster_wal(wal)
+            assert member.server.follow(None, Role.REPLICA) is StartResult.UP
+            assert "supplied 00000002.history" in member.server.runtime.remarks.get("foreign timeline")[0]
+        eventually(lambda: replica.query("SELECT 1 FROM pg_class WHERE relname = 't'"))
+        assert replica.server.promote(wait_seconds=60)
+        assert replica.server.observe().timeline == 3
+        assert not replica.server.runtime.remarks.get("foreign timeline")

@@ -73,7 +73,7 @@ def unpacked(files: Path, name: str, directory: Path) -> Path:
 def steps(value: Any) -> Any:
     """The classes of a decision's steps, and of what is in them: its texts may be worded anew."""
     if isinstance(value, dict):
-        if value.get("$") == "FlushedWal":  # No release has published this part of /status.
+        if value.get("$") in ("FlushedWal", "PublishedPrimary"):  # Earlier releases lack these parts of /status.
             return None
         return [value["$"], *filter(None, map(steps, value.values()))] if "$" in value else steps(list(value.values()))
     return [found for found in map(steps, value) if found] if isinstance(value, list) else None

@@ -38,7 +38,7 @@ from .raw import (
     parse_json,
     unreadable,
 )
-from .status import CleanStop, FlushedWal, Followed, Status, parse_status
+from .status import CleanStop, FlushedWal, Followed, PublishedPrimary, Status, parse_status
 from .view import (
     STRICT_SYNC_PLACEHOLDER,
     Cluster,
@@ -77,6 +77,7 @@ __all__ = [
     "History",
     "Leader",
     "Member",
+    "PublishedPrimary",
     "RawKey",
     "Status",
     "SyncState",

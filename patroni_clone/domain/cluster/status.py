@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct, ValidationError, convert, to_builtins
+from msgspec.structs import replace
 
 from ..demotion import Demotion, encode_demotion, parse_demotion
 from ..values import parse_int
 from .raw import RawKey, encode_often, parse_json
+
+_Struct = TypeVar("_Struct", bound=Struct)
 
 
 class CleanStop(Struct, frozen=True):
@@ -64,6 +67,13 @@ class FlushedWal(Struct, frozen=True):
     """A position that every possible successor has, or 0 if it is unknown."""
 
 
+class PublishedPrimary(Struct, frozen=True):
+    """The member that has last published its position as a primary, and the timeline of that position."""
+
+    name: str = ""
+    timeline: int = 0
+
+
 class Status(Struct, frozen=True):
     """What the leader publishes about its WAL. If a field is None, its last known value remains in effect."""
 
@@ -98,11 +108,16 @@ class Status(Struct, frozen=True):
     invalidated_slots: Mapping[str, int] | None = None
     """The logical slots that a later primary must not recreate, each with the leader's timeline, or with 0 if the
     leader lacks the slot. See `keep_invalidated_slots`. It is kept. Patroni does not write it."""
+    primary: PublishedPrimary | None = None
+    """See `rules.failover.foreign_timeline`. It is kept until a value without a timeline is published. Patroni does not
+    write it."""
 
     def encode(self) -> str:
         content: dict[str, Any] = {"optime": self.optime}
         if self.flushed and self.flushed.positions:
             content["flushed"] = to_builtins(self.flushed)
+        if self.primary and self.primary.timeline:
+            content["primary"] = to_builtins(self.primary)
         if self.announced_by:
             content["announced_by"] = self.announced_by
         if self.current_site:
@@ -154,6 +169,7 @@ class Status(Struct, frozen=True):
             last.planned_stops if self.planned_stops is None else self.planned_stops,
             last.flushed if self.flushed is None else self.flushed if self.flushed.positions else None,
             last.invalidated_slots if self.invalidated_slots is None else self.invalidated_slots or None,
+            last.primary if self.primary is None else self.primary if self.primary.timeline else None,
         )
 
     def shared(self, timeline: int, position: int, begun: int) -> tuple[int, int, int]:
@@ -197,11 +213,12 @@ def parse_status(raw: RawKey) -> tuple[Status, str | None]:
     site = site if isinstance(site, str) and site else None
     lossless = parse_int(data.get("lossless_since") or 0) or 0
     planned = _parse_planned_stops(data.get("planned_stops"))
-    flushed = _parse_flushed(data.get("flushed"))
+    flushed = _parse_struct(data.get("flushed"), FlushedWal)
+    primary = _parse_struct(data.get("primary"), PublishedPrimary)
     status = Status(
         optime or 0, positions, names, known, stop, by, followed, demotion, site, lossless, planned, flushed, invalid
     )
-    return status, None
+    return replace(status, primary=primary if primary and primary.timeline > 0 else None), None
 
 
 def _parse_numbers(data: object) -> dict[str, int] | None:
@@ -210,9 +227,9 @@ def _parse_numbers(data: object) -> dict[str, int] | None:
     return {str(name): number for name, value in data.items() if (number := parse_int(value)) is not None}
 
 
-def _parse_flushed(data: object) -> FlushedWal | None:
+def _parse_struct(data: object, kind: type[_Struct]) -> _Struct | None:
     try:
-        return None if data is None else convert(data, FlushedWal)
+        return None if data is None else convert(data, kind)
     except ValidationError:
         return None
 

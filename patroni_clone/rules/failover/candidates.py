@@ -13,7 +13,7 @@ from ..model import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import Reason
-from . import _eligibility
+from . import _eligibility, foreign_timeline
 
 
 class Verdict(Struct, frozen=True):
@@ -77,7 +77,8 @@ def limitation(obs: Observation, member: Member) -> str | None:
 
 def left_behind(obs: Observation, answer: PeerAnswer) -> bool:
     """Return True if the member is on an older timeline than this member, so that its timeline has ended."""
-    mine = obs.server.known_timeline
+    branch = foreign_timeline.branch_point(obs)
+    mine = branch[0] if branch else obs.server.known_timeline
     return mine is not None and 0 < answer.timeline < mine and not remote.configured(obs)
 
 

@@ -27,7 +27,18 @@ from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import ReadHistory, Reason
-from . import _eligibility, clean_stop, failsafe, history, missing_peers, positions, precedence, votes, wording
+from . import (
+    _eligibility,
+    clean_stop,
+    failsafe,
+    foreign_timeline,
+    history,
+    missing_peers,
+    positions,
+    precedence,
+    votes,
+    wording,
+)
 from .candidates import Verdict, foreign_wal, left_behind, refuse
 from .precedence import patience
 
@@ -70,6 +81,8 @@ def _diverged(obs: Observation, race: _Race) -> Verdict | None:
     if not divergence.has_left_history(obs) or patience(obs) <= 0:
         return None
     text = f"The data of {obs.subject} have diverged from the cluster's history and need patronictl reinit"
+    if foreign_timeline.branch_point(obs):
+        text = f"The archive has led {obs.subject} to timeline {obs.server.timeline}, which this cluster has not begun"
     return refuse(Code.DIVERGED, f"{text}, so other members go first for {patience(obs):.0f} seconds")
 
 
@@ -219,7 +232,7 @@ def _compare_standby(obs: Observation, member: Member, answer: PeerAnswer) -> _C
 def _reason_to_ignore(obs: Observation, member: Member, answer: PeerAnswer) -> Reason | None:
     """Return why the additional WAL of a member that is ahead does not count, or None if it does."""
     synchronous, leader = obs.sync_active or obs.quorum_active, obs.cluster.sync.leader
-    if synchronous and leader and member.name.lower() == leader.lower():
+    if synchronous and leader and member.name.lower() == leader.lower() and not foreign_timeline.branch_point(obs):
         # Every commit that the former leader acknowledged has also reached a member of /sync.
         told = f"Ignoring the former leader being ahead of {obs.name}"
         return Reason(

@@ -13,7 +13,7 @@ from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import Reason
-from . import wording
+from . import _eligibility, foreign_timeline, history, wording
 from .candidates import left_behind
 from .precedence import patience
 
@@ -61,8 +61,13 @@ def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | No
     """Return why the member may have commits that this member lacks, or None if it has none.
 
     The timeline is compared before the position, because WAL that a former primary wrote past the end of its timeline
-    is no longer part of the cluster."""
-    mine = obs.server
+    is no longer part of the cluster. A standby on a foreign timeline counts only its WAL up to that timeline, unless
+    the member lags too far to be promoted instead."""
+    mine, branch = obs.server, foreign_timeline.branch_point(obs)
+    continues = branch is not None and answer.timeline == branch[0] and answer.position >= branch[1]
+    if continues and not _eligibility.lags_too_far(obs, obs.cluster.status.optime - answer.position):
+        text = f"{name} is on the cluster's timeline, and {obs.subject} is on the foreign timeline {mine.timeline}"
+        return Reason(Code.TIMELINE, text, name, answer.timeline, mine.timeline)
     if 0 < mine.timeline < answer.timeline and not remote.configured(obs):
         whose = wording.either(obs, "my", f"{obs.name}'s")
         text = f"Timeline {answer.timeline} of {name} is ahead of {whose} timeline {mine.timeline}"
@@ -77,8 +82,10 @@ def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | No
 def diverged(obs: Observation, member: Member) -> bool:
     """Return True if the member has diverged from the cluster's history and this member has not.
 
-    If both have diverged, their positions are compared as usual."""
-    return member.diverged and not divergence.has_left_history(obs)
+    If both have diverged, their positions are compared as usual. That is also so if the member has followed a timeline
+    that an operator has begun on this member."""
+    follows = member.timeline == obs.server.timeline > max(history.newest(obs.cluster), 1)
+    return member.diverged and not (divergence.has_left_history(obs) or (follows and not remote.configured(obs)))
 
 
 def check_lock_holder(obs: Observation) -> Reason | None:

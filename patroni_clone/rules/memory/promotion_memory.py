@@ -43,6 +43,8 @@ class PromotionMemory(Struct, frozen=True):
     """The members that have had the leader lock since that primary began to step down, or None if it has not."""
     returned_at: float | None = None
     """When this member last became the primary again, because the promotions after its step-down had failed."""
+    written_timeline: int = 0
+    """The timeline on which this daemon has last seen these data as a primary's; see `foreign_timeline`."""
 
 
 _assign = assigner(PromotionMemory)
@@ -64,6 +66,10 @@ def lock_observed(*, inherited: bool) -> UpdateMemory:
 
 def postponed(since: float) -> UpdateMemory:
     return _assign(postponed_since=since)
+
+
+def written_on(timeline: int) -> UpdateMemory:
+    return _assign(written_timeline=timeline)
 
 
 def announced(timeline: int) -> UpdateMemory:

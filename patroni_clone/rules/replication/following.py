@@ -170,10 +170,11 @@ def _point_at(obs: Observation, target: Upstream | None, steps: list[Step], foll
 
 
 def _check_ended_timeline(obs: Observation) -> Decision | None:
-    """Request a divergence check if this standby's timeline has ended and it receives nothing.
+    """Request a divergence check if this standby is not on the leader's timeline and receives nothing.
 
-    The standby may have WAL past the switchpoint, possibly from a member that has been rewound since. Every upstream
-    server then refuses it, and there is no other local sign of the problem."""
+    The standby may have WAL past the switchpoint, possibly from a member that has been rewound since, or may have found
+    a foreign timeline in the archive. Every upstream server then refuses it, and there is no other local sign of the
+    problem."""
     leader = obs.cluster.leader_member
     timeline = (obs.server.timeline if obs.owner else leader.timeline if leader else None) or 0
     if obs.memory.divergence.rewind is Rewind.FAILED and obs.server.receiving and obs.server.timeline == timeline:
@@ -184,8 +185,8 @@ def _check_ended_timeline(obs: Observation) -> Decision | None:
     if not (timeline and settled) or obs.answers.divergence is not None:  # The check has just been made.
         return None
     if not remote.configured(obs):
-        behind = 0 < obs.server.timeline < timeline and not obs.server.receiving
-        return ask(divergence.request_check(obs)) if behind else None
+        apart = obs.server.known_timeline not in (None, timeline) and not obs.server.receiving
+        return ask(divergence.request_check(obs)) if apart else None
     return _remote_timeline_ended(obs, timeline)
 
 

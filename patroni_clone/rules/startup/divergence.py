@@ -8,7 +8,7 @@ from ...domain.cluster import primary_role
 from ...domain.model import LocalPosition, RemotePosition, Upstream
 from ...domain.values import format_lsn, parse_int
 from .. import protected_commits
-from ..failover import history
+from ..failover import foreign_timeline, history
 from ..memory import election_memory, recovery_memory, rewind_memory
 from ..memory.rewind_memory import Rewind
 from ..model import CRASH_RECOVERY, DivergenceFacts, Observation, upstream_of
@@ -49,10 +49,13 @@ def request_check(obs: Observation) -> UpdateMemory:
 def has_left_history(obs: Observation) -> bool:
     """Return True if the data have diverged beyond repair, or are on a timeline that the cluster never had.
 
-    Such a timeline comes from a former remote primary or a manual promotion. Its WAL does not count in an election."""
-    if obs.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN):
+    Such a timeline comes from the archive, a former remote primary or a manual promotion. Its WAL does not count in an
+    election."""
+    if obs.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN) or foreign_timeline.branch_point(obs):
         return True
-    unknown = 0 < history.newest(obs.cluster) < obs.server.timeline and not remote.configured(obs)
+    primary = obs.cluster.status.primary  # On the first timeline, `/history` is missing.
+    newest = max(history.newest(obs.cluster), primary.timeline if primary else 0)
+    unknown = 0 < newest < obs.server.timeline and not remote.configured(obs)
     return obs.memory.divergence.rewind is Rewind.NEED and unknown
 
 

@@ -11,14 +11,11 @@ from collections.abc import Iterable
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, primary_role
 from ...domain.model import PeerAnswer, Role
 from ...domain.syncnames import standby_name, standby_names
-from ...domain.values import parse_int
 from ..failover import _old_data, history
 from ..memory.rewind_memory import Rewind
 from ..model import Observation
 
 _PRIMARY_STATES = ("shut down", "shutting down", "in production", "in crash recovery")
-_TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
-"""Until the first checkpoint after a promotion, only the second one shows the new timeline."""
 
 
 def applies(obs: Observation) -> bool:
@@ -33,8 +30,7 @@ def reason_for_standby(obs: Observation, answers: Iterable[PeerAnswer]) -> str:
 
     `answers` are those of the other members.
     """
-    cluster, labels = obs.cluster, obs.server.control.labels if obs.server.control else {}
-    timeline = max(parse_int(labels.get(label, "")) or 0 for label in _TIMELINE_LABELS)
+    cluster, timeline = obs.cluster, obs.server.control.timeline if obs.server.control else 0
     if obs.dynamic.standby_cluster is not None:
         return "this is a standby cluster"
     if cluster.leader_name not in (None, obs.name):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.cluster import History, Status
+from patroni_clone.domain.cluster import History, PublishedPrimary, Status
 from patroni_clone.domain.model import (
     ControlData,
     HistoryLine,
@@ -256,7 +256,7 @@ def test_numbers_that_exist_elsewhere_are_not_used_again() -> None:
 def test_status_of_the_leader() -> None:
     server = replace(PRIMARY, slots={"n2": SlotInfo("n2", "physical", True, restart_lsn=5)})
     found = status.publishable(observation(server))
-    assert found == Status(POSITION, {"n2": 5, "n1": POSITION}, ("n1", "n2", "n3"))
+    assert found == Status(POSITION, {"n2": 5, "n1": POSITION}, ("n1", "n2", "n3"), primary=PublishedPrimary("n1", 1))
     assert status.publishable(observation(down())) is None
 
 

@@ -1,0 +1,78 @@
+"""Finds the history file of a foreign timeline before a standby follows it, and reports that file."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from ...domain.model import ClusterWal, ControlData, HistoryLine
+from ...domain.values import format_lsn, parse_lsn
+from ..server import timelines
+from ..server.runtime import ServerRuntime
+from . import archive
+
+logger = logging.getLogger(__name__)
+
+TOPIC = "foreign timeline"
+
+
+def timeline_to_keep(runtime: ServerRuntime, wal: ClusterWal, control: ControlData) -> int:
+    """Return the cluster's timeline if the next one is foreign, or 0 if the standby may follow the latest timeline.
+
+    After a crash, the standby would even skip WAL that it has, because recovery begins at its last checkpoint."""
+    if not 0 < control.timeline <= wal.timeline:
+        return 0  # A standby that is on a later timeline already cannot start on the cluster's.
+    following = wal.timeline + 1
+    lines = _history(runtime, following, control)
+    if not lines or not wal.excludes(following, lines[-1].lsn):
+        return 0
+    if wal.timeline > 1 and not _history(runtime, wal.timeline, control):
+        return 0  # PostgreSQL would refuse that number as its target.
+    _report(
+        runtime,
+        f"The archive has supplied {timelines.file_name(following)}, but this cluster has not begun timeline "
+        f"{following}, so this standby stays on timeline {wal.timeline}. Turn archive_mode off in restored copies of "
+        "the cluster. Then run patronictl switchover, so that restores to the latest timeline are correct again",
+    )
+    return wal.timeline
+
+
+def report_refused(runtime: ServerRuntime, control: ControlData) -> None:
+    """After a failed start, name the history file of a later timeline that does not continue the server's WAL."""
+    wal_dir = runtime.settings.wal_dir
+    newest = timelines.newest_history(wal_dir)  # PostgreSQL keeps the file that it has tried.
+    labels = ("Latest checkpoint location", "Minimum recovery ending location")
+    reached = max(parse_lsn(control.labels.get(label, "0/0")) for label in labels)
+    lines = timelines.local_history(wal_dir, newest) if 0 < control.timeline < newest else ()
+    if lines and lines[-1].lsn < reached:
+        _report(
+            runtime,
+            f"PostgreSQL cannot follow {timelines.file_name(newest)}, because timeline {newest} begins at "
+            f"{format_lsn(lines[-1].lsn)}, before the end of this server's WAL. If a member was promoted to that "
+            "timeline, start that member. If a restored copy of the cluster has archived the file, remove it from the "
+            "archive and from each member's pg_wal",
+        )
+
+
+def _report(runtime: ServerRuntime, text: str) -> None:
+    runtime.remarks.put(TOPIC, text)
+    logger.warning("%s", text)
+
+
+def _history(runtime: ServerRuntime, timeline: int, control: ControlData) -> tuple[HistoryLine, ...]:
+    """Return a timeline's history from pg_wal or the archive. It is empty if neither returns the file in time.
+
+    The archive is not asked for a primary that was shut down, because commits may wait for its start. PostgreSQL
+    refuses to start it on an earlier branch, and leaves the file in pg_wal."""
+    settings = runtime.settings
+    lines = timelines.local_history(settings.wal_dir, timeline)
+    if lines or control.state == "shut down":
+        return lines
+
+    def read(path: str) -> bool:
+        nonlocal lines
+        lines = timelines.parse_history(Path(path).read_text(encoding="utf-8", errors="replace"), path)
+        return True
+
+    archive.can_restore(settings, timelines.file_name(timeline), runtime.commands, read)
+    return lines

@@ -1,0 +1,66 @@
+"""Decide whether a timeline is foreign, which means that this cluster has not begun it.
+
+A restored copy of the cluster archives a timeline of its own if its `archive_mode` is on. A standby that follows that
+timeline seems to be ahead of all other members, although it lacks every commit since the copy branched off.
+
+A timeline is foreign only if the last primary has published WAL past its beginning, and no member can have been
+promoted since. Otherwise it counts, because it may have acknowledged commits. The election, the start of a standby and
+the reports all rely on this module.
+"""
+
+from __future__ import annotations
+
+from ...domain.model import ClusterWal
+from ..memory import promotion_memory
+from ..model import Observation
+from ..remote_cluster import remote
+from ..steps import Step
+from . import history
+
+
+def cluster_wal(obs: Observation) -> ClusterWal | None:
+    """Return the WAL of the last primary, or None if the cluster may have begun a later timeline.
+
+    Patroni announces no promotion. It removes `Status.primary` with its first write to the key, and until then the
+    leader lock or `/sync` reveals it."""
+    cluster, memory = obs.cluster, obs.memory.election
+    primary, restore = cluster.status.primary, cluster.restore
+    if primary is None or obs.dcs_error is not None or obs.dcs_outdated or remote.configured(obs):
+        return None
+    if obs.server.system_identifier != cluster.initialize:
+        return None  # A major upgrade numbers the timelines anew.
+    if max(history.newest(cluster), restore.timeline if restore else 0) > primary.timeline:
+        return None
+    leaders = (cluster.leader_name, memory.last_led_view and memory.last_led_view.leader_name, cluster.sync.leader)
+    if any(name and name.lower() != primary.name.lower() for name in leaders):
+        return None
+    return ClusterWal(primary.timeline, cluster.status.optime)
+
+
+def branch_point(obs: Observation) -> tuple[int, int] | None:
+    """Return the timeline and position at which this standby has followed a foreign timeline, or None if it has not.
+
+    Only the archive can supply such a timeline. One that this server has begun is the result of an operator's promotion
+    or restore, and counts unless a comparison with a running primary shows a divergence."""
+    server = obs.server
+    if not (server.in_recovery and obs.options.has_restore_command):
+        return None
+    if server.timeline == obs.memory.promotion.written_timeline:
+        return None
+    wal = cluster_wal(obs)
+    if wal is None or not wal.excludes(server.timeline, server.timeline_begun):
+        return None
+    return wal.timeline, server.timeline_begun
+
+
+def note_written_timeline(obs: Observation) -> tuple[Step, ...]:
+    """Remember the timeline on which these data were last a primary. A start as a standby removes all traces of it."""
+    server = obs.server
+    if server.in_recovery is False:
+        timeline = server.timeline
+    elif server.control is not None and not server.control.of_standby:
+        timeline = server.control.timeline
+    else:
+        return ()
+    known = timeline in (0, obs.memory.promotion.written_timeline)
+    return () if known else (promotion_memory.written_on(timeline),)

@@ -1,0 +1,56 @@
+"""A restored copy of the cluster has archived the history file of its own timeline."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from patroni_clone.demo.members import Member
+from patroni_clone.domain.values import parse_lsn
+from tests.support.cluster import TestCluster, running_cluster
+from tests.support.patronictl import run_process
+
+ROWS = "SELECT count(*) FROM orders"
+
+
+def restore_from_archive(cluster: TestCluster) -> Path:
+    """Give all members a `restore_command`, and return its directory."""
+    archive = cluster.where / "archive"
+    archive.mkdir()
+    change = {"postgresql": {"recovery_conf": {"restore_command": f"cp {archive}/%f %p"}}}
+    assert cluster.rest(cluster.leader(), "PATCH", "/config", change)[0] == 200
+    for standby in cluster.replicas():
+        cluster.until_value(standby, "SELECT current_setting('restore_command') <> ''", True)
+    return archive
+
+
+def branch_off(cluster: TestCluster, leader: Member, archive: Path) -> None:
+    """Archive a timeline 2 that begins now, and then commit rows on timeline 1."""
+    cluster.sql(leader, "SELECT pg_switch_wal()")
+    branch = cluster.value(leader, "SELECT pg_current_wal_lsn()::text")
+    (archive / "00000002.history").write_text(f"1\t{branch}\tno recovery target specified\n")
+    cluster.sql(leader, "CREATE TABLE orders AS SELECT generate_series(1, 500)")
+    cluster.wait(lambda: json.loads(cluster.stored("status").value)["optime"] > parse_lsn(branch), 60, "/status")
+
+
+@pytest.mark.ci
+def test_a_standby_that_starts_without_a_leader_keeps_its_rows_and_names_the_file() -> None:
+    with running_cluster(etcd=True, count=2) as cluster:
+        leader = cluster.bootstrap()
+        [standby] = cluster.replicas()
+        branch_off(cluster, leader, restore_from_archive(cluster))
+        cluster.until_value(standby, ROWS, 500)
+        standby.kill()
+        leader.kill()
+        cluster.expire_lock()
+        standby.start()
+        cluster.until_value(standby, ROWS, 500, seconds=60)
+
+        def report() -> str:
+            return run_process("-c", str(standby.config_file), "status").stdout
+
+        cluster.wait(lambda: "00000002.history" in report(), 30, "the name of the file in the report")
+        leader.start()
+        assert cluster.value(cluster.settle(), ROWS) == 500
