@@ -32,13 +32,75 @@ metadata:
   labels:
     app.kubernetes.io/instance: batman
     app.kubernetes.io/name: patroni-clone
+  annotations:
+    patroni-clone/tls: require
 data:
+  # The pods read this file.
+  patroni-tls.yml: |
+    bootstrap:
+      dcs:
+        failsafe_mode: true
+        postgresql:
+          use_pg_rewind: true
+        synchronous_mode: quorum
+      initdb:
+      - encoding: UTF8
+      - data-checksums
+    ctl:
+      certfile: /etc/patroni-tls/tls.crt
+      insecure: true
+      keyfile: /etc/patroni-tls/tls.key
+    kubernetes:
+      follower_label_value: replica
+      labels:
+        application: patroni
+      leader_label_value: primary
+      ports:
+      - name: postgresql
+        port: 5432
+      role_label: role
+      scope_label: cluster-name
+      standby_leader_label_value: primary
+      use_endpoints: false
+    postgresql:
+      authentication:
+        replication:
+          password_file: /etc/patroni-passwords/replication
+          sslmode: verify-ca
+          sslrootcert: /etc/patroni-tls/ca.crt
+          username: replicator
+        superuser:
+          password_file: /etc/patroni-passwords/superuser
+          sslmode: require
+          username: postgres
+      data_dir: /var/lib/postgresql/data
+      listen: 0.0.0.0:5432
+      parameters:
+        ssl: "on"
+        ssl_cert_file: /etc/patroni-tls/tls.crt
+        ssl_key_file: /etc/patroni-tls/tls.key
+      pg_hba:
+      - local all postgres peer
+      - hostssl replication replicator all scram-sha-256
+      - hostssl all all all scram-sha-256
+      pgpass: /tmp/pgpass
+    restapi:
+      authentication:
+        password_file: /etc/patroni-passwords/restapi
+        username: patroni
+      cafile: /etc/patroni-tls/ca.crt
+      certfile: /etc/patroni-tls/tls.crt
+      keyfile: /etc/patroni-tls/tls.key
+      listen: 0.0.0.0:8008
+    scope: batman
+  # Only pods from before TLS was turned on read this file. They lack the certificate, so they could not use the other.
   patroni.yml: |
     bootstrap:
       dcs:
         failsafe_mode: true
         postgresql:
           use_pg_rewind: true
+        synchronous_mode: quorum
       initdb:
       - encoding: UTF8
       - data-checksums
@@ -215,7 +277,7 @@ spec:
         application: patroni
         cluster-name: "batman"
       annotations:
-        checksum/config: f25e4d877521febafd1d775935211f33f3004e3b16e6a5c0827b35458f6d642c
+        checksum/config: 42bb6b8e35fcd184d71f723d20f922576d3b60c67e2ac0f51b3fa5be7e3d7f2e
         kubectl.kubernetes.io/default-container: postgres
     spec:
       serviceAccountName: "batman"
@@ -272,17 +334,17 @@ spec:
             - name: PATRONICTL_CONFIG_FILE
               value: /etc/patroni/patroni.yml
           startupProbe:
-            httpGet: {path: /liveness, port: restapi, scheme: HTTP}
+            httpGet: {path: /liveness, port: restapi, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 150
           livenessProbe:
-            httpGet: {path: /liveness, port: restapi, scheme: HTTP}
+            httpGet: {path: /liveness, port: restapi, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readiness, port: restapi, scheme: HTTP}
+            httpGet: {path: /readiness, port: restapi, scheme: HTTPS}
             periodSeconds: 3
             timeoutSeconds: 5
             failureThreshold: 5
@@ -298,11 +360,15 @@ spec:
             - {name: data, mountPath: /var/lib/postgresql}
             - {name: config, mountPath: /etc/patroni, readOnly: true}
             - {name: passwords, mountPath: /etc/patroni-passwords, readOnly: true}
+            - {name: patroni-tls, mountPath: /etc/patroni-tls, readOnly: true}
             - {name: tmp, mountPath: /tmp}
             - {name: shm, mountPath: /dev/shm}
       volumes:
         - name: config
-          configMap: {name: batman-patroni}
+          configMap:
+            name: batman-patroni
+            items:
+              - {key: patroni-tls.yml, path: patroni.yml}
         - name: passwords
           secret:
             secretName: "batman-passwords"
@@ -312,6 +378,14 @@ spec:
               - {key: superuser, path: superuser}
               - {key: replication, path: replication}
               - {key: restapi, path: restapi}
+        - name: patroni-tls
+          secret:
+            secretName: "batman-tls"
+            defaultMode: 288  # 0440
+            items:
+              - {key: ca.crt, path: ca.crt}
+              - {key: tls.crt, path: tls.crt}
+              - {key: tls.key, path: tls.key}
         - name: tmp
           emptyDir: {}
         - name: shm

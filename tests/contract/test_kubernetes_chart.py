@@ -130,7 +130,7 @@ def test_the_chart_is_a_dependency(run: Run, tmp_path: Path, setting: str, name:
 def test_a_configuration_with_a_password_is_stored_in_a_secret(run: Run, config: dict[str, Any]) -> None:
     objects = {each["kind"]: each for each in render(run, {"config": config})}
     secret = objects.pop("Secret")
-    assert b"hunter2" in base64.b64decode(secret["data"]["patroni.yml"])
+    assert [b"hunter2" in base64.b64decode(file) for file in secret["data"].values()] == [True, True]
     assert "hunter2" not in json.dumps(objects)
     volume = objects["StatefulSet"]["spec"]["template"]["spec"]["volumes"][0]
     assert (volume["name"], volume["secret"]["secretName"]) == ("config", secret["metadata"]["name"])
@@ -197,6 +197,10 @@ def test_patronictl_outside_a_pod(run: Run, namespace: str, tmp_path: Path) -> N
     config = yaml.safe_load(manual.partition("<!-- run: outside -->\n```yaml")[2].partition("```")[0])
     (tmp_path / "password").write_text("secret")
     config["ctl"]["authentication"]["password_file"] = str(tmp_path / "password")
+    ca = CertificateAuthority(tmp_path)
+    config["ctl"].update(
+        zip(("cacert", "certfile", "keyfile"), map(str, (ca.cafile, *ca.issue("batman"))), strict=True)
+    )
     for wrong in False, True:
         config["kubernetes"].update(namespace=namespace, use_endpoints=wrong)
         file.write_text(json.dumps(config))

@@ -24,6 +24,7 @@ from tests.support.programs import needed
 
 CHART, MANIFESTS = TOP / "extras/kubernetes/chart", TOP / "extras/kubernetes/manifests.yaml"
 RELEASED_CHART = TOP / "tests/released/chart-1.1.0"
+CHART_WITHOUT_TLS = TOP / "tests/released/chart-1.8.1"
 RELEASED_OPTIONS = {
     "image": {"repository": "example/postgres", "tag": 17, "pullSecrets": ["pull"]},
     "members": 5,
@@ -72,6 +73,12 @@ def render(run: Run, values: dict[str, Any]) -> list[Any]:
     return list(yaml.safe_load_all(done.stdout))
 
 
+def pod_config(statefulset: Any, configmap: Any) -> Any:
+    """Return the configuration file that the pods of this StatefulSet's specification read."""
+    items = statefulset["template"]["spec"]["volumes"][0]["configMap"].get("items", [{"key": "patroni.yml"}])
+    return yaml.safe_load(configmap["data"][items[0]["key"]])
+
+
 def install(run: Run, namespace: str, chart: Path, *options: str, values: object = None) -> Any:
     """Install or upgrade the release, and return the specification of its StatefulSet."""
     target = "--kubeconfig", shared_server().kubeconfig, "--namespace", namespace
@@ -84,13 +91,14 @@ def install(run: Run, namespace: str, chart: Path, *options: str, values: object
 def check_installation(namespace: str) -> None:
     """Check that a pod is admitted, and that its configuration agrees with its labels, its rights and the Services."""
     server, url = shared_server(), f"/api/v1/namespaces/{namespace}"
-    template = server.call("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/batman")["spec"]["template"]
+    statefulset = server.call("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/batman")["spec"]
+    template = statefulset["template"]
     template["metadata"]["name"] = "batman-0"
     for name in "data", "wal":
         template["spec"]["volumes"].append({"name": name, "persistentVolumeClaim": {"claimName": f"{name}-batman-0"}})
     pod = server.call("POST", f"{url}/pods", template)
 
-    config = yaml.safe_load(server.call("GET", f"{url}/configmaps/batman-patroni")["data"]["patroni.yml"])
+    config = pod_config(statefulset, server.call("GET", f"{url}/configmaps/batman-patroni"))
     assert list(unused_keys(config)) == []
     settings = KubernetesSettings.parse(config["kubernetes"])
     layout = Layout.of(config["scope"], settings)

@@ -22,6 +22,17 @@ updateStrategy: RollingUpdate
 # An existing Secret with the keys superuser, replication and restapi. The default is <cluster>-passwords.
 passwordSecret: ""
 
+tls:
+  # require: both ports use TLS, and the host rules of config.postgresql.pg_hba admit other machines only with TLS.
+  # prefer: only PostgreSQL offers TLS, and clients may decline it. This is the step between the other two modes.
+  # disable: the chart sets up no TLS.
+  # By default, a new cluster has require, and an installed one keeps its mode. helm template cannot see an installed
+  # cluster, so set the mode if you use it. If config sets restapi.certfile or the parameter ssl, that port is left alone.
+  mode: ""
+  # An existing Secret with the keys ca.crt, tls.crt and tls.key. The default is <cluster>-tls, which helm install creates
+  # if it is missing. helm template never does.
+  secret: ""
+
 # Store the cluster in Endpoints, which Kubernetes has deprecated, instead of ConfigMaps. Never change this later.
 useEndpoints: false
 
@@ -81,12 +92,12 @@ podSecurityContext:
 
 terminationGracePeriodSeconds: 300
 
-# Further variables, volumes and mounts of the container, for example for certificates.
+# Further variables, volumes and mounts of the container.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Further containers. They can mount the volumes data, wal, config, passwords, and tmp, which has the server's socket.
+# Further containers. They can mount the volumes data, wal, config, passwords, patroni-tls, and tmp with the server's socket.
 initContainers: []
 sidecars: []
 
@@ -97,6 +108,7 @@ config:
     # This is used only when the cluster is created. Afterwards, use patronictl edit-config.
     dcs:
       failsafe_mode: true
+      synchronous_mode: quorum  # Commits wait for a standby, as long as one is available.
       postgresql:
         use_pg_rewind: true
     initdb:
@@ -112,7 +124,7 @@ config:
 podMonitor:
   enabled: false
   labels: {}
-  tlsConfig: {}  # The CA, the server name and a client certificate, if the REST API uses TLS.
+  tlsConfig: {}  # By default, Prometheus verifies the CA of tls.secret, and the cluster's name as the server name.
 
 # A NetworkPolicy that admits only the members and these lists of peers (podSelector, namespaceSelector, ipBlock).
 networkPolicy:

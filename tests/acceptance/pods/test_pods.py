@@ -153,6 +153,26 @@ def test_the_chart_creates_a_cluster(node: Node) -> None:
     node.sql(node.primary(), "CREATE TABLE t AS SELECT 1 AS n")
 
 
+def assert_tls_is_required(node: Node, scope: str, standbys: int = 2) -> None:
+    primary = node.primary(scope, standbys)
+    encrypted = "SELECT bool_and(ssl) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid)"
+    assert node.sql(primary, encrypted) == "t"
+    inside = f"kubectl exec {primary} -- bash -c"
+    login = "PGPASSWORD=$(cat /etc/patroni-passwords/superuser) PGHOSTADDR=$PATRONI_KUBERNETES_POD_IP"
+    psql = f"psql -h {scope} -U postgres -Atc SELECT"
+    node.run(f"{inside} '{login} PGSSLMODE=verify-full PGSSLROOTCERT=/etc/patroni-tls/ca.crt {psql}'")
+    assert "no encryption" in node.attempt(f"{inside} '{login} PGSSLMODE=disable {psql}'").stderr
+    members = [pod["metadata"]["annotations"]["status"] for pod in node.get(f"pods -l cluster-name={scope}")]
+    assert all(json.loads(member)["api_url"].startswith("https://") for member in members)
+
+
+def test_the_chart_creates_a_synchronous_cluster_that_requires_tls(node: Node) -> None:
+    assert_tls_is_required(node, "batman")
+    quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+    primary = node.primary()
+    wait_until(lambda: node.sql(primary, quorum) == "2", 120, "two quorum standbys")
+
+
 def test_a_client_logs_in_with_the_exact_content_of_the_secret(node: Node) -> None:
     login = "read -rd '' PGPASSWORD; export PGPASSWORD; psql -h localhost -U postgres -Atc 'SELECT 1'"
     password = "kubectl get secret batman-passwords -o jsonpath={.data.superuser} | base64 -d"
@@ -243,6 +263,34 @@ def test_endpoints_and_the_default_uid_after_an_upgrade_from_the_released_chart(
     node.run(f"kubectl exec {before} -- patronictl switchover --force")
     assert node.primary("robin", standbys=1) != before
     node.run("helm uninstall robin")
+
+
+def test_an_upgrade_keeps_the_modes_until_quorum_and_tls_are_turned_on(node: Node) -> None:
+    node.add_volumes("joker-0", "joker-1", "joker-2")
+    values = f"{IMAGE} --set passwordSecret=batman-passwords"
+    node.run(f"helm install joker tests/released/chart-1.8.1 {values}")
+    node.sql(node.primary("joker"), "CREATE TABLE t AS SELECT 1 AS n")
+    node.run(f"helm upgrade joker {CHART} {values}; kubectl rollout status statefulset joker")
+    assert node.sql(node.primary("joker"), "SHOW ssl") == "off"
+    assert "synchronous_mode" not in node.run("kubectl exec joker-0 -- patronictl show-config")
+    node.run("kubectl exec joker-0 -- patronictl edit-config --force -s synchronous_mode=quorum")
+    node.run(manual("tls").replace("batman", "joker"))
+    assert_tls_is_required(node, "joker")
+    assert node.sql(node.primary("joker"), "SELECT n FROM t") == "1"
+    node.run("helm uninstall joker")
+
+
+def test_rendered_manifests_use_the_certificate_of_the_manual(node: Node) -> None:
+    node.add_volumes("bane-0", "bane-1")
+    render = f"helm template bane {CHART} {IMAGE} --set members=2,passwordSecret=batman-passwords"
+    node.run(f"{render} | kubectl apply -f -")
+    node.run("cd; " + manual("certificate").replace("batman", "bane"))
+    assert_tls_is_required(node, "bane", standbys=1)
+    assert "secret/" not in node.run(f"{render} | kubectl apply -f -")
+    before = node.primary("bane", standbys=1)
+    node.run(f"kubectl exec {before} -- patronictl switchover --force")
+    assert node.primary("bane", standbys=1) != before
+    node.run(f"{render} | kubectl delete -f -")
 
 
 def test_client_certificates_a_wal_volume_and_further_containers(node: Node) -> None:

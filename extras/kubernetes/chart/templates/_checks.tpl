@@ -15,6 +15,7 @@
 {{- include "patroni.refuseOtherName" . }}
 {{- include "patroni.refuseOtherKind" . }}
 {{- include "patroni.refuseOtherVolumes" . }}
+{{- include "patroni.refuseSuddenTls" . }}
 {{- if and (not .Values.members) (eq ((.Values.persistentVolumeClaimRetentionPolicy).whenScaled | toString) "Delete") }}
 {{- fail "members=0 would delete all volumes. Set persistentVolumeClaimRetentionPolicy.whenScaled=Retain in an earlier upgrade" }}
 {{- end }}
@@ -92,6 +93,13 @@ of a parent chart apart. The chart of release 1.1.0 did not set it, and allowed 
 {{- if not (hasKey (dig "metadata" "annotations" dict $own) "initialize") }}
 {{- fail (printf "useEndpoints cannot be changed, because the cluster %s is stored in %s/%s. Set useEndpoints=%t, or remove that cluster first" $cluster $other.kind $name (not .Values.useEndpoints)) }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Fails if the new pods would require TLS from pods that do not offer it. */}}
+{{- define "patroni.refuseSuddenTls" -}}
+{{- if and (eq (include "patroni.installedTlsMode" .) "disable") (eq (include "patroni.tlsMode" .) "require") (include "patroni.mountsTls" .) }}
+{{- fail "The running pods do not use TLS, so new pods that require it could not reach them. Set tls.mode=prefer, wait until all pods are replaced, and then set tls.mode=require" }}
 {{- end }}
 {{- end }}
 

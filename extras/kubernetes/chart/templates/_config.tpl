@@ -24,7 +24,7 @@ postgresql:
     replication: {username: replicator, password_file: /etc/patroni-passwords/replication}
 {{- end }}
 
-{{/* The members' configuration file. */}}
+{{/* The members' configuration file without the chart's TLS. */}}
 {{- define "patroni.config" -}}
 {{- $config := mergeOverwrite (deepCopy .Values.config) (include "patroni.fixedConfig" . | fromYaml) }}
 {{- if (.Values.walStorage).enabled }}
@@ -63,5 +63,5 @@ postgresql:
 {{- end }}
 
 {{- define "patroni.scheme" -}}
-{{- if include "patroni.restapi" (dict "root" . "key" "certfile") }}HTTPS{{ else }}HTTP{{ end }}
+{{- if or (include "patroni.restapi" (dict "root" . "key" "certfile")) (eq (include "patroni.restapiTlsMode" .) "require") }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}

@@ -29,8 +29,9 @@ required. It gets the names of the files as an argument, because the mounted con
 {{- $verify := include "patroni.restapi" (dict "root" .root "key" "verify_client") | lower }}
 {{- if and (eq $scheme "HTTPS") (has $verify (list "required" "unknown")) }}
 {{- $settings := dict }}
+{{- $config := include "patroni.configWithTls" .root | fromYaml }}
 {{- range $section := list "ctl" "restapi" }}
-{{- range $key, $value := pick (get $.root.Values.config $section | default dict) "certfile" "keyfile" "keyfile_password_file" }}
+{{- range $key, $value := pick (get $config $section | default dict) "certfile" "keyfile" "keyfile_password_file" }}
 {{- $_ := set $settings (printf "PATRONI_%s_%s" $section $key | upper) $value }}
 {{- end }}
 {{- end -}}

@@ -10,7 +10,11 @@ spec:
     - port: restapi
       path: /metrics
       scheme: {{ include "patroni.scheme" . | lower }}
-      {{- with .Values.podMonitor.tlsConfig }}
+      {{- $tls := .Values.podMonitor.tlsConfig }}
+      {{- if and (not $tls) (eq (include "patroni.restapiTlsMode" .) "require") }}
+      {{- $tls = dict "ca" (dict "secret" (dict "name" (include "patroni.tlsSecret" .) "key" "ca.crt")) "serverName" (include "patroni.name" .) }}
+      {{- end }}
+      {{- with $tls }}
       tlsConfig: {{- toYaml . | nindent 8 }}
       {{- end }}
 {{- end }}

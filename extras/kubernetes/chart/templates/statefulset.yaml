@@ -1,5 +1,6 @@
 {{- include "patroni.checkValues" . -}}
 {{- $name := include "patroni.name" . -}}
+{{- $tls := include "patroni.mountsTls" . -}}
 {{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
 {{- if kindIs "float64" $tag }}{{ $tag = int64 $tag }}{{ end -}}{{/* Helm would print 20261226 as 2.0261226e+07. */ -}}
 apiVersion: apps/v1
@@ -26,7 +27,7 @@ spec:
     matchLabels: {{- include "patroni.selector" . | nindent 6 }}
   template:
     metadata:
-      {{- $own := dict "checksum/config" (include "patroni.config" . | sha256sum) "kubectl.kubernetes.io/default-container" "postgres" }}
+      {{- $own := dict "checksum/config" (include "patroni.configWithTls" . | sha256sum) "kubectl.kubernetes.io/default-container" "postgres" }}
       labels:
         {{- merge (include "patroni.labels" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
         {{- include "patroni.selector" . | nindent 8 }}
@@ -118,6 +119,9 @@ spec:
             {{- end }}
             - {name: config, mountPath: /etc/patroni, readOnly: true}
             - {name: passwords, mountPath: /etc/patroni-passwords, readOnly: true}
+            {{- if $tls }}
+            - {name: patroni-tls, mountPath: /etc/patroni-tls, readOnly: true}
+            {{- end }}
             - {name: tmp, mountPath: /tmp}
             - {name: shm, mountPath: /dev/shm}
             {{- with .Values.extraVolumeMounts }}
@@ -133,8 +137,13 @@ spec:
             secretName: {{ $name }}-patroni
             defaultMode: 288  # 0440
           {{- else }}
-          configMap: {name: {{ $name }}-patroni}
+          configMap:
+            name: {{ $name }}-patroni
           {{- end }}
+            {{- if $tls }}
+            items:
+              - {key: patroni-tls.yml, path: patroni.yml}
+            {{- end }}
         - name: passwords
           secret:
             secretName: {{ include "patroni.passwordSecret" . | quote }}
@@ -144,6 +153,16 @@ spec:
               - {key: superuser, path: superuser}
               - {key: replication, path: replication}
               - {key: restapi, path: restapi}
+        {{- if $tls }}
+        - name: patroni-tls
+          secret:
+            secretName: {{ include "patroni.tlsSecret" . | quote }}
+            defaultMode: 288  # 0440
+            items:
+              - {key: ca.crt, path: ca.crt}
+              - {key: tls.crt, path: tls.crt}
+              - {key: tls.key, path: tls.key}
+        {{- end }}
         - name: tmp
           emptyDir: {}
         - name: shm
