@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import base64
+import ssl
+import threading
+from collections.abc import Sequence
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cryptography import x509
 
+from patroni_clone.system.httpclient import ApiUnreachable
+from patroni_clone.system.member_client import MemberClient
+from tests.support.certificates import CertificateAuthority
 from tests.support.chart import (
     CHART,
     CHART_WITHOUT_TLS,
@@ -155,3 +163,27 @@ def test_tls_is_turned_on_in_two_steps_that_later_upgrades_keep(run: Run, namesp
         install(run, namespace, CHART, "--reset-values")
         assert ports_with_tls(installed_config(namespace, spec)) == ports
     assert list(certificates(namespace)) == ["batman-tls"]
+
+
+def test_the_members_accept_only_a_certificate_from_their_ca(run: Run, tmp_path: Path) -> None:
+    """`ctl.insecure` must turn off only the check of the host name."""
+    (tmp_path / "other").mkdir()
+    ca, other = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path / "other")
+    config, own = rendered_config(run, {}), ca.issue("batman")
+    config["ctl"].update(certfile=own[0], keyfile=own[1])
+    config["restapi"]["cafile"] = ca.cafile
+
+    def request(files: Sequence[str]) -> int:
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        context.load_cert_chain(*files)
+        with HTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as server, closing(MemberClient(config)) as client:
+            server.socket = context.wrap_socket(server.socket, server_side=True)
+            threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+            try:
+                return client.request("POST", f"https://127.0.0.1:{server.server_port}/failsafe", timeout=30).status
+            finally:
+                server.shutdown()
+
+    assert request(own) == 501
+    with pytest.raises(ApiUnreachable, match="certificate verify failed"):
+        request(other.issue("batman"))
