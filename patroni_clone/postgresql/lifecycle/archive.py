@@ -132,7 +132,7 @@ def _mark_archived(settings: PgSettings, name: str) -> None:
     # A restartpoint that has removed this file meanwhile may have removed the following ones too.
     if note.read() == name and os.path.exists(os.path.join(settings.wal_dir, name)):
         rest = _ready_segments(settings.wal_dir)
-        note.write(min(rest)) if rest else note.remove()
+        note.write_or_leave_empty(min(rest)) if rest else note.remove()
 
 
 def _would_overwrite(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
