@@ -153,7 +153,6 @@ def test_an_upgrade_does_not_turn_tls_on(run: Run, namespace: str, options: tupl
     assert certificates(namespace) == {}
 
 
-@pytest.mark.ci
 def test_tls_is_turned_on_in_two_steps_that_later_upgrades_keep(run: Run, namespace: str) -> None:
     install(run, namespace, CHART_WITHOUT_TLS)
     assert "Set tls.mode=prefer" in helm(run, namespace, "upgrade", "batman", CHART, "--set", "tls.mode=require")
