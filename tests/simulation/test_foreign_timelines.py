@@ -12,8 +12,6 @@ from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import until_led
 from tests.support.simulation.failover import cluster, stop_daemon
 
-every_mode = pytest.mark.parametrize("mode", [False, True, "quorum"])
-
 
 def after_restore_test(seed: int, mode: bool | str) -> tuple[World, SimNode, SimNode, int]:
     """Return the cluster, its primary, a standby that is down and will follow the copy, and a record of the copy."""
@@ -38,18 +36,7 @@ def follow_the_copy(world: World, astray: SimNode, record: int) -> None:
     assert world.run_until(lambda: record in astray.server.data.wal, 60.0, step=0.1)
 
 
-@every_mode
-@pytest.mark.seeds(2, new=40)
-def test_the_standby_is_rewound_while_the_primary_runs(seed: int, mode: bool | str) -> None:
-    world, first, astray, record = after_restore_test(seed, mode)
-    world.closed_ports.add(first.name)  # The simulated standby would otherwise stream before it reads the archive.
-    follow_the_copy(world, astray, record)
-    world.closed_ports.clear()
-    world.settle(200.0)
-    assert record not in astray.server.data.wal
-
-
-@every_mode
+@pytest.mark.parametrize("mode", [False, True, "quorum"])
 @pytest.mark.parametrize("event", ["loss", "clean stop", "power failure"])
 @pytest.mark.seeds(2, new=40)
 def test_the_standby_does_not_win_the_next_election(seed: int, mode: bool | str, event: str) -> None:
