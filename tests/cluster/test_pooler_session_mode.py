@@ -35,7 +35,8 @@ def value(session: Any, statement: str) -> Any:
 
 def fill(cluster: PooledCluster, sessions: ExitStack) -> list[Any]:
     """Open sessions until the pooler refuses a login, and return them."""
-    cluster.wait(lambda: cluster.client_limit() < MAX_CONNECTIONS, 30, "the limit of clients")
+    usual = range(MAX_CONNECTIONS - 11, MAX_CONNECTIONS)  # The members' probes lower the limit for a moment.
+    cluster.wait(lambda: cluster.client_limit() in usual, 60, "the limit of clients")
     opened: list[Any] = []
     while True:
         try:
