@@ -283,3 +283,18 @@ def test_the_command_reports_asks_and_can_be_repeated(backups: Backups) -> None:
     assert cluster.value(cluster.leader(), ROWS) == [1]
     assert "already been committed" in cluster.ctl("restore", "--commit")
     assert "cannot be cancelled" in backups.refusal("restore", "--cancel", "--force")
+
+
+def test_a_permanent_logical_slot_is_created_again_after_a_restore(backups: Backups) -> None:
+    cluster, exists = backups.cluster, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'"
+    cluster.ctl("edit-config", "--force", "-s", "slots.cdc={database: postgres, plugin: pgoutput}")
+    for member in cluster.members:
+        cluster.until_value(member, exists, 1)
+    cluster.settle()
+    moment = insert(cluster, 1)
+    insert(cluster, 2)
+    prepare(cluster, moment)
+    cluster.ctl("restore", "--commit", "--force", timeout=300)
+    leader = cluster.settle()
+    cluster.until_value(leader, ROWS, [1])
+    cluster.until_value(leader, exists, 1, seconds=30)
