@@ -36,3 +36,5 @@ class Fingerprint(Struct, frozen=True, omit_defaults=True):
     unchanged_for: dict[str, float] = {}
     """The seconds since the last change of each parameter or file, if this daemon has seen one."""
     from_setup: bool = False
+    only_member: bool = False
+    """True if `patronictl setup` has never planned another member for this cluster."""

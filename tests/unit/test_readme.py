@@ -11,8 +11,7 @@ TOP = Path(__file__).resolve().parents[2]
 COMMANDS = {
     "scripts/demo": ("scripts/demo", "-m patroni_clone.demo"),
     "scripts/test": ("scripts/test", "-m pytest"),
-    "patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 "
-    "--dcs new-etcd --replication quorum-strict": (
+    "patronictl setup create batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 --dcs new-etcd": (
         "docs/start.md",
         "db3=10.0.0.3 --dcs new-etcd\n",
     ),

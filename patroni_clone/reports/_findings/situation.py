@@ -91,6 +91,13 @@ class Situation(Struct, frozen=True):
         return any(member.paused or self.status(member.name).paused for member in self.cluster.members)
 
     @property
+    def expected_findings(self) -> frozenset[str]:
+        """The findings that are no faults, because the cluster is meant to have no standby, as a staging copy is."""
+        fingerprint = self.inspection(self.cluster.leader_name or "").fingerprint
+        alone = fingerprint and fingerprint.only_member and len(self.cluster.members) == 1 and not self.missing
+        return frozenset(("no_candidate", "no_synchronous_standby") if alone else ())
+
+    @property
     def standby_cluster(self) -> bool:
         return settings_of(self.cluster).standby_cluster is not None
 

@@ -10,7 +10,7 @@ import hmac
 import os
 import re
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -81,12 +81,14 @@ class Fingerprinter:
             if not any(config.role_section("pg_ident", role) for role in _ROLES):
                 rules[IDENT] = tuple(AccessRule(line, self._digest(*fields)) for line, *fields in mappings)
         by_role = (name for role in _ROLES for name in mapping_at(config.raw, f"parameters_{role}"))
+        founders = config.bootstrap.get("founding_members")
         found = Fingerprint(
             self._digest(),
             dict(self._parameters(settings)),
             tuple(str(name).lower() for name in (*by_role, *self._runtime.pending_restart)),
             rules,
-            from_setup=bool(config.bootstrap.get("founding_members")),
+            from_setup=bool(founders),
+            only_member=isinstance(founders, Mapping) and len(founders) == 1 and not config.removed_members,
         )
         files = {HBA: hba_file, IDENT: ident_file}
         for name in _changes(self._last or found, found):

@@ -325,6 +325,7 @@ def _results(now: Situation, state: State, judged: verdict.Verdict) -> list[Chec
     )
     if state is State.FAILING_OVER or now.leader_serves:
         results = prognosis.excuse_transients(now, results, failing_over=state is State.FAILING_OVER)
+    results = [result for result in results if result.kind not in now.expected_findings]
     return sorted(results, key=lambda result: (-result.severity, not result.degrades))
 
 
@@ -342,7 +343,7 @@ def _headline(
             _OPEN_SESSIONS if judged.writes.effect == verdict.NO_CONNECTION else _WRITES_BLOCKED,
         )
     loss = judged.survives
-    if not loss.cause or loss.is_accepted(accepted) or now.paused:
+    if not loss.cause or loss.is_accepted({*accepted, *now.expected_findings}) or now.paused:
         return cause, ""
     if first is not None and any(first.kind == result.kind for result in loss.results):
         return loss.statement, ""
@@ -365,7 +366,7 @@ def _with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State,
     if cause:
         return State.DEGRADED, _capitalized(cause, now)
     count = sum(member.running for member in members) - 1
-    standbys = "1 standby follows" if count == 1 else f"{count} standbys follow"
+    standbys = {0: "no standby follows", 1: "1 standby follows"}.get(count, f"{count} standbys follow")
     return State.HEALTHY, f"{leader.name} is the {_title(now)}, and {standbys} it"
 
 

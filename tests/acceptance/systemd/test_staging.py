@@ -66,6 +66,7 @@ def test_production_has_only_its_own_rows_after_a_total_loss() -> None:
             create, fill = commands("Create a staging copy", s3, "reference/backup.md")
             assert "waiting for their data" in staging.run(create)
             restore(staging, fill)
+            staging.wait_for("patronictl status")
             write_and_archive(primary(site), "production")
             staging.run(PSQL, stdin="INSERT INTO who VALUES ('staging'); SELECT pg_switch_wal();")
 

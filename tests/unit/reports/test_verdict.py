@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.cli.status import EXIT_STATUS, _seconds_to_wait, as_text
 from patroni_clone.domain.cluster import Cluster, Failover, Leader, Status, SyncState
 from patroni_clone.domain.diagnosis import Effect, MemberFacts, Topic, encode_finding
+from patroni_clone.domain.fingerprint import Fingerprint
 from patroni_clone.domain.inspection import (
     UNFINISHED,
     Cause,
@@ -658,3 +659,14 @@ def test_the_loss_of_a_site_names_the_users_own_standby_names() -> None:
     answers = {each.name: parse_answer(each.name, 200, each.status) for each in members}
     _, west = site_loss.outcomes(Facts("batman", cluster, settings_of(cluster), answers, WALL, members=members))
     assert "writes wait, because too few standbys would be left for synchronous_standby_names" in west.text
+
+
+@pytest.mark.parametrize(
+    ("only_member", "retained", "state"), [(True, (), "healthy"), (False, (), "degraded"), (True, ("db2",), "degraded")]
+)
+def test_only_a_cluster_planned_with_one_member_needs_no_standby(only_member, retained, state) -> None:
+    cluster = strict(("db1",), synchronous_mode=True, synchronous_mode_strict=False)
+    cluster = replace(cluster, sync=SyncState("db1"), status=Status(END, retain_slots=retained))
+    found = report(cluster, measured={"fingerprint": Fingerprint("key", only_member=only_member)})
+    assert (found.state.value, found.survives) == (state, False)
+    assert bool(found.problems) == (state == "degraded")
