@@ -337,7 +337,9 @@ class RestApi:
                 if refusal is not None:
                     return refusal
             if endpoint.secrets:
-                return self._handlers.config(request, lambda: self._check_access(endpoint, request) is None)
+                handler = self._handlers.config if endpoint.method == "GET" else self._handlers.change_config
+                strict = replace(endpoint, routine=False, commands=False)
+                return handler(request, lambda: self._check_access(strict, request) is None)
             return self._forwarder.forward(request) if forwarded else endpoint.handler(self._handlers, request)
         except Reply as reply:
             return reply.response

@@ -256,10 +256,11 @@ class Handlers:
 
     # ---------------------------------------------------------------- changes
 
-    def change_config(self, request: HttpRequest) -> Response:
+    def change_config(self, request: HttpRequest, may_read_secrets: Callable[[], bool] = lambda: False) -> Response:
         newer = self.node.status().cluster_at < self._changed_at
         config = self.node.fresh_cluster().config if newer else None
-        answer = manual.change_config(request, self.waiter, config.data if config and config.valid else None)
+        before = config.data if config and config.valid else None
+        answer = manual.change_config(request, self.waiter, before, shows_secrets=may_read_secrets())
         self._changed_at = time.monotonic()
         return answer
 

@@ -17,6 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..config.finding import abridged
+from ..config.redact import concealed
 from ..config.validation import validate_request
 from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover, Member
@@ -135,7 +136,9 @@ def schedule_time(value: object, action: str) -> datetime:
 # ------------------------------------------------------------------------------------------------ configuration
 
 
-def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any] | None = None) -> Response:
+def change_config(
+    request: HttpRequest, waiter: Waiter, before: Mapping[str, Any] | None, *, shows_secrets: bool
+) -> Response:
     """Change the dynamic configuration. PATCH merges the body into it, and PUT replaces it.
 
     Pass the configuration as `before` if the DCS has a newer one than the HA loop.
@@ -153,7 +156,8 @@ def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any
         remarks = [finding.text for finding in result.findings]
         if not patch and (remark := changes.lost_pause(before, result.data)):
             remarks.append(remark)
-        return replace(json_response(200, answer.body), headers=((REMARKS, as_header(remarks)),) if remarks else ())
+        shown = answer.body if shows_secrets else concealed(answer.body)
+        return replace(json_response(200, shown), headers=((REMARKS, as_header(remarks)),) if remarks else ())
     return error_page(answer.status, answer.body if isinstance(answer.body, str) and answer.body else None)
 
 

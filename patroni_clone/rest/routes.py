@@ -126,7 +126,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "PATCH", "/config", Handlers.change_config,
         "Merge the body into the dynamic configuration. A null value removes its key", STORE,
-        guarded=True, routine=True, commands=True, body=Body(s.CONFIG),
+        guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 409: text("another client changed the configuration at the same time"),
             412: _HARMFUL, 422: _MISREAD,
@@ -134,7 +134,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
-        guarded=True, routine=True, commands=True, body=Body(s.CONFIG),
+        guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write"),
         },

@@ -14,6 +14,7 @@ import pytest
 from patroni_clone.api import RestApi
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.model import Role
+from patroni_clone.domain.node import Answer
 from patroni_clone.rest.feature import RestFeature
 from patroni_clone.system.httpclient import basic_credentials
 from tests.support.api import LivingNode, call, member, node_status, running, view
@@ -105,6 +106,17 @@ def test_a_pod_accepts_routine_changes_from_the_operator(
         command = {"postgresql": {"parameters": {"archive_command": "true"}}}
         assert _status(port, _STRANGER, "PATCH", "/config", command) == (200 if commands is None else 403)
         assert ("canary" in call(port, "GET", "/config", x_patroni_client=_STRANGER).text) == (commands is None)
+
+
+@pytest.mark.parametrize("method", ["PATCH", "PUT"])
+def test_the_response_to_a_routine_change_in_a_pod_hides_secrets(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    stored = {"postgresql": {"pre_promote": "fence canary"}}
+    node = _node(config=stored)
+    node.answer = lambda _: Answer(200, stored)
+    with running(node, commands_without_authentication=False) as (_api, port):
+        answers = [call(port, method, "/config", b'{"ttl": 40}', x_patroni_client=c) for c in (_STRANGER, _MEMBER)]
+    assert [(answer.status, "canary" in answer.text) for answer in answers] == [(200, False), (200, True)]
 
 
 @pytest.mark.parametrize("path", ["/config", "/config?view=last"])
