@@ -21,7 +21,7 @@ def test_servers_keep_reloading_and_get_a_new_parameter_at_their_restart(tmp_pat
         if not early:
             minor_update.update(programs)
         for member in (one, two):
-            member.config["postgresql"]["parameters"][NEW_PARAMETER] = "1MB"
+            member.config["postgresql"]["parameters"][NEW_PARAMETER] = "7"
             member.reload(NO_SLOTS)
             member.server.observe()
         if early:
@@ -35,5 +35,5 @@ def test_servers_keep_reloading_and_get_a_new_parameter_at_their_restart(tmp_pat
         assert any(f"{NEW_PARAMETER} is not used yet" in remark for remark in one.server.runtime.remarks.all())
 
         assert one.server.restart() is StartResult.UP
-        assert one.query(f"SHOW {NEW_PARAMETER}") == [("1MB",)]
+        assert one.query(f"SHOW {NEW_PARAMETER}") == [("7",)]
         assert not any(NEW_PARAMETER in remark for remark in one.server.runtime.remarks.all())

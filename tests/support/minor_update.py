@@ -9,7 +9,7 @@ from pathlib import Path
 
 from .postgres import bin_dir
 
-NEW_PARAMETER = "log_temp_files"
+NEW_PARAMETER = "geqo_generations"
 
 
 def install_earlier_version(directory: Path) -> Path:

@@ -12,7 +12,7 @@ import pytest
 from tools.chaos.combinations import records, tables
 from tools.chaos.combinations.accepted import ACCEPTED, PAGES, Accepted
 from tools.chaos.combinations.archive import missing_files
-from tools.chaos.combinations.tables import EVENTS, OMITTED, ROUNDS, SITES, SURROUNDINGS, Round
+from tools.chaos.combinations.tables import EVENTS, OMITTED, ROUNDS, SINGLE_ROUNDS, SITES, SURROUNDINGS, Round
 from tools.chaos.combinations.verdict import Outcome, judge, worse
 
 TOP = Path(__file__).parents[2]
@@ -104,12 +104,29 @@ def test_a_round_passes_only_with_both_records_and_no_repeated_difference(
         ({}, True),
         ({"rounds": "*/full-disk"}, False),
         ({"reference": "other"}, False),
-        ({"fields": ("standbys",)}, False),
+        ({"bounds": {"standbys": 16}}, False),
+        ({"bounds": {"outage": 15}}, False),
     ],
 )
 def test_an_accepted_difference_covers_only_what_it_names(change: dict[str, Any], passed: bool) -> None:
-    entry = replace(Accepted("quorum/*", "patroni-*", ("outage",), "a reason", "a quote"), **change)
+    entry = replace(Accepted("quorum/*", "patroni-*", {"outage": 16}, "a reason", "a quote"), **change)
     assert judge(ROUND, [SLOW, SLOW], {"patroni-4": GOOD}, [entry]).passed == passed
+
+
+@pytest.mark.parametrize(
+    ("gaps", "expected"),
+    [
+        ([3], "ok; accepted"),
+        ([4], "NOT REPEATED YET"),
+        ([4, 3], "ok; worse only once"),
+        ([4, 4], "FAILED"),
+        ([None, None], "FAILED"),
+    ],
+)
+def test_a_difference_beyond_its_bound_counts_like_any_other(gaps: list[int | None], expected: str) -> None:
+    entry = Accepted("*", "*", {"archive_gaps": 3}, "a reason", "a quote")
+    attempts = [replace(GOOD, archive_gaps=count) for count in gaps]
+    assert str(judge(ROUND, attempts, {"patroni": GOOD}, [entry])).startswith(expected)
 
 
 def test_each_accepted_difference_quotes_the_manual() -> None:
@@ -117,12 +134,15 @@ def test_each_accepted_difference_quotes_the_manual() -> None:
     for entry in ACCEPTED:
         assert entry.quote in manual, f"Document this difference in {' or '.join(PAGES)}, or remove it"
         assert any(each.matches(entry.rounds) for each in ROUNDS.values())
-        assert set(entry.fields) <= {field.name for field in fields(Outcome)}
+        assert set(entry.bounds) <= {field.name for field in fields(Outcome)}
 
 
 def test_each_combination_is_a_round_or_has_one_reason_to_be_omitted() -> None:
+    single_rows = set().union(*SINGLE_ROUNDS.values())
     for each in itertools.starmap(Round, itertools.product(SITES, SURROUNDINGS, EVENTS)):
-        assert sum(map(each.matches, OMITTED)) == (str(each) not in ROUNDS)
+        if single_rows.isdisjoint(each):
+            assert sum(map(each.matches, OMITTED)) == (str(each) not in ROUNDS)
+    assert {name for name, each in ROUNDS.items() if single_rows.intersection(each)} == set(SINGLE_ROUNDS)
 
 
 def test_rows_of_one_table_add_rounds_and_rows_of_another_table_limit_them() -> None:
@@ -138,11 +158,23 @@ def test_a_selection_without_rounds_is_refused(names: list[str]) -> None:
         tables.select(names)
 
 
-def test_the_records_have_one_line_for_each_round() -> None:
+def test_patroni_and_a_release_have_a_record_of_each_round() -> None:
+    recorded: dict[str, set[str]] = {"patroni": set(), "patroni_clone": set()}
     for file in Path(records.__file__).with_name("records").iterdir():
         lines = records.read(file)
         assert {records.file_name(line.program, line.postgresql) for line in lines} == {file.name}
-        assert sorted(line.round for line in lines) == sorted(ROUNDS), f"Record each round once in {file.name}."
+        assert len({line.round for line in lines}) == len(lines), f"Record each round once in {file.name}."
+        recorded[file.name.partition("-")[0]].update(line.round for line in lines)
+    assert recorded["patroni"] == recorded["patroni_clone"] == set(ROUNDS)
+
+
+def test_a_round_is_compared_with_the_last_release_that_has_recorded_it(tmp_path: Path) -> None:
+    releases = ["first", "second", "third"]
+    assert records.newest(tmp_path, ROUND, releases, "15.18") == ("third", None)
+    for program, outcome in (("first", SLOW), ("second", GOOD)):
+        line = records.Line(str(ROUND), program, "15.18", 60, outcome)
+        records.append(tmp_path / records.file_name(program, "15.18"), line)
+    assert records.newest(tmp_path, ROUND, releases, "15.20") == ("second", GOOD)
 
 
 def test_the_outcomes_of_other_source_code_are_not_reused(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Plays every combination of a site, its surroundings and an event, and compares the outcomes with recorded ones.
 
-A round fails if the program ends it worse than Patroni or the last release, and does so again when it is repeated.
+A round fails if the program ends it worse than Patroni or the last release that has a record of it, and does so again
+when it is repeated.
 The outcomes are kept, so the same command continues an interrupted run. The exit status is 1 if a round has failed,
 and 2 if a round lacks a result or a record. PATRONI_TEST_VERSION selects the PostgreSQL version.
 """
@@ -39,17 +40,18 @@ class Run:
 
     def __init__(self, given: argparse.Namespace) -> None:
         self._program = programs.find(given.program)
-        self._version, self._postgresql = self._program.version(), server_version()
+        self._version, self._postgresql = programs.version(given.program), server_version()
         name = records.file_name(self._version, self._postgresql)
         self.results: Path = given.records / name if given.record else given.results or given.cache / name
         self._logs = given.cache / "logs" / self._version
-        references = [] if given.record else [programs.find(name).version() for name in given.against]
-        self._records = {each: given.records / records.file_name(each, self._postgresql) for each in references}
+        references = [[name] for name in given.against] if given.against else [[PATRONI], RELEASES]
+        self._references = [] if given.record else [list(map(programs.version, names)) for names in references]
+        self._records: Path = given.records
         self._deadline = time.monotonic() + 60 * given.minutes
         self.interrupted = threading.Event()
 
     def verdict(self, each: Round) -> Verdict:
-        recorded = {name: next(iter(records.attempts(file, each, name)), None) for name, file in self._records.items()}
+        recorded = dict(records.newest(self._records, each, names, self._postgresql) for names in self._references)
         return judge(each, records.attempts(self.results, each, self._version), recorded)
 
     def complete(self, each: Round) -> None:
@@ -106,7 +108,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seed", type=int, default=0, metavar="S", help="the seed of --sample (default 0)")
     add("--program", choices=[CHECKOUT, *names], default=CHECKOUT, metavar="NAME", help="run patroni or a release")
     add("--record", action="store_true", help="add the missing rounds to the program's record, and compare nothing")
-    add("--against", choices=names, nargs="+", default=[PATRONI, RELEASES[-1]], metavar="NAME", help="the records")
+    add("--against", choices=names, nargs="+", metavar="NAME", help="compare with these records only")
     add("--results", type=Path, metavar="FILE", help="keep the outcomes in FILE instead of the cache")
     add("--minutes", type=float, default=float("inf"), metavar="N", help="start no round after this time")
     add("--jobs", type=int, default=3, metavar="N", help="clusters at a time, each up to 2 GB (default 3)")

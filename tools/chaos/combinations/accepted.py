@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
+from .cluster import DISK_MEGABYTES, SEGMENT_BYTES
 from .tables import Round
 
 PAGES = "docs/reference/differences.md", "CHANGELOG.md"
+_SEGMENTS_ON_DISK = (DISK_MEGABYTES << 20) // SEGMENT_BYTES
 
 
 @dataclass(frozen=True)
@@ -16,28 +19,30 @@ class Accepted:
     """A pattern for the names of the rounds."""
     reference: str
     """A pattern for the program that is better, with its version."""
-    fields: tuple[str, ...]
+    bounds: Mapping[str, int]
+    """The largest accepted difference in each field of the outcome."""
     reason: str
     """The loss that the difference prevents, or the outage that it shortens."""
     quote: str
     """The text that documents the difference on one of `PAGES`."""
 
-    def covers(self, each: Round, reference: str, field: str) -> bool:
-        return each.matches(self.rounds) and fnmatchcase(reference, self.reference) and field in self.fields
+    def covers(self, each: Round, reference: str, field: str, difference: float) -> bool:
+        applies = each.matches(self.rounds) and fnmatchcase(reference, self.reference)
+        return applies and field in self.bounds and difference <= self.bounds[field]
 
 
 ACCEPTED = (
     Accepted(
         rounds="*/*ing-archive/full-disk",
         reference="patroni_clone-1.8.0",
-        fields=("archive_gaps",),
+        bounds={"archive_gaps": _SEGMENTS_ON_DISK},
         reason="The former primary can serve as a standby again, which ends the outage of a strict pair.",
         quote="[gives that WAL up](docs/incidents.md#a-failing-archive-has-filled-the-disk) if copies do not fit",
     ),
     Accepted(  # Patroni can leave the same gap, although its record of this round has none.
         rounds="async-pair/hanging-archive/full-disk",
         reference="patroni-*",
-        fields=("archive_gaps",),
+        bounds={"archive_gaps": _SEGMENTS_ON_DISK},
         reason="The former primary serves as a standby again without waiting for the repair of the archive.",
         quote="[gives that WAL up](docs/incidents.md#a-failing-archive-has-filled-the-disk) if copies do not fit",
     ),
@@ -45,7 +50,7 @@ ACCEPTED = (
         Accepted(
             rounds=f"{site}/hanging-archive/long-recovery",
             reference="patroni-*",
-            fields=("standbys",),
+            bounds={"standbys": 1},
             reason="The crash failover ends the outage without waiting for the recovery.",
             quote="A hanging archive then delays the rejoin of the former primary",
         )
@@ -55,7 +60,7 @@ ACCEPTED = (
         Accepted(
             rounds=f"{site}/*-archive/closed-port",
             reference="patroni-*",
-            fields=("lost_sessions",),
+            bounds={"lost_sessions": 5},
             reason="The step-down ends the idle sessions, but writes resume even if the port stays closed.",
             quote="That step-down also ends the sessions that were open before the port was closed.",
         )
@@ -65,17 +70,10 @@ ACCEPTED = (
         Accepted(
             rounds=f"{site}/hanging-archive/closed-port",
             reference="patroni-*",
-            fields=fields,
+            bounds={"standbys": 1, **outages},
             reason="With the step-down, the outage ends even if the port stays closed.",
             quote="If the archive hangs too, the former primary needs about a minute to rejoin",
         )
-        for site, fields in (("quorum", ("standbys",)), ("strict-pair", ("standbys", "outage", "haproxy_outage")))
-    ),
-    Accepted(
-        rounds="*/refusing-pre-promote/full-disk",
-        reference="*",
-        fields=("standbys", "outage", "haproxy_outage"),
-        reason="A former primary that ignored the refusal could become a second primary, whose commits would be lost.",
-        quote="A primary that has stepped down for a full disk is promoted again only if its `pre_promote` succeeds",
+        for site, outages in (("quorum", {}), ("strict-pair", {"outage": 60, "haproxy_outage": 60}))
     ),
 )

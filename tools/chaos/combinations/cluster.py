@@ -15,6 +15,7 @@ import psycopg2
 import urllib3
 import yaml
 
+from tests.support import minor_update
 from tests.support.bridged import AS_USER, CLIENT, BridgedCluster, Machine, own_directory, run
 from tests.support.cluster import LOOP_WAIT, TTL, foreign_launcher
 from tests.support.postgres import bin_dir
@@ -45,6 +46,10 @@ class Surroundings:
     everywhere: Mapping[str, str] = field(default_factory=dict)
     on_primary: Mapping[str, str] = field(default_factory=dict)
     """It applies to the machine that has the primary before the event."""
+    parameters: Mapping[str, str] = field(default_factory=dict)
+    pending_update: bool = False
+    """The servers have not been restarted since a minor update, and a parameter that it has added is configured."""
+    earlier_switchover: bool = False
 
 
 def connect(machine: Machine, database: str = "app") -> Any:
@@ -85,10 +90,11 @@ class Cluster(BridgedCluster):
     ) -> None:
         super().__init__(work, logs, cleanup)
         self.program, self.site, self.surroundings = program, site, surroundings
-        self._third = self.members[2]
+        self.third = self.members[2]
         self.machines = self.members[: site.members if site.existing_etcd else None]
         self.members = self.members[: site.members]
         self.archive, self.setup_directory = own_directory(work / "archive"), work / "patroni-setup"
+        self.bin_dir = minor_update.install_earlier_version(work / "old") if surroundings.pending_update else bin_dir()
         self.ctl_program = program.ctl
         self._setup = [*AS_USER, *(find(CHECKOUT) if program.name == PATRONI else program).ctl, "setup"]
 
@@ -103,11 +109,33 @@ class Cluster(BridgedCluster):
         primary = self.leader()
         wait(lambda: query(primary, "CREATE DATABASE app", "postgres") is None, "the database", 60)
         query(primary, "CREATE TABLE written (id bigint)")
+        self._await_standbys()
+        if self.surroundings.pending_update:
+            self._update_packages(primary)
+        if self.surroundings.earlier_switchover:
+            self.switch_over(primary)
+            primary = self.leader(other_than=primary)
+            self._await_standbys()
+        return primary
+
+    def _await_standbys(self) -> None:
         self.settle()
         synchronous = 0 if self.site.replication == "async" else len(self.members) - 1
         roles = "sync_standby", "quorum_standby"
         self.wait(lambda: sum(row["role"] in roles for row in self.view()) == synchronous, 60, "synchronous standbys")
-        return primary
+
+    def _update_packages(self, primary: Machine) -> None:
+        minor_update.update(Path(self.bin_dir))
+        settings = f"--pg={minor_update.NEW_PARAMETER}=7", "--pg=geqo_effort=6"
+        self.ctl("edit-config", "--force", *settings, self.scope, member=primary)
+        wait(lambda: all(query(each, "SHOW geqo_effort") == "6" for each in self.members), "the new settings", 60)
+        if query(primary, f"SELECT current_setting('{minor_update.NEW_PARAMETER}', true)") is not None:
+            raise RuntimeError("the running server knows the new parameter")
+
+    def switch_over(self, primary: Machine) -> None:
+        candidate = self.others(primary)[0]
+        names = "--leader", primary.name, "--candidate", candidate.name
+        self.operate(candidate, "switchover", "--force", self.scope, *names)
 
     def boot(self, machine: Machine) -> None:
         machine.plug(connected=True)
@@ -135,7 +163,7 @@ class Cluster(BridgedCluster):
             _write_scripts(machine, {})
 
     def _create_bundles(self) -> None:
-        third, options = self._third, ["--dcs=new-etcd"]
+        third, options = self.third, ["--dcs=new-etcd"]
         if self.site.existing_etcd:
             url = f"http://{third.address}:2379"
             flags = f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--data-dir={third.disk}/etcd"
@@ -144,7 +172,7 @@ class Cluster(BridgedCluster):
             options = ["--dcs=etcd", f"--etcd-url={url}"]
         elif third not in self.members:
             options.append(f"--witness={third.name}={third.address}")
-        options += [f"--replication={self.site.replication}", "--memory=256MB", f"--bin-dir={bin_dir()}"]
+        options += [f"--replication={self.site.replication}", "--memory=256MB", f"--bin-dir={self.bin_dir}"]
         members = [f"{machine.name}={machine.address}" for machine in self.members]
         create = [*self._setup, "create", self.scope, *members, *options, f"--directory={self.setup_directory}"]
         run(*self.members[0].inside, *create)
@@ -168,10 +196,11 @@ class Cluster(BridgedCluster):
         server, here = config["postgresql"], machine.directory
         store = f"cp --sparse=always %p {self.archive}/.%f && mv {self.archive}/.%f {self.archive}/%f"
         server["parameters"] |= {"archive_mode": "on", "archive_command": f"sh {here}/archive_command && {store}"}
-        server["parameters"] |= {**_WAL_LIMITS, "unix_socket_directories": str(here)}
+        server["parameters"] |= {**_WAL_LIMITS, **self.surroundings.parameters, "unix_socket_directories": str(here)}
         server["parameters"]["dynamic_shared_memory_type"] = "sysv"  # A killed server would leave files in /dev/shm.
         server["recovery_conf"] = {"restore_command": f"sh {here}/restore_command && cp {self.archive}/%f %p"}
         server["pg_hba"][:0] = ["local all postgres trust", f"hostssl all all {CLIENT}/32 trust"]
+        server["pg_hba"].insert(0, "local replication postgres trust")
         if "pre_promote" in self.surroundings.everywhere:
             server["pre_promote"] = f"sh {here}/pre_promote"
         config["bootstrap"]["dcs"]["postgresql"].setdefault("parameters", {})["wal_keep_size"] = "32MB"

@@ -8,14 +8,17 @@ import shutil
 import signal
 import socket
 import time
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+import psutil
 
 from patroni_clone.demo.members import NotInTime, wait_until
-from tests.support.bridged import Machine, run
+from tests.support.bridged import AS_USER, Machine, own_directory, run
 from tools.chaos.experiment import note
 
-from .cluster import DISK_MEGABYTES, SEGMENT_BYTES, Cluster, connect, query, switch_segment
+from .cluster import DISK_MEGABYTES, SEGMENT_BYTES, Cluster, connect, query, streaming_standbys, switch_segment
 from .observer import Observer
 
 _POWER_FAILURE_SECONDS = 30  # The leader lock of each program expires in this time.
@@ -25,6 +28,9 @@ _OPERATOR_SECONDS = 15  # The operator needs this time to react.
 _FAILOVER_SECONDS = 60
 _RETRY_SECONDS = 2  # A server with a full disk may recover from its first crashes.
 _SEGMENT_INTERVAL = 0.4  # At this rate, the checkpoints can remove the WAL that has been archived.
+_BACKLOG_SEGMENTS, _FREE_SEGMENTS = 12, 20  # A copy of the backlog fits, but leaves a standby too little disk space.
+_HANG_SECONDS = 70  # A shutdown gives the archiver up after a minute.
+_BUSY_SECONDS = 7
 
 
 def happens(condition: Callable[[], object], seconds: float) -> bool:
@@ -92,7 +98,11 @@ def fill_disk_and_reinit(cluster: Cluster, primary: Machine, observer: Observer)
         cluster.operate(cluster.others(primary)[0], "reinit", "--force", cluster.scope, primary.name)
     else:
         note("the disk is enlarged")
-        run("mount", f"-oremount,size={2 * DISK_MEGABYTES}m", "--options-mode=ignore", primary.disk)
+        _enlarge_disk(primary)
+
+
+def _enlarge_disk(machine: Machine) -> None:
+    run("mount", f"-oremount,size={2 * DISK_MEGABYTES}m", "--options-mode=ignore", machine.disk)
 
 
 def _fill_with_wal(primary: Machine) -> bool:
@@ -115,12 +125,18 @@ def _grow_log_and_write(primary: Machine) -> bool:
     return switch_segment(primary) is not None
 
 
+@contextmanager
+def _closed_port(machine: Machine, port: int) -> Iterator[None]:
+    chain = f"chain input {{ type filter hook input priority 0; iif eth0 tcp dport {port} reject with tcp reset; }}"
+    run(*machine.inside, "nft", f"table ip port {{ {chain}; }}")
+    yield
+    run(*machine.inside, "nft", "delete table ip port")
+
+
 def close_port(cluster: Cluster, primary: Machine, observer: Observer) -> None:
-    chain = "chain input { type filter hook input priority 0; iif eth0 tcp dport 5432 reject with tcp reset; }"
-    run(*primary.inside, "nft", f"table ip port {{ {chain}; }}")
-    _fail_to_connect(primary, ConnectionRefusedError, _CLOSED_PORT_SECONDS)
-    time.sleep(_CLOSED_PORT_SECONDS)
-    run(*primary.inside, "nft", "delete table ip port")
+    with _closed_port(primary, 5432):
+        _fail_to_connect(primary, ConnectionRefusedError, _CLOSED_PORT_SECONDS)
+        time.sleep(_CLOSED_PORT_SECONDS)
 
 
 def lose_packets(cluster: Cluster, primary: Machine, observer: Observer) -> None:
@@ -145,9 +161,83 @@ def reset_while_paused(cluster: Cluster, primary: Machine, observer: Observer) -
 
 
 def switch_over(cluster: Cluster, primary: Machine, observer: Observer) -> None:
-    candidate, started = cluster.others(primary)[0], "SELECT pg_postmaster_start_time()"
+    started = "SELECT pg_postmaster_start_time()"
     before = cluster.value(primary, started)
-    cluster.operate(
-        candidate, "switchover", "--force", cluster.scope, "--leader", primary.name, "--candidate", candidate.name
-    )
+    cluster.switch_over(primary)
     wait_until(lambda: cluster.value(primary, started) != before, 30, "the primary to stop")
+
+
+def stop_standby(cluster: Cluster, primary: Machine, observer: Observer) -> None:
+    standby = cluster.others(primary)[0]
+    standby.send(signal.SIGTERM)
+    wait_until(lambda: not standby.running, 60, "the standby's daemon to exit")
+    time.sleep(_POWER_FAILURE_SECONDS)
+    standby.start()
+
+
+def switch_over_with_backlog(cluster: Cluster, primary: Machine, observer: Observer) -> None:
+    """Move a primary whose archive hangs for a while, and whose backlog of WAL is almost as large as its free space."""
+    hang = primary.directory / "archive_command.hangs"
+    hang.touch()
+    for machine in cluster.members:
+        _enlarge_disk(machine)
+    for _ in range(_BACKLOG_SEGMENTS):
+        wait_until(lambda: switch_segment(primary), 10, "a WAL segment")
+        time.sleep(_SEGMENT_INTERVAL)
+    other_bytes = shutil.disk_usage(primary.disk).free - _FREE_SEGMENTS * SEGMENT_BYTES
+    run("fallocate", f"--length={other_bytes}", primary.disk / "other-files")
+    hang_ends = time.monotonic() + _HANG_SECONDS
+    cluster.switch_over(primary)
+    successor = cluster.leader(other_than=primary)
+    time.sleep(max(0.0, hang_ends - time.monotonic()))
+    hang.unlink()
+    happens(lambda: streaming_standbys(successor), _FAILOVER_SECONDS)
+    for _ in range(_BACKLOG_SEGMENTS // 3):  # The round writes the others.
+        switch_segment(successor)
+        time.sleep(_SEGMENT_INTERVAL)
+
+
+def cut_power_after_restore_test(cluster: Cluster, primary: Machine, observer: Observer) -> None:
+    """Let a standby return after a restored copy has archived its own timeline. The primary then loses power."""
+    standby = cluster.others(primary)[0]
+    standby.kill()
+    _test_restore(cluster, primary)
+    query(primary, "CHECKPOINT")
+    switch_segment(primary)  # The cluster is now slightly further in the WAL than the copy was.
+    cluster.boot(standby)
+    wait_until(lambda: cluster.value(standby, "SELECT pg_is_in_recovery()"), 60, "the standby's start")
+    time.sleep(_OPERATOR_SECONDS)
+    cut_power_of_primary(cluster, primary, observer)
+
+
+def _test_restore(cluster: Cluster, primary: Machine) -> None:
+    """Restore a backup on the primary's machine, and forget to turn archiving off in the copy."""
+    copy, sockets = cluster.where / "copy", own_directory(cluster.where / "copy-sockets")
+
+    def tool(name: str, *arguments: object) -> None:
+        run(*primary.inside, *AS_USER, Path(cluster.bin_dir, name), "-D", copy, *arguments)
+
+    tool("pg_basebackup", "-h", primary.directory, "-U", "postgres", "--checkpoint=fast", "--no-sync")
+    (copy / "recovery.signal").touch()
+    options = f"-k {sockets} -c listen_addresses= -c restore_command='cp {cluster.archive}/%f %p'"
+    tool("pg_ctl", "-o", options, "-l", sockets / "log", "start")
+    wait_until((cluster.archive / "00000002.history").exists, 60, "the copy's timeline in the archive")
+    tool("pg_ctl", "stop")
+
+
+def end_dcs_outage_while_busy(cluster: Cluster, primary: Machine, observer: Observer) -> None:
+    """Let the leader lock expire in failsafe mode. When the DCS returns, the server does not answer its daemon."""
+    cluster.ctl("edit-config", "--force", "--set=failsafe_mode=true", cluster.scope, member=primary)
+    wait_until(lambda: len(primary.get("/failsafe") or ()) == len(cluster.members), 30, "the key /failsafe")
+    time.sleep(_OPERATOR_SECONDS)
+    with _closed_port(cluster.third, 2379):
+        time.sleep(_POWER_FAILURE_SECONDS)
+        sessions = query(primary, "SELECT array_agg(pid) FROM pg_stat_activity WHERE application_name ~* '^patroni'")
+        busy = [primary.server()[0], *map(psutil.Process, sessions)]
+        for process in busy:
+            process.suspend()
+    time.sleep(_BUSY_SECONDS)
+    for process in busy:
+        with suppress(psutil.NoSuchProcess):
+            process.resume()
+    time.sleep(_OPERATOR_SECONDS)

@@ -27,14 +27,15 @@ class Program:
             return ["env", "-u", "PYTHONPATH", str(self.directory / "patronictl")]
         return ["env", f"PYTHONPATH={self.directory}", sys.executable, "-m", "patroni_clone.ctl"]
 
-    def version(self) -> str:
-        """Return the name and the version. The version of the checkout is a digest of its source."""
-        if self.name == PATRONI:
-            return f"patroni-{run(self.directory / 'patroni', '--version').split()[-1]}"
-        if self.name != CHECKOUT:
-            return f"patroni_clone-{self.name}"
-        source = b"".join(file.read_bytes() for file in sorted((TOP / "patroni_clone").rglob("*.py")))
-        return f"checkout-{hashlib.sha256(source).hexdigest()[:12]}"
+
+def version(name: str) -> str:
+    """Return a program's name and version. The version of the checkout is a digest of its source."""
+    if name == PATRONI:
+        return f"patroni-{run(find(name).directory / 'patroni', '--version').split()[-1]}"
+    if name != CHECKOUT:
+        return f"patroni_clone-{name}"
+    source = b"".join(file.read_bytes() for file in sorted((TOP / "patroni_clone").rglob("*.py")))
+    return f"checkout-{hashlib.sha256(source).hexdigest()[:12]}"
 
 
 def find(name: str) -> Program:

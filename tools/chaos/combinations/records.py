@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,6 +34,14 @@ def read(file: Path) -> list[Line]:
 
 def attempts(file: Path, each: Round, program: str) -> list[Outcome]:
     return [line.outcome for line in read(file) if (line.round, line.program) == (str(each), program)]
+
+
+def newest(directory: Path, each: Round, programs: Sequence[str], postgresql: str) -> tuple[str, Outcome | None]:
+    """Return the last of these programs that has a record of the round, with its outcome, or else the last one."""
+    for program in reversed(programs):
+        if found := attempts(directory / file_name(program, postgresql), each, program):
+            return program, found[0]
+    return programs[-1], None
 
 
 def append(file: Path, line: Line) -> None:

@@ -11,11 +11,14 @@ from . import events
 from .cluster import Site, Surroundings
 
 FAIL, SLOW, HANG = "exit 1", "sleep 40", 'while test -s "$0"; do sleep 0.5; done'
+TIME_OUT = 'while test -e "$0.hangs"; do sleep 0.5; done; exit 1'
 
 SITES = {
     "quorum": Site(3, "quorum-strict"),
     "strict-pair": Site(2, "sync-strict"),
     "async-pair": Site(2, "async", existing_etcd=True),
+    "sync-pair": Site(2, "sync"),
+    "async-trio": Site(3, "async"),
 }
 SURROUNDINGS = {
     "sound-archive": Surroundings(),
@@ -24,6 +27,11 @@ SURROUNDINGS = {
     "hanging-archive": Surroundings({"archive_command": HANG}, on_primary={"restore_command": HANG}),
     "slow-pre-promote": Surroundings({"pre_promote": SLOW}),
     "refusing-pre-promote": Surroundings({"pre_promote": FAIL}),
+    "pending-update": Surroundings(pending_update=True),
+    "archive-timeouts": Surroundings(
+        on_primary={"archive_command": TIME_OUT, "restore_command": FAIL}, parameters={"max_wal_size": "1GB"}
+    ),
+    "earlier-switchover": Surroundings(earlier_switchover=True),
 }
 EVENTS = {
     "primary-power-failure": events.cut_power_of_primary,
@@ -34,7 +42,18 @@ EVENTS = {
     "packet-loss": events.lose_packets,
     "reset-while-paused": events.reset_while_paused,
     "switchover": events.switch_over,
+    "standby-stop": events.stop_standby,
+    "backlog-switchover": events.switch_over_with_backlog,
+    "restore-test": events.cut_power_after_restore_test,
+    "busy-after-dcs-outage": events.end_dcs_outage_while_busy,
 }
+SINGLE_ROUNDS = {
+    "sync-pair/pending-update/standby-stop": {"sync-pair", "pending-update", "standby-stop"},
+    "async-trio/sound-archive/restore-test": {"async-trio", "restore-test"},
+    "strict-pair/archive-timeouts/backlog-switchover": {"archive-timeouts", "backlog-switchover"},
+    "async-pair/earlier-switchover/busy-after-dcs-outage": {"earlier-switchover", "busy-after-dcs-outage"},
+}
+"""The rounds that each reproduce one fault, with the rows that no other round has."""
 OMITTED = {
     "*/*-pre-promote/packet-loss": "The script runs only in a promotion, which sound-archive would report.",
     "*/*ing-archive/packet-loss": "The archive matters only if a server stops, which sound-archive would report.",
@@ -58,6 +77,7 @@ ROUNDS = {
     str(each): each
     for each in itertools.starmap(Round, itertools.product(SITES, SURROUNDINGS, EVENTS))
     if not any(map(each.matches, OMITTED))
+    if str(each) in SINGLE_ROUNDS or all(rows.isdisjoint(each) for rows in SINGLE_ROUNDS.values())
 }
 
 

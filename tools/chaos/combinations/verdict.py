@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -56,6 +57,12 @@ def worse(ours: Outcome, theirs: Outcome, *, asynchronous: bool) -> set[str]:
     return {name for name, is_worse in fields.items() if is_worse}
 
 
+def _difference(ours: Outcome, theirs: Outcome, name: str) -> float:
+    """Return the difference in one field. It is infinite if a value is unknown."""
+    values = getattr(ours, name), getattr(theirs, name)
+    return math.inf if None in values else abs(values[0] - values[1])
+
+
 @dataclass
 class Verdict:
     """Each list describes differences, except that `no_record` names programs."""
@@ -105,11 +112,16 @@ def judge(
         for name in sorted(set().union(*found)):
             values = " and ".join(str(getattr(ours, name)) for ours in attempts)
             text = f"{name} {values} ({program}: {getattr(theirs, name)})"
-            if any(entry.covers(each, program, name) for entry in accepted):
+            unaccepted = [
+                name in names
+                and not any(entry.covers(each, program, name, _difference(ours, theirs, name)) for entry in accepted)
+                for ours, names in zip(attempts, found, strict=True)
+            ]
+            if not any(unaccepted):
                 verdict.accepted.append(text)
-            elif sum(name in names for names in found) > 1 or name in fatal:
+            elif sum(unaccepted) > 1 or name in fatal:
                 verdict.failed.append(text)
-            elif name not in found[-1]:
+            elif not unaccepted[-1]:
                 verdict.only_once.append(text)
             else:
                 (verdict.to_repeat if len(attempts) < _MOST_ATTEMPTS else verdict.failed).append(text)
