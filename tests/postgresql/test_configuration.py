@@ -419,7 +419,7 @@ def test_recovery_settings_that_the_server_refuses(
     with standby(member_config(tmp_path, "n2", recovery_conf=wrong), server, NO_SLOTS) as member:
         eventually(lambda: member.server.observe().replication_state == "streaming")
         assert member.server.recovery_change(server.upstream) is RecoveryChange.NONE
-        assert "parameter=restore_comand value=false from the config: did you mean restore_command?" in caplog.text
+        assert "parameter=restore_comand value=*** from the config: did you mean restore_command?" in caplog.text
         assert any("parameter=recovery_min_apply_delay" in message for message in caplog.messages)
 
 
