@@ -402,6 +402,7 @@ def test_a_former_primary_recovers_without_the_archive_and_reports_when_it_waits
 @pytest.mark.ci
 def test_no_segment_is_archived_after_the_time_limit(waiting: tuple[PgSettings, list[str]]) -> None:
     settings, names = waiting
+    (Path(settings.data_dir).parent / "archive").mkdir()
     archive.archive_ready_segments(settings, Commands(), awaited(0.0))
     assert len(list(Path(settings.data_dir, "pg_wal", "archive_status").glob("*.ready"))) == len(names)
 

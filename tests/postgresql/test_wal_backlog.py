@@ -334,7 +334,7 @@ def test_no_gap_is_reported_for_wal_that_is_archived_before_the_standby_removes_
 
 
 @pytest.mark.parametrize("hangs", [True, False])
-def test_a_former_primary_with_free_space_saves_its_wal_only_if_the_archiver_has_hung(
+def test_a_former_primary_with_free_space_saves_its_wal_after_a_shutdown_only_if_the_archiver_has_hung(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
     """A command that fails does not hold up the shutdown, so a copy would be the only delay of the rejoin."""
@@ -346,6 +346,18 @@ def test_a_former_primary_with_free_space_saves_its_wal_only_if_the_archiver_has
         assert member.set_limits(stalled_shutdown=0.5 if hangs else 60).server.stop(StopMode.FAST)
         assert member.server.follow(NO_SERVER, Role.REPLICA) is StartResult.UP
         assert Path(f"{member.settings.data_dir}.unarchived", name).exists() is hangs
+
+
+def test_a_crashed_primary_saves_its_wal_although_its_disk_is_no_longer_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a completely full disk the server cannot start, so it follows only after the operator has freed space."""
+    monkeypatch.setattr(_wal_backlog, "_FULL_SEGMENTS", 0)
+    with archiving_primary(tmp_path) as member:
+        [name] = write_segments(member, 1)
+        assert member.server.stop(StopMode.IMMEDIATE)
+        assert member.server.follow(NO_SERVER, Role.REPLICA) is StartResult.UP
+        assert Path(f"{member.settings.data_dir}.unarchived", name).exists()
 
 
 def test_the_gap_stays_reported_if_the_standby_removes_the_wal_during_an_upload(

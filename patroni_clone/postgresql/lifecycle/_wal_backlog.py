@@ -22,6 +22,7 @@ from ...system.threads import Thread, try_start_thread
 from ..configuration.parameters import value_after_restart
 from ..directory import directories
 from ..server.commands import Commands
+from ..server.controldata import read_head
 from ..server.runtime import ServerRuntime
 from ..server.settings import PgSettings
 from . import _saved_segments as saved
@@ -36,6 +37,7 @@ _FULL_RETRY_SECONDS, _RETRY_SECONDS = 5.0, 60.0
 _BATCH = 8  # The disk space is freed after this many files, so that writes need not wait for all of them.
 _SAVED_LINK = "pgsql_tmp.unarchived"
 """Through this link in the WAL directory, `%p` is a relative path without special characters, as from the server."""
+_SHUT_DOWN = ("shut down", "shut down in recovery")
 _STATES = (PgState.RUNNING, PgState.STARTING, PgState.START_FAILED)
 
 
@@ -49,12 +51,15 @@ def _disk_is_full(settings: PgSettings) -> bool:
 
 
 def keep_before_following(runtime: ServerRuntime, *, may_copy: bool) -> None:
-    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver has hung during the shutdown.
+    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver had no chance to finish.
 
     The first restartpoint would remove it. Copies take too long for the HA loop, which must not set `may_copy`."""
-    settings, hung = runtime.settings, runtime.archiver_terminated
-    unsaved = saved.unsaved(settings)
-    if unsaved and (hung or _disk_is_full(settings)) and value_after_restart(settings, "archive_mode") == "on":
+    settings = runtime.settings
+    if not (unsaved := saved.unsaved(settings)):
+        return
+    crashed = may_copy and read_head(settings.data_dir).state not in _SHUT_DOWN
+    at_risk = crashed or runtime.archiver_terminated or _disk_is_full(settings)
+    if at_risk and value_after_restart(settings, "archive_mode") == "on":
         if may_copy:
             saved.save_unarchived(settings, runtime.wal_budget)
         elif archive._has_archive(settings):
