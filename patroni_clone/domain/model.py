@@ -412,6 +412,8 @@ class ClusterWal(Struct, frozen=True):
 
     timeline: int
     position: int
+    may_be_restored: bool = False
+    """The whole cluster has been stopped, so an operator may have restored that primary to an earlier time."""
 
     def excludes(self, timeline: int, begun: int) -> bool:
         """Return True if a timeline that began at `begun`, which is 0 if unknown, has branched off before this WAL."""

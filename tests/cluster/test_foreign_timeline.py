@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -54,3 +55,22 @@ def test_a_standby_that_starts_without_a_leader_keeps_its_rows_and_names_the_fil
         cluster.wait(lambda: "00000002.history" in report(), 30, "the name of the file in the report")
         leader.start()
         assert cluster.value(cluster.settle(), ROWS) == 500
+
+
+@pytest.mark.ci
+def test_after_a_planned_stop_a_standby_waits_for_the_primary_that_may_have_been_restored() -> None:
+    """A point-in-time recovery of the stopped primary archives the same file, and a promotion would undo it."""
+    with running_cluster(etcd=True, count=2) as cluster:
+        leader = cluster.bootstrap()
+        [standby] = cluster.replicas()
+        branch_off(cluster, leader, restore_from_archive(cluster))
+        cluster.until_value(standby, ROWS, 500)
+        cluster.stop_daemon(standby)
+        cluster.stop_daemon(leader)
+        since = standby.log_size()
+        standby.start()
+        cluster.wait(lambda: re.search("cannot follow|has supplied", standby.log_text(since)), 60, "the decision")
+        assert "cannot follow 00000002.history" in standby.log_text(since)
+        leader.start()  # It has not been restored, so the timeline is foreign.
+        assert cluster.leader() is leader
+        assert cluster.value(leader, ROWS) == 500

@@ -10,6 +10,7 @@ the reports all rely on this module.
 
 from __future__ import annotations
 
+from ...domain.cluster import PublishedPrimary
 from ...domain.model import ClusterWal
 from ..memory import promotion_memory
 from ..model import Observation
@@ -34,7 +35,17 @@ def cluster_wal(obs: Observation) -> ClusterWal | None:
     leaders = (cluster.leader_name, memory.last_led_view and memory.last_led_view.leader_name, cluster.sync.leader)
     if any(name and name.lower() != primary.name.lower() for name in leaders):
         return None
-    return ClusterWal(primary.timeline, cluster.status.optime)
+    return ClusterWal(primary.timeline, cluster.status.optime, _may_be_restored(obs, primary))
+
+
+def _may_be_restored(obs: Observation, primary: PublishedPrimary) -> bool:
+    """Return True if the last primary was shut down before this daemon started, and is not back on its timeline.
+
+    A point-in-time recovery of that member archives the same history file as one of a copy. Only its data can tell."""
+    cluster, member = obs.cluster, obs.cluster.member(primary.name)
+    stopped = cluster.unlocked and cluster.status.clean_stop is not None and obs.memory.election.last_led_view is None
+    back = member is not None and member.running and member.timeline == primary.timeline
+    return stopped and not back and primary.name != obs.name
 
 
 def branch_point(obs: Observation) -> tuple[int, int] | None:

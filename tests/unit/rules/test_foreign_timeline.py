@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import (
+    CleanStop,
     FlushedWal,
     History,
     PublishedPrimary,
@@ -182,3 +183,19 @@ def test_status_names_the_last_primary_except_in_a_standby_cluster(
 @pytest.mark.parametrize("value", ["1", "{}", '{"name": "n2", "timeline": "x"}', '{"name": "n2", "timeline": -1}'])
 def test_a_damaged_record_of_the_primary_is_ignored(value: str) -> None:
     assert parse_status(RawKey(f'{{"optime": 1, "primary": {value}}}', 1))[0] == Status(1)
+
+
+def test_only_a_primary_that_is_down_since_a_planned_stop_may_have_been_restored() -> None:
+    stopped = replace(STATUS, clean_stop=CleanStop(POSITION, 1, ("n2",)))
+
+    def doubted(status: Status = stopped, *members: Any, **more: Any) -> bool:
+        wal = foreign_timeline.cluster_wal(astray(keys={"status": status, "members": members}, **more))
+        assert wal is not None
+        return wal.may_be_restored
+
+    assert doubted()
+    assert doubted(stopped, member("n2", timeline=2))
+    assert not doubted(stopped, member("n2", timeline=1))
+    assert not doubted(STATUS)
+    assert not doubted(memory={"last_led_view": cluster("n2")})
+    assert not doubted(replace(stopped, primary=PublishedPrimary(ME, 1)))
