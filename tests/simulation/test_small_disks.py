@@ -65,7 +65,7 @@ def test_half_rewound_data_that_must_stay_are_not_retried_in_a_busy_loop() -> No
     world, node = diverged(forced=False)
     server, attempts = node.server, []
 
-    def fail(_: object) -> RewindResult:
+    def fail(_: object, **__: object) -> RewindResult:
         attempts.append(world.kernel.now)
         node.host.sleep(0.5)
         server.local_position = returning(replace(server.local_position(), damaged=True))
