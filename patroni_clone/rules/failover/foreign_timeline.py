@@ -29,7 +29,7 @@ def cluster_wal(obs: Observation) -> ClusterWal | None:
     if primary is None or obs.dcs_error is not None or obs.dcs_outdated or remote.configured(obs):
         return None
     if obs.server.system_identifier != cluster.initialize:
-        return None  # A major upgrade numbers the timelines anew.
+        return None  # A major upgrade begins again with timeline 1.
     if max(history.newest(cluster), restore.timeline if restore else 0) > primary.timeline:
         return None
     leaders = (cluster.leader_name, memory.last_led_view and memory.last_led_view.leader_name, cluster.sync.leader)
