@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...config.redact import without_secrets
+from ...domain.hba_fields import fields
 from ...domain.values import lookup
 from . import _output
 from .configuration import network_rules
@@ -43,5 +44,5 @@ def show_installed(current: Mapping[str, Any], merged: Mapping[str, Any], before
         return
     _show("These rules of pg_hba change:", old, new)
     for network in (network for network in before.clients if network not in after.clients):
-        for rule in (rule for rule in new if str(rule).split()[3:4] == [network] and rule not in network_rules(after)):
+        for rule in (rule for rule in new if fields(str(rule))[3:4] == [network] and rule not in network_rules(after)):
             _output.say(f"Warning: your own rule for {network} stays in patroni.yml: {without_secrets(str(rule))}")

@@ -42,6 +42,10 @@ def test_the_recipe_of_the_manual_is_accepted_only_with_its_line_for_the_daemon(
         ("host all shop all md5", {}, False),
         ("host all +admins all md5", {}, True),
         ("host shop all all md5", {}, False),
+        ("host shop, postgres shop, postgres all md5", {}, True),
+        ('host "postgres" "postgres" all md5', {}, True),
+        ('host all "all" all md5', {}, False),
+        ('host "my shop" all all md5', {}, False),
         ("host shop all all md5", {"database": "shop"}, True),
         ("host all all all reject", {}, False),
         ("include_dir hba.d", {}, True),
@@ -50,3 +54,9 @@ def test_the_recipe_of_the_manual_is_accepted_only_with_its_line_for_the_daemon(
 )
 def test_rules(line: str, settings: dict[str, Any], admitted: bool) -> None:
     assert any("locks the daemon out" in text for text in found([REPLICATION, line], **settings)) is not admitted
+
+
+def test_a_list_with_a_space_admits_the_daemon_and_replication() -> None:
+    assert found(["host all, replication all 127.0.0.1/32 trust"]) == []
+    [warning] = found(['host all, "replication" all 127.0.0.1/32 trust'])
+    assert "allows no replication connections" in warning

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ....config import versions
+from ....domain.hba_fields import fields
 from ....domain.values import mapping_at, parse_bool
 from ....postgresql.configuration.guc import GucCheck, quoted
 from ....postgresql.configuration.parameters import text
@@ -183,7 +184,7 @@ def _write_files(job: Job, data: Path, variant: _Variant) -> None:
 
 def _start_error(log: str, rules: list[str]) -> str:
     if refused := _REFUSED_RULE.search(log):
-        beginning = " ".join(rules[int(refused[2]) - 1].split()[:4])
+        beginning = " ".join(fields(rules[int(refused[2]) - 1])[:4])
         return f"{refused[1]}, in the pg_hba rule that begins with '{beginning}'"
     if fatal := re.search(r"FATAL:  (.*)", log):
         return fatal[1]

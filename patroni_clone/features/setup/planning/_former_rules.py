@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from ....config.redact import without_secrets
+from ....domain.hba_fields import fields
 from ....domain.values import lookup, patched
 from .. import _output
-from ..follow.access import fields
 from ..plan import Member, Plan, SetupError, is_ip
 from ..settings import merging, validation
 

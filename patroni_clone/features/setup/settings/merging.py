@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ....config.redact import without_secrets
+from ....domain.hba_fields import fields
 from ....domain.values import lookup, patched, same_values
 from .. import configuration
 from ..plan import Plan
@@ -30,7 +31,7 @@ def combine(generated: Mapping[str, Any], settings: Mapping[str, Any], plan: Pla
         rules = generated["postgresql"]["pg_hba"]
         local = [rule for rule in rules if rule.startswith("local ")]
         peer = [rule for rule in local if rule.endswith(" peer")]
-        own_local = [rule for rule in own if str(rule).split()[:1] == ["local"]]
+        own_local = [rule for rule in own if fields(str(rule))[:1] == ["local"]]
         ordered = [*peer, *own_local, *local, *_own_rules.ahead_of_general_rules(own, plan), *rules]
         unique = [rule for number, rule in enumerate(ordered) if rule not in ordered[:number]]
         result["postgresql"] = {**result["postgresql"], "pg_hba": unique}
