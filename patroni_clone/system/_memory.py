@@ -21,5 +21,10 @@ def cache_memory(root: str = "/") -> tuple[int, int]:
     return available, free
 
 
+def bytes_read() -> int | None:
+    """Return the bytes that the machine has read from its disks, or None if the kernel does not count them."""
+    return _counters(Path("/proc/vmstat")).get("pgpgin", 0) << 10 or None
+
+
 def _counters(file: Path) -> dict[str, int]:
     return {name: int(value) for name, value, *_ in map(str.split, read_or_empty(file).splitlines())}

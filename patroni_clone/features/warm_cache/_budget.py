@@ -35,6 +35,11 @@ def read_by_sessions(data_dir: str) -> int:
     return size // BLOCK_BYTES
 
 
+def is_full(available: int, free: int) -> bool:
+    """Return True if so little memory is free that the kernel may evict pages."""
+    return free < max(available / 20, _KERNEL_RESERVE)
+
+
 class Budget:
     """The standby's sessions come first. Other users of the memory are noticed when listed blocks are evicted."""
 
@@ -49,7 +54,7 @@ class Budget:
         """Begin a round. `available` is the size that the kernel's cache can have, of which `free` is unused."""
         elapsed, new_reads = now - self._at, max(0, session_reads - self._session_reads)
         self._at, self._session_reads = now, self._session_reads + new_reads
-        self.capacity, self._is_full = available * _SHARE, free < max(available / 20, _KERNEL_RESERVE)
+        self.capacity, self._is_full = available * _SHARE, is_full(available, free)
         self.demand = min(available, self.demand * 0.5 ** (elapsed / _HALF_LIFE_SECONDS) + new_reads * _READ_WEIGHT)
         self._ceiling += available * min(1, elapsed / _RECOVERY_SECONDS) if self._is_full else inf
 

@@ -16,9 +16,11 @@ from ...postgresql.server.commands import child_environment
 
 T = TypeVar("T")
 _PROGRAM = (
-    "import os, signal as s, sys; os.nice(19); s.signal(s.SIGPIPE, s.SIG_DFL); "
-    "sys.path[:] = sys.argv[1:]; from {} import main; main()"
+    "import gc, os, sys; os.nice(19); gc.disable(); import signal as s; s.signal(s.SIGPIPE, s.SIG_DFL); "
+    "sys.modules['ssl'] = None; sys.path[:] = sys.argv[1:]; from {} import main; gc.freeze(); gc.enable(); main()"
 )
+"""psycopg2 imports `ssl` if it can, which would take a sixth of the start. TLS does not need it, because libpq has its
+own."""
 
 
 class ChildError(Exception):

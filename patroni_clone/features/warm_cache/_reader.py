@@ -8,17 +8,20 @@ import time
 from collections import deque
 from contextlib import suppress
 from functools import cache
+from heapq import nlargest
 from resource import RUSAGE_SELF, getrusage
 
 from msgspec import json
 
 from ...system._memory import cache_memory
-from ._budget import Budget, choose, read_by_sessions
+from ._budget import Budget, choose, is_full, read_by_sessions
 from ._files import Descriptor, PageCache, relation_files
 from ._messages import IDLE_FACTOR, Progress, ReadRequest
 from ._ranges import BLOCK_BYTES, Blocks, CacheList, Segment, below, count, decode, runs, stretched
 
 _ROUND_SECONDS, _STEP_SECONDS = 4.0, 1.0
+_SKIP_SECONDS, _SAMPLE_FILES = 60.0, 8
+"""For this long, a round is skipped if the kernel still caches the listed blocks of this many large files."""
 _LONGEST_READ = 16
 """The most blocks in one read. A commit may have to wait for it, so it is short."""
 _SHORTEST_READ = 4
@@ -46,14 +49,19 @@ class Reader:
         self._slowdown = 1.0
         """How much longer the reads take than the rate demands."""
         self._next_round, self._problem, self._is_warm = 0.0, "", False
+        self._round_pause, self._skip_until = _ROUND_SECONDS, 0.0
+        self._sample: dict[str, int] = {}
+        """The files with the most chosen blocks, and these blocks."""
 
     def step(self, request: ReadRequest) -> Progress:
         """Begin a round if one is due, or read for about a second."""
         self._document = request.document or self._document
         begun = time.process_time()
         if time.monotonic() >= self._next_round:
-            self._begin_round(request)
-            self._next_round = time.monotonic() + max(_ROUND_SECONDS, (time.process_time() - begun) * IDLE_FACTOR)
+            if not self._is_unchanged():
+                self._begin_round(request)
+                self._round_pause = max(_ROUND_SECONDS, (time.process_time() - begun) * IDLE_FACTOR)
+            self._next_round = time.monotonic() + self._round_pause
         elif self._pending and not request.paused:
             self._read(request.rate)
             if self._is_warm:
@@ -63,6 +71,15 @@ class Reader:
         seconds = round(self._cost * BLOCK_BYTES / request.rate * self._slowdown)
         listed, cached, missing = (blocks * BLOCK_BYTES for blocks in (self._listed, self._cached, self._missing))
         return Progress(listed, cached, missing, seconds, request.paused, self._problem)
+
+    def _is_unchanged(self) -> bool:
+        """Return True if the last round found the whole list cached, and nothing suggests an eviction since then.
+
+        While the memory is full, every round is needed, because its use of the blocks prevents their eviction."""
+        if self._document or time.monotonic() >= self._skip_until or is_full(*_memory()):
+            return False
+        pages = PageCache()
+        return not any(bits & ~pages.examine(path)[1] for path, bits in self._sample.items())
 
     def _begin_round(self, request: ReadRequest) -> None:
         self._pending.clear()
@@ -76,11 +93,12 @@ class Reader:
         except OSError as error:
             self._problem = f"the data directory could not be read ({error.strerror})"
         self._is_warm = self._missing <= self._cached / 10
+        is_complete = self._cached == self._listed and not self._problem
+        self._skip_until = time.monotonic() + _SKIP_SECONDS if is_complete else 0.0
 
     def _plan(self, request: ReadRequest) -> None:
         """Choose the blocks that fit. Those that are cached are used once, so that the kernel evicts others first."""
-        available, free = (size // BLOCK_BYTES for size in cache_memory())
-        self._budget.observe(time.monotonic(), available, free, read_by_sessions(request.data_dir))
+        self._budget.observe(time.monotonic(), *_memory(), read_by_sessions(request.data_dir))
         paths = dict(relation_files(request.data_dir))
         tiers, cached, lengths = self._examine(paths)
         chosen = {segment: below(self._chosen.get(segment, 0), length) for segment, length in lengths.items()}
@@ -99,6 +117,8 @@ class Reader:
             self._pending.append((segment, paths[segment], bits))
             self._missing += bits.bit_count()
             self._cost += _cost(bits)
+        largest = nlargest(_SAMPLE_FILES, self._chosen.items(), key=lambda item: item[1].bit_count())
+        self._sample = {paths[segment]: bits for segment, bits in largest}
         _touch(self._chosen, paths, 0 if request.paused else request.rate // 4)
 
     def _examine(self, paths: dict[Segment, str]) -> tuple[tuple[Blocks, Blocks], Blocks, dict[Segment, int]]:
@@ -138,6 +158,12 @@ class Reader:
         if self._pending and cost > self._cost:
             slowdown = (time.monotonic() - begun) * rate / ((cost - self._cost) * BLOCK_BYTES)
             self._slowdown = max(1, (self._slowdown + slowdown) / 2)
+
+
+def _memory() -> tuple[int, int]:
+    """Return the blocks that the kernel can cache, and those for which it has free memory."""
+    available, free = cache_memory()
+    return available // BLOCK_BYTES, free // BLOCK_BYTES
 
 
 def _cost(bits: int) -> int:

@@ -35,7 +35,8 @@ def rest_feature(worker: Callable[[], Publisher | Subscriber | None]) -> RestFea
     def get_cache(handlers: Handlers, request: HttpRequest) -> Response:
         if not isinstance(publisher := worker(), Publisher):
             return _NO_LIST
-        etag, document = publisher.latest(handlers.node.status().dynamic.warm_cache_interval)
+        status = handlers.node.status()
+        etag, document = publisher.latest(status.dynamic.warm_cache_interval, status.server.position)
         if not document:
             return _NO_LIST
         if request.headers.get("if-none-match") == etag:

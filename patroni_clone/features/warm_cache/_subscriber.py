@@ -56,7 +56,9 @@ class Subscriber:
             self._etag, self.progress = "", Progress(problem=str(error))
             return obs.dynamic.warm_cache_interval
         self.progress = replace(progress, problem=progress.problem or self._problem)
-        return 0.0 if progress.pending_bytes and not paused else 1.0
+        if progress.pending_bytes:
+            return 1.0 if paused else 0.0
+        return max(1.0, self._next_fetch - time.monotonic())
 
     def _fetch(self, obs: Observation) -> str:
         """Return the leader's list if it has changed, and otherwise an empty string."""

@@ -8,6 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from patroni_clone.features.warm_cache import _budget, _reader
 from patroni_clone.features.warm_cache._child import Child, ChildError
 from patroni_clone.features.warm_cache._lister import list_cache
 from patroni_clone.features.warm_cache._messages import ListRequest, Progress, ReadRequest
@@ -79,6 +80,28 @@ def test_a_removed_relation_does_not_count_as_cached(data, table, remove):
     progress = reader.step(ReadRequest(data, FAST))
     assert (progress.pending_bytes, progress.problem) == (0, "")
     assert progress.cached_bytes <= 8192
+
+
+@pytest.mark.parametrize("change", ["nothing", "eviction", "list", "full memory", "a minute", "incomplete"])
+def test_a_round_is_skipped_only_while_nothing_has_changed(data, table, monkeypatch, change):
+    if _budget.is_full(*_reader._memory()):
+        pytest.skip("the machine has no free memory")
+    for name in ("_ROUND_SECONDS", "IDLE_FACTOR", *["_SKIP_SECONDS"] * (change == "a minute")):
+        monkeypatch.setattr(_reader, name, 0)
+    small = {TABLE._replace(filenode=n): 1 for n in range(1, 20) if create(data, f"base/5/{n}", 1)}
+    table.read_bytes()
+    if change == "incomplete":
+        evict(Path(data, "base/5/1"))
+        evict(Path(data, "base/5/2"))
+    reader = Reader()
+    reader.step(ReadRequest(data, FAST, encode(small, {TABLE: (1 << 256) - 1})))
+    Path(data, "PG_VERSION").unlink()  # A round reports this.
+    if change == "eviction":
+        evict(table)
+    elif change == "full memory":
+        monkeypatch.setattr(_budget, "_KERNEL_RESERVE", 1 << 60)
+    progress = reader.step(ReadRequest(data, FAST, WHOLE if change == "list" else ""))
+    assert bool(progress.problem) is (change != "nothing")
 
 
 def test_the_child_has_a_low_priority_and_reports_a_malformed_list(data):
