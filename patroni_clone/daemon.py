@@ -369,6 +369,7 @@ class _Daemon:
             contributors,
             self._inspector.inspect,
             ask_for_metrics=lambda members: self._survey.ask(members, monitoring=True),
+            ask_leader=self._survey.ask_leader,
             check_switchover=self._check_switchover,
         )
         self._rest = RestApi(

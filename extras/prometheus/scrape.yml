@@ -1,4 +1,6 @@
 # Use this file as prometheus.yml, or add its entries to yours. The REST API of each member serves /metrics.
+global:
+  evaluation_interval: 15s  # With the default of 1m, an alert can fire up to 45 s later.
 scrape_configs:
   - job_name: patroni
     scrape_interval: 15s

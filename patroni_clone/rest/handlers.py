@@ -37,7 +37,7 @@ from .documents import cluster_document, failsafe_ping, misdirected
 from .explain import explain
 from .http import BARE, JSON, HttpRequest, Response, error_page, json_object, json_response, refuse, text
 from .metrics import MetricSource, metrics
-from .overview import Reporter
+from .overview import MAX_AGE, Reporter
 from .page import Page
 from .status import Facts, LogLoad
 
@@ -82,7 +82,7 @@ class Handlers:
         self._features = tuple(features)
         self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
         self.reporter = reporter or Reporter(node)
-        self._last_overview = reporter.last_overview if reporter else lambda: None
+        self._last_summary = reporter.last_summary if reporter else lambda: None
         self._facts: Facts | None = None
         self._page = Page()
         self._parts = WorkerPool("api-inspection-parts", 2, limit=8, rare=True)
@@ -147,7 +147,7 @@ class Handlers:
             return text(503, "the HA loop has stopped publishing its status")
         sources = [feature.metrics for feature in self._features]
         body = metrics(
-            facts, features=sources, overview=self._last_overview(), inspection=self.reporter.last_inspection()
+            facts, features=sources, overview=self._last_summary(), inspection=self.reporter.last_inspection()
         )
         return Response(200, body.encode(), "text/plain")
 
@@ -228,6 +228,15 @@ class Handlers:
 
     def overview(self, request: HttpRequest) -> Response:
         return json_response(200, to_builtins(self.reporter.current()))
+
+    def summary(self, request: HttpRequest) -> Response:
+        max_age = request.query.get("max_age", "0")
+        if max_age not in map(str, range(MAX_AGE + 1)):
+            refuse(400, f"max_age must be a whole number of seconds from 0 to {MAX_AGE}")
+        found = self.reporter.summary(int(max_age))
+        if found is None:
+            return text(503, "This member is not the leader, or cannot use the DCS")
+        return json_response(200, to_builtins(found))
 
     def history(self, request: HttpRequest) -> Response:
         cluster = self.view(request)

@@ -16,6 +16,7 @@ from ..domain.diagnosis import MemberFacts
 from ..domain.inspection import Inspection
 from ..domain.model import PgState, Role
 from ..reports import Overview, State, certificate_findings, fencing_findings, is_accepted, server_findings
+from .overview import Summary
 from .status import Facts
 
 _STATES = ", ".join(f"{state.metric}={state.name.lower()}" for state in PgState)
@@ -31,11 +32,10 @@ def metrics(
     facts: Facts,
     *,
     features: Iterable[MetricSource] = _released.METRICS,
-    state: State | None = None,
     inspection: Inspection | None = None,
-    overview: Overview | None = None,
+    overview: Overview | Summary | None = None,
 ) -> str:
-    """Return all samples of this member, followed by a line feed. `overview` takes precedence over `state`."""
+    """Return all samples of this member, followed by a line feed."""
     status = facts.status
     labels = f'{{scope="{_escaped(status.scope)}",name="{_escaped(status.name)}"}}'
     lines: list[str] = []
@@ -46,7 +46,7 @@ def metrics(
             lines.append(f"# Values: {_STATES}")
         lines.append(f"# TYPE patroni_{name} {kind}")
         lines.append(f"patroni_{name}{labels} {int(value) if isinstance(value, bool) else value}")
-    overall = (*_overall(overview.state), *_verdict(overview)) if overview else _overall(state)
+    overall = _overall(overview) if overview else ()
     inspected = _inspected(inspection, facts)
     for name, kind, help_text, label, values in (*overall, *_health(facts), *inspected):
         lines += [f"# HELP patroni_{name} {help_text}", f"# TYPE patroni_{name} {kind}"]
@@ -126,15 +126,11 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
     yield "failover_priority", "gauge", "Failover priority of this member, 0 with nofailover.", priority
 
 
-def _overall(state: State | None) -> Iterator[Labelled]:
-    if state is not None:
-        # A label value has no space, because simple programs split a sample at spaces.
-        samples = {each.name.lower(): int(each is state) for each in State}
-        yield "cluster_state", "gauge", "1 for the cluster's current state, 0 for the other states.", "state", samples
-
-
-def _verdict(found: Overview) -> Iterator[Labelled]:
-    """Yield the answers of the verdict that are known."""
+def _overall(found: Overview | Summary) -> Iterator[Labelled]:
+    """Yield the state, and the answers of the verdict that are known."""
+    # A label value has no space, because simple programs split a sample at spaces.
+    samples = {each.name.lower(): int(each is found.state) for each in State}
+    yield "cluster_state", "gauge", "1 for the cluster's current state, 0 for the other states.", "state", samples
     if found.writable is not None:
         yield "cluster_writable", "gauge", "1 if clients can write, 0 if they cannot.", "", {"": int(found.writable)}
     if found.survives is not None:

@@ -1,11 +1,18 @@
-"""GET /overview and the metric `patroni_cluster_state`. Neither calls the DCS or waits for the HA loop."""
+"""GET /overview, and its summary for the metrics. Neither calls the DCS or waits for the HA loop.
+
+The overview is always this member's own. The summary comes from the leader, so that one survey serves all scrapes.
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
+from math import inf
+from typing import NamedTuple
 
+from msgspec import Struct, ValidationError, convert
 from msgspec.structs import replace
 
 from ..config.diagnosis import configuration
@@ -21,12 +28,34 @@ from .status import Facts
 
 Ask = Callable[[Sequence[Member]], Sequence[MemberFacts]]
 """Queries the members within a bounded time; see `system.survey`."""
+AskLeader = Callable[[Member, int], object]
+"""Returns the leader's response to GET /summary with this `max_age`, or None, within a bounded time."""
 
 SHARED_SECONDS = 1.0
 """A result is reused for this long, so that any number of clients cause at most one round of requests a second."""
 METRIC_SECONDS = 120.0
 """The metric does not show an older result."""
+MAX_AGE = 30
+"""A scrape accepts a survey that is newer than the previous scrape, but none that is older than this many seconds."""
 _INSPECTION_SECONDS = 600.0  # This exceeds any useful scrape interval.
+
+
+class Summary(Struct, frozen=True):
+    """The part of an `Overview` that the metrics show. `name` is the member that computed it `age` seconds ago."""
+
+    scope: str
+    name: str
+    age: float
+    state: State
+    writable: bool | None
+    survives: bool | None
+
+
+class _Basis(NamedTuple):
+    """The facts whose change outdates a result."""
+
+    leader: str | None
+    without_dcs: bool
 
 
 class Reporter:
@@ -35,6 +64,7 @@ class Reporter:
     `addresses` returns the `api_url` of the members that this daemon remembers. Without `ask`, the members are judged
     by their keys. `group` is the Citus group, and `contributors` are those of the features. `inspect` runs
     this member's own checks, and may take two seconds. `ask_for_metrics` accepts the results of periodic probes.
+    Without `ask_leader`, this member also surveys the cluster for its metrics.
     """
 
     def __init__(
@@ -47,17 +77,18 @@ class Reporter:
         inspect: Callable[..., Inspection] = lambda *request: Inspection(),
         ask_for_metrics: Ask | None = None,
         check_switchover: SwitchoverCheck | None = None,
+        ask_leader: AskLeader = lambda leader, max_age: None,
     ) -> None:
         self.check_switchover = check_switchover
-        self._ask_for_metrics = ask_for_metrics or ask
-        self._inspect, self._inspected = inspect, (float("-inf"), Inspection())
+        self._ask_for_metrics, self._ask_leader = ask_for_metrics or ask, ask_leader
+        self._inspect, self._inspected = inspect, (-inf, Inspection())
         self._contributors = contributors
         self._node, self._ask, self._addresses, self._group = node, ask, addresses, group
-        self.pool = WorkerPool("api-overview", 1, limit=2, rare=True)
-        """The only thread that may call `current`."""
+        self.pool = WorkerPool("api-overview", 1, rare=True)
+        """The only thread that may call `current` and `summary`."""
         self._last: tuple[float, Overview] | None = None
-        self._basis: object = None
-        self._refreshing, self._scraped_at = False, float("-inf")
+        self._summarized: tuple[float, _Basis, Summary] | None = None
+        self._refreshing, self._scraped_at = False, -inf
 
     def inspect(self, request: InspectionRequest | None = None) -> Inspection:
         """Run this member's own checks. Any worker thread may call this."""
@@ -67,7 +98,7 @@ class Reporter:
         return found
 
     def last_inspection(self) -> Inspection | None:
-        """Return a recent result of `inspect` without waiting. Each call of `state` causes a new one."""
+        """Return a recent result of `inspect` without waiting. `last_summary` keeps it recent."""
         at, found = self._inspected
         return found if time.monotonic() < at + _INSPECTION_SECONDS else None
 
@@ -80,66 +111,94 @@ class Reporter:
 
     def current(self, *, monitoring: bool = False) -> Overview:
         """Ask the members, unless that has just been done, and return the result."""
-        if (recent := self._recent(SHARED_SECONDS)) is not None:
-            return recent
+        if self._last is not None and time.monotonic() < self._last[0] + SHARED_SECONDS:
+            return self._last[1]
         facts = self.survey(monitoring=monitoring)
         evidence = self._published(facts)  # A failover may have happened meanwhile.
         known = evidence.cluster.initialized and not evidence.dcs_error
         findings = configuration(evidence.cluster, citus=self._group is not None) if known else ()
         result = overview(replace(evidence, facts=facts, findings=tuple(findings)))
         self._last = time.monotonic(), result
-        self._basis = _basis(evidence)
+        basis = _Basis(evidence.cluster.leader_name, bool(evidence.dcs_error))
+        self._summarized = time.monotonic(), basis, _summary(evidence, result)
         return result
 
-    def state(self) -> State | None:
-        """Return the state of `last_overview`."""
-        found = self.last_overview()
-        return found.state if found else None
+    def summary(self, max_age: float) -> Summary | None:
+        """Return the summary for another member. Only a leader that can use the DCS has one."""
+        status = self._node.status()
+        leading = _Basis(status.name, without_dcs=False)
+        if _basis(status) == leading and self._recent(leading, max_age) is None:
+            self.current(monitoring=True)
+        if self._summarized is None or not self._summarized[1] == leading == _basis(self._node.status()):
+            return None
+        at, _, found = self._summarized
+        return replace(found, age=round(time.monotonic() - at, 3))
 
-    def last_overview(self) -> Overview | None:
-        """Return the last result without waiting, and have it computed again for the next call.
+    def last_summary(self) -> Summary | None:
+        """Return the last result without waiting, and have it renewed unless it is newer than the previous call.
 
         The member keys decide if there is no recent one, or if the leader or the access to the DCS has changed since.
         They can show a fault, but never a healthy cluster. If the DCS is unreachable then, the result is None.
         """
-        self._scraped_at = time.monotonic()
-        self._start_refresh()
-        evidence = self._published()
-        if self._basis == _basis(evidence) and (recent := self._recent(METRIC_SECONDS)) is not None:
+        now, basis = time.monotonic(), _basis(self._node.status())
+        interval, self._scraped_at = now - self._scraped_at, now
+        max_age = max(SHARED_SECONDS, min(interval, MAX_AGE) if interval < _INSPECTION_SECONDS else 0)
+        recent = self._recent(basis, METRIC_SECONDS)
+        if self._recent(basis, max_age) is None or self._needs_inspection(max_age):
+            self._start_refresh(max_age)
+        if recent is not None:
             return recent
-        return None if evidence.dcs_error else overview(evidence)
+        evidence = self._published()
+        return None if evidence.dcs_error else _summary(evidence, overview(evidence))
 
     def after_cycle(self) -> None:
         """Keep the result recent for a client that reads the metrics only every few minutes. This does not wait."""
-        if time.monotonic() < self._scraped_at + _INSPECTION_SECONDS and self._recent(METRIC_SECONDS / 2) is None:
-            self._start_refresh()
+        now, at = time.monotonic(), self._summarized[0] if self._summarized else -inf
+        if now < self._scraped_at + _INSPECTION_SECONDS and now >= at + METRIC_SECONDS / 2:
+            self._start_refresh(min(MAX_AGE, METRIC_SECONDS / 4))
 
-    def _start_refresh(self) -> None:
+    def _start_refresh(self, max_age: float) -> None:
         if not self._refreshing:
             self._refreshing = True
-            if not self.pool.submit(self._refresh):
+            if not self.pool.submit(partial(self._refresh, max_age)):
                 self._refreshing = False
 
-    def _refresh(self) -> None:
+    def _refresh(self, max_age: float) -> None:
         try:
-            self.current(monitoring=self._ask_for_metrics is not self._ask)
+            status = self._node.status()
+            if self._recent(_basis(status), max_age) is None and not self._take_from_leader(status, max_age):
+                self.current(monitoring=True)
+            if self._needs_inspection(max_age):
+                self.inspect(InspectionRequest(monitoring=True))
         finally:
             self._refreshing = False
 
-    def _recent(self, seconds: float) -> Overview | None:
-        last = self._last
-        return last[1] if last is not None and time.monotonic() < last[0] + seconds else None
+    def _needs_inspection(self, max_age: float) -> bool:
+        """Return True if the last survey has not reached this member, whose metrics also show its own inspection."""
+        return time.monotonic() >= self._inspected[0] + max_age + SHARED_SECONDS
+
+    def _take_from_leader(self, status: NodeStatus, max_age: float) -> bool:
+        """Store the leader's summary. Return False if there is none, or if it could hide this member's DCS outage."""
+        basis, leader = _basis(status), status.cluster.leader_member if status.cluster else None
+        if leader is None or leader.name == status.name or basis.without_dcs:
+            return False
+        try:
+            found = convert(self._ask_leader(leader, int(max_age)), Summary)
+        except ValidationError:  # Patroni and release 1.8.1 return their status for a path that they do not know.
+            return False
+        if (found.scope, found.name) != (status.scope, leader.name) or not 0 <= found.age <= MAX_AGE:
+            return False
+        self._summarized = time.monotonic() - found.age, basis, found
+        return True
+
+    def _recent(self, basis: _Basis, seconds: float) -> Summary | None:
+        last = self._summarized
+        return last[2] if last is not None and last[1] == basis and time.monotonic() < last[0] + seconds else None
 
     def _published(self, facts: Sequence[MemberFacts] = ()) -> Evidence:
         """Return what the HA loop has published, which is the last view if the DCS is unreachable."""
         status = self._node.status()
-        timing, age = status.dynamic.timing, time.monotonic() - status.cluster_at
-        error, late = status.dcs_error, age > timing.loop_wait + timing.retry_timeout
-        if not error and status.cluster is None:
-            error = "it has not read the DCS yet"
-        elif not error and (status.store_silent or (late and not leader_confirms_view(status, facts))):
-            error = f"it last read the DCS {age:.0f} s ago"
-        cluster, wall = status.cluster or Cluster(), datetime.now(UTC)
+        cluster, wall, error = status.cluster or Cluster(), datetime.now(UTC), _dcs_error(status, facts)
         added = [contribute(cluster, wall.timestamp()) for contribute in self._contributors]
         return Evidence(status.scope, status.name, cluster, wall, (), error, self._addresses(), (), self._group, added)
 
@@ -162,6 +221,20 @@ def leader_confirms_view(status: NodeStatus, facts: Sequence[MemberFacts]) -> bo
     return any(r.writes_wal and not (r.dcs_error or r.unlocked or r.stale or r.failsafe_active) for r in reports)
 
 
-def _basis(evidence: Evidence) -> object:
-    """Return the facts whose change outdates a result."""
-    return evidence.cluster.leader_name, bool(evidence.dcs_error)
+def _dcs_error(status: NodeStatus, facts: Sequence[MemberFacts] = ()) -> str:
+    """Return why the published view may be outdated, or an empty string."""
+    timing, age = status.dynamic.timing, time.monotonic() - status.cluster_at
+    error, late = status.dcs_error, age > timing.loop_wait + timing.retry_timeout
+    if not error and status.cluster is None:
+        return "it has not read the DCS yet"
+    if not error and (status.store_silent or (late and not leader_confirms_view(status, facts))):
+        return f"it last read the DCS {age:.0f} s ago"
+    return error
+
+
+def _basis(status: NodeStatus) -> _Basis:
+    return _Basis(status.cluster.leader_name if status.cluster else None, bool(_dcs_error(status)))
+
+
+def _summary(evidence: Evidence, found: Overview) -> Summary:
+    return Summary(evidence.scope, evidence.observer, 0.0, found.state, found.writable, found.survives)

@@ -188,6 +188,14 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
 
 _FOR_MEMBERS: tuple[Endpoint, ...] = (
     Endpoint(
+        "GET", "/summary", Handlers.summary, "The leader's overall state, which the members show in their metrics",
+        OVERVIEW, shared=True, query=("max_age",),
+        answers={
+            200: Answer("the state and its age", s.OBJECT), 400: text("`max_age` is invalid"),
+            503: text("this member is not the leader, or cannot use the DCS"),
+        },
+    ),
+    Endpoint(
         "GET", "/failsafe", Handlers.failsafe_members, "The members that the primary must reach to keep running "
         "during a DCS outage (failsafe mode)",
         answers={200: Answer("each member's name and api_url", s.OBJECT), 502: text("failsafe mode is off")},

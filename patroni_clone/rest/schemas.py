@@ -52,6 +52,7 @@ PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     "complete": ({"enum": ["true", "false"]}, "add the member's `status` and `remarks`, if they are ready in time"),
     "reload": ({"enum": ["true", "false"]}, "instead return the irreversible changes that a reload would make"),
     "waited": (TEXT, "the seconds since the first request of a client that asks again, at most 60"),
+    "max_age": (TEXT, "accept a result that is this many seconds old, at most 30"),
     "since": (TEXT, "return events from this time on. Give ISO 8601 with a time zone, or an age such as 10min"),
     "until": (TEXT, "return events before this time, which has the same format as `since`"),
     "kind": (TEXT, f"return only events of these kinds, separated by commas: {', '.join(KINDS)}"),

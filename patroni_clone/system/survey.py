@@ -78,6 +78,19 @@ class Survey:
         self._for_each(members, query, deadline)
         return list(found.values())
 
+    def ask_leader(self, leader: Member, max_age: int) -> object:
+        """Return the leader's response to GET /summary, or None. The leader may have to wait for a silent member."""
+        found: list[object] = [None]
+        deadline = Deadline(REQUEST_SECONDS + _CHECK_SECONDS)
+
+        def query(member: Member) -> None:
+            with suppress(ApiUnreachable):
+                url = f"{endpoint_url(member.api_url or '', 'summary')}?max_age={max_age}"
+                found[0] = self._client.request("GET", url, timeout=REQUEST_SECONDS + _CHECK_SECONDS).json()
+
+        self._for_each([leader], query, deadline)
+        return found[0]
+
     def probe_successor(
         self, members: Sequence[Member], successor: str, seconds: float
     ) -> dict[str, tuple[ProbeResult, ...]]:

@@ -81,7 +81,8 @@ def test_the_metric_does_not_repeat_an_outdated_state(change: dict[str, Any], st
         release.clear()
         node.current = replace(node.current, **change)
         try:
-            assert reporter.state() is state is not before
+            found = reporter.last_summary()
+            assert (found and found.state) is state is not before
         finally:
             release.set()
 
@@ -92,7 +93,7 @@ def test_the_metric_is_kept_recent_between_rare_scrapes(monkeypatch: pytest.Monk
     rounds = list[object]()
     reporter = Reporter(LivingNode(node_status()), lambda members: rounds.append(members) or ())
     with closing(reporter.pool):
-        reporter.state()
+        reporter.last_summary()
         wait_until(lambda: reporter.after_cycle() or len(rounds) > 1)
 
 
