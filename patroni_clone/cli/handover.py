@@ -6,6 +6,7 @@ The messages are Patroni's, because programs search for them.
 from __future__ import annotations
 
 import logging
+import shlex
 import sys
 import threading
 from collections.abc import Mapping
@@ -137,7 +138,9 @@ def run(
         settled = plan.scheduled_at or wait_until_settled(dcs, cluster)
         dcs.show_outcome()
         if not settled:
-            click.echo(with_group(f"To check the result, run: patronictl status {dcs.name}", dcs.group), err=True)
+            click.echo(
+                with_group(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}", dcs.group), err=True
+            )
 
 
 def _give_up_archive(dcs: Store, cluster: Cluster, candidate: str | None, force: bool) -> None:
@@ -269,7 +272,9 @@ def _send_request(dcs: Store, cluster: Cluster, plan: _Plan) -> bool:
     except ApiError as error:
         if accepted.is_set():  # A second request could cause a switchover long after this one has ended.
             click.echo(f"Switchover result unknown, because the leader stopped responding during the wait: {error}")
-            click.echo(with_group(f"To check the result, run: patronictl status {dcs.name}", dcs.group), err=True)
+            click.echo(
+                with_group(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}", dcs.group), err=True
+            )
             return False
         logger.warning("%s", error)
         logger.warning("Failing over to DCS")
@@ -287,10 +292,12 @@ def _send_request(dcs: Store, cluster: Cluster, plan: _Plan) -> bool:
     for remark in _remarks(answer.headers):
         click.echo(escaped(remark), err=True)
     if answer.status == 412:
-        advice = f"To see which members can be promoted, and why others cannot, run: patronictl explain {dcs.name}"
+        command = f"patronictl explain {shlex.quote(dcs.name)}"
+        advice = f"To see which members can be promoted, and why others cannot, run: {command}"
         click.echo(with_group(advice, dcs.group), err=True)
     elif answer.status >= 500:
-        advice = f"Before you try again, check the roles with patronictl list {dcs.name}, and the log of {member.name}"
+        command = f"patronictl list {shlex.quote(dcs.name)}"
+        advice = f"Before you try again, check the roles with {command}, and the log of {member.name}"
         click.echo(with_group(advice, dcs.group), err=True)
     return False
 

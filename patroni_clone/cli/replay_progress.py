@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import threading
 import time
 from collections.abc import Iterator
@@ -43,7 +44,7 @@ def showing_wait(dcs: Store, seen: threading.Event) -> Iterator[None]:
                 leader = dcs.read().leader_member
                 if waiting and leader and leader.name != waiting and not over.wait(_LINE_SECONDS):
                     text = f"{leader.name} is the leader now, and {waiting} has not responded. Press Ctrl-C, and run"
-                    click.echo(with_group(f"{text}: patronictl status {dcs.name}", dcs.group), err=True)
+                    click.echo(with_group(f"{text}: patronictl status {shlex.quote(dcs.name)}", dcs.group), err=True)
                     return
                 if leader is None or (wait := published_wait(leader.data)) is None:
                     continue
@@ -54,7 +55,8 @@ def showing_wait(dcs: Store, seen: threading.Event) -> Iterator[None]:
                     progress.report(f"{text}. {leader.name} is still the primary", repeat_after=_LINE_SECONDS)
 
     try_start_thread("progress", show)
-    advice = f"The switchover may continue. To cancel it while it waits, run: patronictl flush {dcs.name} switchover"
+    command = f"patronictl flush {shlex.quote(dcs.name)} switchover"
+    advice = f"The switchover may continue. To cancel it while it waits, run: {command}"
     try:
         with notice_on_interrupt(with_group(advice, dcs.group)):
             yield

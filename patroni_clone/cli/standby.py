@@ -6,6 +6,7 @@ The messages are Patroni's, because programs search for them.
 from __future__ import annotations
 
 import logging
+import shlex
 import time
 from typing import Any, Literal
 
@@ -66,7 +67,7 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     confirm(question, f"Aborted cluster {_NOUN[action]}", force)
     _confirm_despite_swap(dcs, cluster, force)
     if dynamic(cluster).pause:
-        resume = with_group(f"patronictl resume {dcs.name}", dcs.group)
+        resume = with_group(f"patronictl resume {shlex.quote(dcs.name)}", dcs.group)
         logger.warning("The cluster is paused. The %s begins after `%s`", _NOUN[action], resume)
     failed = f"Failed to {action} {dcs.name} cluster: "
     try:
@@ -185,7 +186,7 @@ def _verify_demotion(dcs: Store, cluster: Cluster, section: dict[str, Any]) -> N
         if demotion.missing:
             click.echo(f"Warning: The remote primary lacks {demotion.shortfall}, which a rewind removes", err=True)
         return
-    undo = f"To make it the primary cluster again, run `patronictl promote-cluster {dcs.name}`"
+    undo = f"To make it the primary cluster again, run `patronictl promote-cluster {shlex.quote(dcs.name)}`"
     if not demotion.received:
         raise click.ClickException(
             f"{demoted}, but the remote server could not be asked whether it has all commits. The standby leader's "

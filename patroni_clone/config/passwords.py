@@ -127,7 +127,7 @@ def _read_file(path: str, file: str, warnings: list[_Warning]) -> str:
     except (OSError, ValueError) as error:
         raise SettingError(path, f"cannot read {file}: {getattr(error, 'strerror', None) or error}.") from None
     if stat.S_ISREG(mode) and mode & stat.S_IROTH:
-        warnings.append((path, f"{file} is world-readable. Protect it with: chmod o-rwx {file}"))
+        warnings.append((path, f"{file} is world-readable. Protect it with: chmod o-rwx {shlex.quote(str(file))}"))
     return _first_line(path, content)
 
 

@@ -86,9 +86,9 @@ def _permissions(files: Sequence[str]) -> Iterator[Finding]:
         except OSError:
             continue  # PATRONI_CONFIGURATION is not a file.
         if mode & stat.S_IWOTH:
-            yield error(file, None, "is world-writable", f"chmod o-w {file}")
+            yield error(file, None, "is world-writable", f"chmod o-w {shlex.quote(file)}")
         if mode & stat.S_IROTH and _has_secret(file):
-            yield warning(file, None, "contains passwords and is world-readable", f"chmod 600 {file}")
+            yield warning(file, None, "contains passwords and is world-readable", f"chmod 600 {shlex.quote(file)}")
 
 
 def _created_directories(local: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
@@ -394,4 +394,4 @@ def _existing_cluster(local: Mapping[str, Any], path: str, value: str, directory
         message = f"data_dir directory postgresql version ({version}) doesn't match with 'postgres --version' output"
         yield error(path, value, f"{message} ({format_major(installed)})")
     if directory.stat().st_mode & (stat.S_IRWXO | stat.S_IWGRP):
-        yield error(path, value, "has permissions that PostgreSQL refuses", f"chmod 700 {value}")
+        yield error(path, value, "has permissions that PostgreSQL refuses", f"chmod 700 {shlex.quote(value)}")

@@ -209,7 +209,7 @@ class Story:
         asked = [m for m in self.members if m.running]
         wait_until(lambda: ready(cluster_view(asked)), 120, "the members' published states")
         command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(asked[0].config_file), "list"]
-        tell(f"   $ patronictl -c {asked[0].config_file} list")
+        tell(f"   $ patronictl -c {shlex.quote(str(asked[0].config_file))} list")
         answer = subprocess.run(command, capture_output=True, text=True, timeout=60, env=asked[0].environment)
         if answer.returncode:
             raise NotInTime(f"patronictl list failed: {answer.stderr.strip()}")

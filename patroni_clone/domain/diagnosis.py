@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Literal
@@ -70,8 +71,9 @@ class Effect(StrEnum):
 class Definition(Struct, frozen=True):
     """One kind of warning or error. Calling it returns the finding for one occurrence.
 
-    `text` and `remedy` are format strings, which may also use `member` and `subject`. The flags are those of
-    `CheckResult`. The manual lists all definitions that are constants of a module."""
+    `text` and `remedy` are format strings, which may also use `member`, `subject`, and `argument`, which is the
+    member's name quoted for a shell. The flags are those of `CheckResult`. The manual lists all definitions that are
+    constants of a module."""
 
     id: str
     """The name by which the finding is accepted. It is public, so it must not change."""
@@ -111,7 +113,7 @@ class Definition(Struct, frozen=True):
         self, member: str | None = None, *, subject: str = "", remedy: str = "", **values: object
     ) -> CheckResult:
         """Return the finding. `remedy` replaces the general one if the evidence allows a more exact one."""
-        values |= {"member": member, "subject": subject}
+        values = {"argument": shlex.quote(member or ""), **values, "member": member, "subject": subject}
         return CheckResult(
             self.severity,
             self.check,

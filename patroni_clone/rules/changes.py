@@ -6,6 +6,7 @@ pause its daemon would stop it and a member with the old data would be promoted,
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 
 from ..domain.cluster import Cluster, Member, primary_role
@@ -89,8 +90,8 @@ def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str
             return (
                 f"{name} is a primary with other data than the cluster (system identifier {found}, not "
                 f"{cluster.initialize}), as after pg_upgrade. Resuming would stop it and promote a member with "
-                f"the old data. To keep the new data, run patronictl remove {scope}, wait until {name} is the "
-                "leader, reinitialize the other members, and resume. To keep the old data, stop PostgreSQL on "
+                f"the old data. To keep the new data, run patronictl remove {shlex.quote(scope)}, wait until {name} "
+                "is the leader, reinitialize the other members, and resume. To keep the old data, stop PostgreSQL on "
                 f"{name} and resume"
             )
     primaries = [(m.timeline or 0, m.name) for m in cluster.members if m.running and primary_role(m.role or "")]
@@ -99,6 +100,6 @@ def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str
         return (
             f"{name} is a primary on timeline {timeline}, but the cluster has continued on timeline {newest}. Resuming "
             f"would demote it. To keep its data and give up the later timelines, run patronictl failover --candidate "
-            f"{name} and resume. To keep the later timelines, stop PostgreSQL on {name} and resume"
+            f"{shlex.quote(name)} and resume. To keep the later timelines, stop PostgreSQL on {name} and resume"
         )
     return ""

@@ -7,6 +7,7 @@ an update.
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 
 from ...dcs import Dcs, DcsError
@@ -28,6 +29,7 @@ def reason_not_to_create(dcs: Dcs) -> str:
             return (
                 f"citus.group is {group}, but the DCS has the cluster {scope} without Citus groups. To keep that "
                 "cluster as it is, remove the section citus. To convert it to a Citus group, run patronictl remove "
-                f"{scope} with a configuration that has no such section, and then start the former primary first"
+                f"{shlex.quote(scope)} with a configuration that has no such section, and then start the former "
+                "primary first"
             )
     return ""

@@ -6,6 +6,7 @@ replaces CLUSTER with the name of the cluster.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 
@@ -212,7 +213,7 @@ def server_state(
             remedy = f"Its daemon does not start PostgreSQL while the cluster is paused. {_RESUME}"
         elif leader is not None and leader.running and member.diverged:
             # Without a running leader, this member may have the only copy of the latest commits.
-            remedy = f"{_DIVERGED} {name}"
+            remedy = f"{_DIVERGED} {shlex.quote(name)}"
         result = _STOPPED(name, state=member.state, remedy=remedy)
         yield transient(result) if member.state in (*_IN_PROGRESS, "stopped", "crashed") else result
     elif leader is not None and name != leader.name:
@@ -257,7 +258,7 @@ def _standby(
         return
     if held_up := replay_remedy(status):
         held_up = f"Its WAL replay is {'paused' if status.replay_paused else 'blocked by a query'}. {held_up}"
-    diverged = f"{_DIVERGED} {name}" if member.diverged else ""
+    diverged = f"{_DIVERGED} {shlex.quote(name)}" if member.diverged else ""
     lost_wal = slot_limit.lost_wal_remedy(cluster, member)
     delayed = (delay or is_delayed(member, status)) and not (member.diverged or lost_wal)
     if member.replication_state != "streaming" and not member.tags.nostream:

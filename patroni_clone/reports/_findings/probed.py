@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Collection, Iterator
 from datetime import datetime
 
@@ -25,6 +26,7 @@ from ...domain.inspection import Cause, Need, ProbeResult
 from ...domain.member import shortened
 from ...domain.python310 import UTC
 from ...domain.values import format_time
+from ...postgresql.configuration.roles import identifier
 from .situation import Situation
 
 _PASSWORDS, _RULES = "passwords", "pg_hba"
@@ -65,7 +67,7 @@ _NO_SESSION = _define(
     Need.REPLICATION,
     Effect.AFTER_FAILURE,
     _NO_LOGIN,
-    "Correct what the error names. If the server itself is at fault, run: patronictl restart CLUSTER {target}",
+    "Correct what the error names. If the server itself is at fault, run: patronictl restart CLUSTER {argument}",
     "sessions",
 )
 _ALLOW_LOGIN = (
@@ -191,7 +193,7 @@ FAILURES = {
             Need.LOCALES,
             Effect.AFTER_FAILURE,
             "lacks the locale of a database",
-            "Install the locale, and run: patronictl restart CLUSTER {member}",
+            "Install the locale, and run: patronictl restart CLUSTER {argument}",
         ),
         _define(
             Need.RESTORE_COMMAND,
@@ -289,6 +291,7 @@ def _failure(now: Situation, name: str, probe: ProbeResult) -> CheckResult:
         need=probe.need,
         target=probe.target or "its own server",
         server=probe.target or name,
+        argument=shlex.quote(probe.target if login else name),
         address=probe.address,
         port=probe.address.rpartition(":")[2],
         user=probe.user,
@@ -309,12 +312,8 @@ def _password_remedy(login: str, role: str, *, only_here: bool) -> str:
         return f"{UNLESS_SETUP_IS_PENDING} correct {setting} in the configuration file of this member, {_RELOAD}"
     return (
         f"{UNLESS_SETUP_IS_PENDING}, if {setting} is right, give the role that password again. On the primary, run: "
-        f"{_ALTER_ROLE} {_quoted(role) if role else 'NAME'} PASSWORD '...'"
+        f"{_ALTER_ROLE} {identifier(role) if role else 'NAME'} PASSWORD '...'"
     )
-
-
-def _quoted(role: str) -> str:
-    return '"{}"'.format(role.replace('"', '""'))
 
 
 _EXTEND = f"On the primary, run: {_ALTER_ROLE} {{role}} VALID UNTIL 'infinity'"
@@ -342,7 +341,7 @@ def expiring_passwords(now: Situation) -> Iterator[CheckResult]:
     for role, end in now.inspection(now.cluster.leader_name or "").passwords.items():
         if now.unix_time and end < now.unix_time + _PASSWORD_SECONDS:
             when = format_time(datetime.fromtimestamp(max(0, end), UTC))
-            yield (_EXPIRED if end < now.unix_time else _EXPIRES)(subject=role, role=_quoted(role), time=when)
+            yield (_EXPIRED if end < now.unix_time else _EXPIRES)(subject=role, role=identifier(role), time=when)
 
 
 def current(now: Situation, name: str) -> list[ProbeResult]:

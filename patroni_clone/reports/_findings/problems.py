@@ -107,7 +107,7 @@ _NO_WAL_SPACE = Topic("disk").error(
     "no_wal_space",
     Effect.AFTER_FAILURE,
     f"{checks.NOT_STREAMING}, and has no space for another WAL segment",
-    "Free disk space there. If only old WAL fills the disk, run: patronictl reinit CLUSTER {member}",
+    "Free disk space there. If only old WAL fills the disk, run: patronictl reinit CLUSTER {argument}",
 )
 _API_PASSWORD = _REST_API.warning(
     "rest_api_password",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ _WAL_REMOVED = _MEMBERS.error(
     Effect.NONE,
     NOT_STREAMING + ", because its upstream no longer has the WAL that it needs ({error})",
     "With postgresql.remove_data_directory_on_missing_wal, the daemon would clone it again. If an archive has that "
-    "WAL, repair restore_command. Otherwise run: patronictl reinit CLUSTER {member}",
+    "WAL, repair restore_command. Otherwise run: patronictl reinit CLUSTER {argument}",
 )
 _ATTEMPT_FAILED = _MEMBERS.error(
     "attempt_failed",
@@ -39,7 +40,7 @@ _COMMITS_KEPT = _MEMBERS.error(
     Effect.NONE,
     "has WAL that the primary lacks, which may be the only copy of acknowledged commits",
     "Copy its data directory, and recover the missing rows from that copy. Only then run: "
-    "patronictl reinit CLUSTER {member}",
+    "patronictl reinit CLUSTER {argument}",
 )
 _NO_DATA = Topic("cluster").error(
     "no_data",
@@ -60,7 +61,7 @@ def lasting_cause(now: Situation, member: Member) -> CheckResult | None:
         return None
     if found.attempt_errors:
         final = member.diverged and now.leader_serves and member.state != "creating replica"
-        remedy = f"{_REINIT} {member.name}" if final else ""
+        remedy = f"{_REINIT} {shlex.quote(member.name)}" if final else ""
         return _ATTEMPT_FAILED(member.name, errors="; ".join(found.attempt_errors), remedy=remedy)
     if member.keeps_commits and now.leader_serves and member.state != "creating replica":
         return _COMMITS_KEPT(member.name)
@@ -76,7 +77,7 @@ def _about_rebuild(member: Member, found: Inspection) -> str:
     plan = "checks whether it can clone it again"
     if found.rebuild_obstacle:
         plan = f"does not clone it again, because {found.rebuild_obstacle.rstrip('.')}"
-    return f"Its daemon {plan}. To replace its data now, run: patronictl reinit CLUSTER {member.name}"
+    return f"Its daemon {plan}. To replace its data now, run: patronictl reinit CLUSTER {shlex.quote(member.name)}"
 
 
 def quoted(now: Situation, result: CheckResult) -> CheckResult:

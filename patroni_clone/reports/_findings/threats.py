@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence, Set
 from datetime import datetime
 
@@ -33,7 +34,7 @@ _STALLED = Topic("members").warning(
     "stalled",
     Effect.NONE,
     "is connected but receives no WAL",
-    "Check its disk and the network. If its WAL receiver hangs, run: patronictl restart CLUSTER {member}",
+    "Check its disk and the network. If its WAL receiver hangs, run: patronictl restart CLUSTER {argument}",
     degrades=True,
 )
 
@@ -144,7 +145,7 @@ def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> I
             owner = f" of the witness {server.witness}" if server.witness else ""
             details = f"{to} ({server.error})" + (", so the DCS stops if another one fails" if last else "")
             if_lost = (
-                f"If its machine is lost, run: patronictl setup replace-member {server.witness}"
+                f"If its machine is lost, run: patronictl setup replace-member {shlex.quote(server.witness)}"
                 if server.witness
                 else 'If it has lost its data, see "One DCS server has lost its data" in the manual. '
                 "If it is retired, remove it from the DCS and the members' files"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import shlex
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -243,7 +244,7 @@ class Plan:
         found = member.examine_certificates(self._config, self._cluster().member(status.name))
         for due in threats.certificates(MemberFacts(Member(status.name), inspection=found), time.time()):
             if not findings.is_accepted(due, status.dynamic.accepted_findings):
-                remedy = due.remedy_for(status.scope)
+                remedy = due.remedy_for(shlex.quote(status.scope))
                 self._log.log(logging.WARNING, "This member %s. %s", due.text, remedy, again_after=24 * _HOUR)
         return found
 

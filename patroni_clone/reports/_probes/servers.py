@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import shlex
 from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import Any
 
@@ -24,6 +25,7 @@ from ...domain.diagnosis import (
 from ...domain.dynamic import Dynamic
 from ...domain.inspection import Cause, Need
 from ...domain.values import format_size, is_true, slot_name, sockets_inside
+from ...postgresql.configuration.roles import identifier
 from ...postgresql.server.settings import Credentials
 from ...rules.replication.slot_copies import TABLE_COPY
 from ...rules.replication.slot_limit import INVALIDATED, NEAR_LIMIT
@@ -120,7 +122,7 @@ _REWIND_PRIVILEGES = Topic("pg_rewind").error(
     "rewind_privileges",
     Effect.NONE,
     "{username} has no EXECUTE privilege on {functions}",
-    f'On the primary, run: {WITHOUT_STANDBY} GRANT EXECUTE ON FUNCTION {{functions}} TO "{{username}}"',
+    f"On the primary, run: {WITHOUT_STANDBY} GRANT EXECUTE ON FUNCTION {{functions}} TO {{role}}",
     "pg_rewind",
     latent=True,
 )
@@ -365,7 +367,9 @@ def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) ->
         yield _REWIND_ROLE(name, username=login.username)
     elif server.rewind_functions:
         functions = ", ".join(server.rewind_functions)
-        yield _REWIND_PRIVILEGES(name, username=login.username, functions=functions)
+        yield _REWIND_PRIVILEGES(
+            name, username=login.username, role=identifier(login.username or ""), functions=functions
+        )
     else:
         yield ok("pg_rewind", f"{login.username} has all privileges that it needs", name)
 
@@ -424,9 +428,8 @@ def _slots(
     for slot, _, active, wal_status, retained in rows:
         whose = members.get(slot, "")
         if wal_status == "lost":
-            remedy = (
-                whose and f"Unless {whose} can restore the WAL from the archive, run: patronictl reinit CLUSTER {whose}"
-            )
+            command = f"patronictl reinit CLUSTER {shlex.quote(whose)}"
+            remedy = whose and f"Unless {whose} can restore the WAL from the archive, run: {command}"
             lost = INVALIDATED(name, subject=slot, details=", because its WAL was removed", remedy=remedy)
             yield replace(lost, degrades=False).in_group("slots")
         elif wal_status == "unreserved":

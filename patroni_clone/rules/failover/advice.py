@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from ..model import Observation
@@ -15,10 +16,10 @@ def manual_failover(obs: Observation, holders: Sequence[str], loss: str) -> str:
     ends = {answer.name: (answer.timeline, answer.position) for answer in answers if not answer.error}
     best = max(sorted(ends), key=lambda name: ends[name], default=obs.name)
     if best == obs.name or ends[best] <= (obs.server.timeline, obs.server.position):
-        return f"To accept {loss} now, run patronictl failover --candidate {obs.name}"
+        return f"To accept {loss} now, run patronictl failover --candidate {shlex.quote(obs.name)}"
     member = obs.cluster.member(best)
     first = "remove its tag nofailover and " if member is not None and member.tags.nofailover else ""
-    command = f"{first}run patronictl failover --candidate {best}"
+    command = f"{first}run patronictl failover --candidate {shlex.quote(best)}"
     others = [name for name in holders if name not in (best, obs.name)]
     if unknown := [name for name in others if name not in ends or obs.answers.peers[name].replaying]:
         return (

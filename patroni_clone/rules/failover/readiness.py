@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
 from msgspec import to_builtins
@@ -120,7 +121,9 @@ def timeout_message(obs: Observation, member: Member, first_backlog: int, second
     if answer.replay_delayed:
         sentences.append("It is a delayed standby (recovery_min_apply_delay)")
     ready = [m.name for m in obs.cluster.members if _can_be_promoted(obs, m) and is_ready(obs, m, recent_lsn)]
-    sentences.append(f"{ready[0]} is ready (--candidate {ready[0]})" if ready else "No other candidate is ready")
+    sentences.append(
+        f"{ready[0]} is ready (--candidate {shlex.quote(ready[0])})" if ready else "No other candidate is ready"
+    )
     sentences.append("Use --replay-wait SECONDS to wait longer, or --replay-wait 0 to let clients wait for the replay")
     return ". ".join(sentences)
 

@@ -14,6 +14,7 @@ standby can reach (see `_unreachable`).
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
 
@@ -257,7 +258,7 @@ def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_
         return "no probe of its disks has succeeded recently"
     member = obs.cluster.member(answer.name)
     if choosy and member is not None and "gave_way" in member.data:
-        remedy = f"patronictl switchover --candidate {member.name}"
+        remedy = f"patronictl switchover --candidate {shlex.quote(member.name)}"
         return f"it has itself stepped down within the last 10 minutes (to promote it anyway, run {remedy})"
     return _lacks_disk_space(obs, answer, last_resort) if for_room else None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
@@ -98,5 +99,5 @@ def lost_wal_remedy(cluster: Cluster, member: Member) -> str | None:
     return (
         "Its slot no longer retains the WAL that it needs; see max_slot_wal_keep_size and member_slots_ttl. Read its "
         "log (journalctl -u patroni). If that WAL has already been removed, and the standby is not catching up from "
-        f"an archive, run: patronictl reinit CLUSTER {member.name}"
+        f"an archive, run: patronictl reinit CLUSTER {shlex.quote(member.name)}"
     )

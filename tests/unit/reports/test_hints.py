@@ -60,6 +60,11 @@ def test_a_hint_says_how_to_read_the_log_that_it_mentions() -> None:
     check(lambda text: re.search(r"\blogs?\b(?! in\b)", text) and not LOG.search(text), advice)
 
 
+def test_no_hint_has_a_bare_name_in_a_command() -> None:
+    bare = re.compile(r'(CLUSTER|--candidate|--member) {(member|target|server|subject)}|(TO|ROLE|DATABASE) "{')
+    check(bare.search, "Write {argument} for a member, and pass an SQL name through identifier().")
+
+
 def test_no_hint_merely_refers_to_the_cause() -> None:
     check(re.compile(r"(?i)\b(remove|fix) (that|the) cause").search, "Say how to find or remove the cause.")
 

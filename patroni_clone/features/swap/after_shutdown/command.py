@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
 import threading
 import time
@@ -216,7 +217,8 @@ class _Promotion:
         return "The cluster was not promoted, and the fence was removed."
 
     def _how_to_cancel(self) -> str:
-        return f"When the source is running and reachable, run: patronictl promote-cluster {self._side.name} --cancel"
+        command = f"patronictl promote-cluster {shlex.quote(self._side.name)} --cancel"
+        return f"When the source is running and reachable, run: {command}"
 
     def promote_after_shutdown(self, source: Source, grace: float | None) -> None:
         """Remove `standby_cluster` directly after a last look at the source. Raises Unsafe."""

@@ -5,6 +5,7 @@ Each member checks itself, and this module combines the results.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -158,7 +159,7 @@ def _cluster_findings(view: View) -> Iterator[Finding]:
     if reason := plan.permanent_obstacle(view) or plan.way_back(view):
         yield Finding("state", "error", reason)
     for reason in plan.unready(view, [view.reserve]):
-        yield Finding("state", "error", reason, f"For details, run patronictl explain {view.name}")
+        yield Finding("state", "error", reason, f"For details, run patronictl explain {shlex.quote(view.name)}")
     for name in view.absent():
         fix = (
             "Start it first, to check that it can run the new version. If it stays down for more than a day, "
@@ -257,9 +258,9 @@ def _rollback_findings(view: View, examined: Sequence[Examination], request: Wis
     elif request.keep == "auto":
         text = f"no standby can copy the old data, so one stays down with them until `--finish`{risk}"
         fix = (
-            f"Run patronictl upgrade {view.name} --finish soon after the upgrade, or use --keep none. Both give up "
-            "the rollback. A copy needs disk space for the data twice, no tablespaces, and a standby on which commits "
-            "do not depend"
+            f"Run patronictl upgrade {shlex.quote(view.name)} --finish soon after the upgrade, or use --keep none. "
+            "Both give up the rollback. A copy needs disk space for the data twice, no tablespaces, and a standby on "
+            "which commits do not depend"
         )
         yield Finding("keep", "warning", text, fix)
     elif risk:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Literal
@@ -84,9 +85,9 @@ def _major(version: int) -> int:
 def permanent_obstacle(view: View) -> str:
     """Return what prevents a run until the operator acts, or an empty string."""
     if view.settings.pause:
-        return f"The cluster is paused. Resume it with: patronictl resume {view.name}"
+        return f"The cluster is paused. Resume it with: patronictl resume {shlex.quote(view.name)}"
     if view.request is not None and view.request.scheduled_at is not None:
-        return f"In this cluster, {view.handover}. Cancel it with: patronictl flush {view.name} switchover"
+        return f"In this cluster, {view.handover}. Cancel it with: patronictl flush {shlex.quote(view.name)} switchover"
     return way_back(view) if view.reserve else ""
 
 

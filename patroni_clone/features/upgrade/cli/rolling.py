@@ -5,6 +5,7 @@ The remaining work is recomputed every second, so the command can be repeated at
 
 from __future__ import annotations
 
+import shlex
 import signal
 import sys
 import threading
@@ -113,7 +114,9 @@ def _run(dcs: Store, options: Options, report: Report) -> None:
     if pending and options.wanted.pending:
         raise NotDone(_still_pending(view, pending))
     if pending:
-        report.tell(f"A restart is still pending on {names(pending)}. Run patronictl upgrade {view.name} --pending")
+        report.tell(
+            f"A restart is still pending on {names(pending)}. Run patronictl upgrade {shlex.quote(view.name)} --pending"
+        )
     report.tell(summary(view, left))
 
 
@@ -158,7 +161,9 @@ def _wait_until_ready(dcs: Store, options: Options) -> View:
         if not announced and not deadline.passed:
             announced = True
             click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(missing)}", err=True)
-    raise NotDone(f"Nothing was done, because {'; '.join(missing)}. For details, run patronictl explain {view.name}")
+    raise NotDone(
+        f"Nothing was done, because {'; '.join(missing)}. For details, run patronictl explain {shlex.quote(view.name)}"
+    )
 
 
 # ---------------------------------------------------------------- execution

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
@@ -167,7 +168,7 @@ def _expect_no_pause(view: View) -> None:
     if view.settings.pause:
         raise click.ClickException(
             "Nothing was done, because the cluster is paused and no member would be promoted. First run patronictl "
-            f"resume {view.name}"
+            f"resume {shlex.quote(view.name)}"
         )
 
 
@@ -316,7 +317,7 @@ def _news(view: View, key: Upgrade) -> list[str]:
     if view.settings.pause and view.leader is None:
         return [
             "The cluster has no leader, and none is elected while it is paused. To continue, run patronictl resume "
-            f"{view.name}"
+            f"{shlex.quote(view.name)}"
         ]
     if key.phase == Phase.CANCELLED:
         return []

@@ -21,6 +21,7 @@ from ....config import versions
 from ....domain.upgrading import Examination, Finding, Level
 from ....domain.values import format_major, format_version, mapping_at
 from ....postgresql.configuration.pgpass import secret_environment
+from ....postgresql.configuration.roles import identifier
 from ....postgresql.server import postmaster
 from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import Commands
@@ -346,7 +347,7 @@ class Checker:
             text = f"{role} may not read the server's files, so each standby would need a new base backup"
             fix = (
                 f"In the database {self._settings.database}, run GRANT EXECUTE ON FUNCTION pg_stat_file(text, "
-                f'boolean), pg_read_binary_file(text, bigint, bigint, boolean) TO "{role}"'
+                f"boolean), pg_read_binary_file(text, bigint, bigint, boolean) TO {identifier(role)}"
             )
             yield self._finding("rights", "accept", text, fix)
 
