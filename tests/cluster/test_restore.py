@@ -1,13 +1,15 @@
-"""A point-in-time restore with pgBackRest. tests/acceptance/backup has the failures."""
+"""A verification, a copy for inspection and a point-in-time restore. tests/acceptance/backup has the failures."""
 
 from __future__ import annotations
 
 from contextlib import closing
+from pathlib import Path
 
 import psycopg2
 import pytest
 
 from tests.support.backup import backed_up_cluster
+from tests.support.open_copy import open_copy
 from tests.support.restores import restore_key
 
 ARCHIVING = {"postgresql": {"use_pg_rewind": True, "parameters": {"archive_mode": "on"}}}
@@ -35,7 +37,18 @@ def test_a_dropped_table_is_restored_on_all_members() -> None:
                 cluster.sql(member, "ALTER SYSTEM SET work_mem = '77MB'")
             assert "Verified the backup" in cluster.ctl("backup", "verify", timeout=240)
 
+            copy = open_copy(cluster, moment)
+            assert copy.sql(ROWS) == [(2000, 2001000)]
+            with pytest.raises(psycopg2.Error, match="during recovery"):
+                copy.sql("BEGIN READ WRITE; DELETE FROM orders")
+            with pytest.raises(psycopg2.Error, match="no pg_hba"):
+                copy.sql("SELECT 1", user="replicator")
+            assert copy.sql("SHOW archive_mode") == [("off",)]
+            assert Path(f"/proc/{copy.server.pid}/oom_score_adj").read_text() == "1000\n"
+            cluster.until_replayed(writer, copy.holder)
+
             assert "postgres.public.sessions" in cluster.ctl("restore", "--to", moment, "--force")
+            copy.until_removed("A restore or a major upgrade is in progress")
             key = restore_key(leader)
             restored = cluster[key["member"]]
             assert cluster.leader() is leader

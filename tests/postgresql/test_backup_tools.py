@@ -27,7 +27,7 @@ from patroni_clone.features.backup.restore.record import RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.backup.settings import Settings
 from patroni_clone.features.backup.verify.scratch import Scratch
-from patroni_clone.features.backup.verify.verification import Verification, _Refused
+from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.server import postmaster
 from tests.support import layout
@@ -271,7 +271,7 @@ def test_a_verification_reports_that_the_standby_refuses_its_login(tmp_path: Pat
         (tmp_path / "n1.yml").write_text(json.dumps({**member.config, "restapi": {"listen": "127.0.0.1:2"}}))
         context = Context(Config.load(f"{tmp_path}/n1.yml", {}), member.server.runtime)
         verification = Verification(context, Scratch(f"{tmp_path}/scratch", member.settings), str, lambda _: None)
-        with pytest.raises(_Refused, match="not permitted to log in"):
+        with pytest.raises(Refused, match="not permitted to log in"):
             verification._await_standby(1)
         verification.remove_copy()
 

@@ -102,7 +102,7 @@ _BACKUP = (
     Key("backup.verify_every", "integer", 0, "time between two automatic runs of `patronictl backup verify`. With 0, "
         "none are scheduled", "dynamic",
         minimum=0, maximum=366 * 86400, unit="s"),
-    Key("backup.verify_dir", "text", None, "directory into which `patronictl backup verify` temporarily restores a "
+    Key("backup.verify_dir", "text", None, "directory into which `patronictl backup verify` and `inspect` restore a "
         "backup. The default is the parent of the data directory", "both", single_line=True),
     Key("backup.stanza", "text", None, "name of the cluster in the repository. The default is `scope`", "both",
         single_line=True),

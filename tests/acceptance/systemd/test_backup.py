@@ -97,11 +97,11 @@ def conninfo(output: str) -> str:
 
 
 def test_one_table_is_copied_while_the_primary_serves(site: Site, target: str) -> None:
-    prepare, copy, cancel = commands("Copy one lost table", target)
+    prepare, copy, close = commands("Copy one lost table", target)
     leader = primary(site)
     output = type_in(site.db1, prepare, "")
     restored_machine(site, output).run(copy.replace("RESTORED", conninfo(output)))
-    type_in(site.db1, cancel, "y\n")
+    type_in(site.db1, close, "")
     assert_rows_everywhere(site, f"SELECT * FROM ({ROWS}) AS r, later", f"{EXPECTED}|7")
     assert primary(site) is leader
 

@@ -69,6 +69,27 @@ def commands(pass_session: PassSession, restart: RollingRestart) -> Mapping[str,
 
         verify(session, cluster_name, **options)
 
+    @click.command("inspect")
+    @argument_default_cluster
+    @text_option(
+        "--to", metavar="TARGET", help="Restore to a time with a time zone, an LSN, a restore point, or latest."
+    )
+    @text_option("--for", "lifetime", metavar="TIME", help="Keep the copy open for this long. The default is 4h.")
+    @text_option("--member", shell_complete=complete_member, help="Use this standby.")
+    @text_option("--backup", metavar="LABEL", help="Restore this backup instead of the newest one before the target.")
+    @click.option("--timeline", type=click.IntRange(1, 2**32 - 1), metavar="N", help="Follow this timeline.")
+    @click.option("--close", is_flag=True, help="Remove the copy.")
+    @option_force
+    @pass_session
+    def inspect(session: Session, /, cluster_name: str | None, **options: Any) -> None:
+        """Open a read-only copy of earlier data beside a standby.
+
+        The standby keeps streaming. Without options, the command shows how to connect to the open copy.
+        """
+        from .open_copy import inspect
+
+        inspect(session, cluster_name, **options)
+
     @click.command("disable", help="Stop taking backups and archiving WAL. The repository keeps its content.")
     @argument_default_cluster
     @option_force
@@ -78,4 +99,4 @@ def commands(pass_session: PassSession, restart: RollingRestart) -> Mapping[str,
 
         disable(session, cluster_name, force=force)
 
-    return {"enable": enable, "now": now, "list": show, "verify": verify, "disable": disable}
+    return {"enable": enable, "now": now, "list": show, "verify": verify, "inspect": inspect, "disable": disable}

@@ -99,11 +99,11 @@ def prepared(key: Restore) -> str:
     lines += [f"Warning: {warning}" for warning in reached.warnings]
     if key.phase == RestorePhase.PREPARED and reached.conninfo:
         lines += [f"To inspect the data, connect on the machine of {key.member} as the daemon's OS user:"]
-        lines += [f"  psql {_quoted(reached.conninfo)}"]
+        lines += [f"  psql {quoted(reached.conninfo)}"]
     return "\n".join(lines)
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
     """Quote a string for the shell. Double quotes keep a connection string with quoted values readable."""
     return f'"{text}"' if "'" in text and not set(text) & set('"$`\\!') else shlex.quote(text)
 

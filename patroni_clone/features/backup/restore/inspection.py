@@ -36,7 +36,12 @@ def explaining_damage(
 
 
 def dropped_databases(
-    tool: PgBackRest, server: PgSettings, plan: RestorePlan, position: int, conn: Mapping[str, Any]
+    tool: PgBackRest,
+    server: PgSettings,
+    plan: RestorePlan,
+    position: int,
+    conn: Mapping[str, Any],
+    command: str = "restore",
 ) -> Iterator[str]:
     """Yield a warning for each database whose DROP DATABASE was replayed without its commit. Raises QueryError.
 
@@ -45,7 +50,7 @@ def dropped_databases(
         before = position_before(tool, server, plan, position, pattern)
         remedy = "choose a time before the last commit that precedes that statement"
         if before is not None:
-            remedy = f"run: patronictl restore --to {format_lsn(before)} --timeline {plan.timeline}"
+            remedy = f"run: patronictl {command} --to {format_lsn(before)} --timeline {plan.timeline}"
         yield (
             f"The database {name} is unusable in the restored data, because DROP DATABASE takes effect before its "
             f"commit. To restore that database, {remedy}"

@@ -7,6 +7,7 @@ have other passwords than the daemon. It runs in standby mode, so that the end o
 from __future__ import annotations
 
 import contextlib
+import getpass
 import glob
 import logging
 import os
@@ -48,6 +49,8 @@ _MARKERS = f"{DIRECTORY}/repo"
 """The beginning of the names of the files in which `restore_command` records what the repositories have answered."""
 _SCRIPT, _LONGEST_COMMAND = f"{DIRECTORY}/restore_command", 700
 _LONGEST_SOCKET_DIRECTORY = 90  # bytes; the whole path may have 107
+_SOCKET_PREFIX = "pitr-"  # of the temporary directory that replaces a longer one
+_OOM_FIRST = "1000"
 _POLL_SECONDS = 0.1
 _QUERY_SECONDS = 10.0
 _STOP_SECONDS = 10.0
@@ -97,9 +100,10 @@ class _Server(Protocol):
 class PrivateServer:
     """The methods that act raise RestoreError, QueryError, ConfigError or OSError, also if the action is cancelled."""
 
-    def __init__(self, server: _Server, parameters: Mapping[str, str] | None = None) -> None:
-        """`parameters` override the server's configuration."""
-        self._parameters = parameters or {}
+    def __init__(self, server: _Server, parameters: Mapping[str, str] | None = None, *, scratch: bool = False) -> None:
+        """`parameters` override the server's configuration. A `scratch` server runs beside the member's own. It admits
+        only the daemon's superuser, and the kernel kills it first if memory runs out."""
+        self._parameters, self._scratch = parameters or {}, scratch
         self._recovery: Mapping[str, str] = {}
         self._server, self._runtime = server, server.runtime
         self._process: subprocess.Popen[bytes] | None = None
@@ -184,22 +188,27 @@ class PrivateServer:
         configuration.recovery = None
         arguments = configuration.write_for_start(controldata.read_control_data(settings))
         own, hba = self._path(DIRECTORY), self._path(f"{DIRECTORY}/pg_hba.conf")
-        with open(hba, "w", encoding="ascii") as file:
-            file.write("local all all trust\n")
-        self._sockets = own if len(os.fsencode(own)) <= _LONGEST_SOCKET_DIRECTORY else tempfile.mkdtemp(prefix="pitr-")
+        admitted = roles.identifier(settings.superuser.username or getpass.getuser()) if self._scratch else "all"
+        with open(hba, "w", encoding="utf-8") as file:
+            file.write(f"local all {admitted} trust\n")
+        fits = len(os.fsencode(own)) <= _LONGEST_SOCKET_DIRECTORY
+        self._sockets = own if fits else tempfile.mkdtemp(prefix=_SOCKET_PREFIX)
         overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": roles.identifier(self._sockets)}
         overrides |= {"archive_library": ""} if major >= 150000 else {}
         overrides |= values if major >= 120000 else {}
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
         argv += [*arguments, *scratch_options(overrides)]
-        env = child_environment(for_server=True)
+        env = child_environment({"PG_OOM_ADJUST_VALUE": _OOM_FIRST} if self._scratch else {}, for_server=True)
         if stranger := postmaster.foreign_pid(settings.data_dir):
             env["PG_GRANDPARENT_PID"] = str(stranger)
         with open(self._path(f"{DIRECTORY}/server.log"), "wb") as log:
             self._process = subprocess.Popen(
                 argv, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
+        if self._scratch:
+            with contextlib.suppress(OSError), open(f"/proc/{self._process.pid}/oom_score_adj", "wb") as score:
+                score.write(_OOM_FIRST.encode())
 
     def _await_target(self, plan: RestorePlan, target: Target) -> Reached | None:
         """Return where recovery has stopped, or None if it needs a restart with higher limits."""
@@ -293,12 +302,15 @@ class PrivateServer:
         Their workers start at the promotion, and a hot standby cannot have fewer worker slots than the primary."""
         self.stop()
         self._start({**self._recovery, "recovery_target_action": "promote"}, standby=False)
-        while not self._ready():
-            if not self.running:
-                raise RestoreError(f"Recovery could not be ended: {self._last_error('FATAL', 'PANIC')}")
-            self._pause()
+        self._await_ready("Recovery could not be ended")
         if (ended := self._query(_REPLAYED)[1]) != position:
             raise RestoreError(f"Recovery has ended at {ended} instead of {position}. Choose a slightly later target")
+
+    def _await_ready(self, failure: str) -> None:
+        while not self._ready():
+            if not self.running:
+                raise RestoreError(f"{failure}: {self._last_error('FATAL', 'PANIC')}")
+            self._pause()
 
     def _ready(self) -> bool:
         pid_file = postmaster.read_pid_file(self._runtime.settings.data_dir)
@@ -325,15 +337,36 @@ class PrivateServer:
         statements = [roles.superuser_statement(settings), *roles.needed_statements(settings, self._runtime.major)]
         statements.append(_DISABLE_SUBSCRIPTIONS)
         roles.execute_silently(self.conn(), ["SET default_transaction_read_only = off", *filter(None, statements)])
+        self._stop_cleanly()
+        shutil.rmtree(self._path(DIRECTORY))
+
+    def reopen_read_only(self) -> None:
+        """End recovery, and restart the server as a standby that receives no WAL.
+
+        Recovery stops just before the commit of a DROP TABLE, and only its end releases the lock on that table. In a
+        standby, not even a superuser can write, and no subscription or job scheduler starts."""
+        self.promote()
+        workers = self._query("SHOW max_worker_processes")[0]
+        self._stop_cleanly()
+        self._parameters = {**self._parameters, "max_worker_processes": workers}
+        self._start(
+            _recovery_settings(
+                RestorePlan("latest", target_timeline="current"), Target("latest"), "false", self._runtime.major
+            )
+        )
+        self._await_ready("The restored server could not be restarted")
+
+    def _stop_cleanly(self) -> None:
         self._signal(signal.SIGINT)
         while self.running:
             self._pause()
         self.stop()
-        shutil.rmtree(self._path(DIRECTORY))
 
     def stop(self, *, immediate: bool = False) -> None:
         """Stop the server, even one that an earlier daemon has started. The data need no clean shutdown."""
         settings = self._runtime.settings
+        pid_file = postmaster.read_pid_file(settings.data_dir)
+        sockets = self._sockets or (pid_file.socket_dir if pid_file else "")
         found = postmaster.find(settings.data_dir, os.path.basename(settings.program("postgres")))
         if self._process is not None and self.running:
             found = postmaster.Postmaster(self._process.pid)  # It may have no pid file yet.
@@ -349,8 +382,8 @@ class PrivateServer:
         if not self.running:
             self._process = None
         postmaster.kill_backends(settings.data_dir)
-        if self._sockets not in ("", self._path(DIRECTORY)):
-            shutil.rmtree(self._sockets, ignore_errors=True)
+        if re.fullmatch(re.escape(os.path.join(tempfile.gettempdir(), _SOCKET_PREFIX)) + r"\w{8}", sockets):
+            shutil.rmtree(sockets, ignore_errors=True)
         self._sockets = ""
 
     def _signal(self, number: signal.Signals) -> None:

@@ -24,20 +24,32 @@ from ....rest.status import Facts
 from ....rules.model import Observation
 from ..context import Context
 from ..findings import shared_settings
+from ..target import TargetError, parse_target
 from .findings import contribution
-from .state import FIELD, last_result
+from .state import FIELD, MOST_OPEN_SECONDS, last_result
 from .verifier import Verifier
 
 
 class _Request(Struct, frozen=True, forbid_unknown_fields=True):
     backup: Annotated[str, Meta(max_length=64, pattern=r"^[\w-]*\Z")] = ""
     cancel: bool = False
+    to: str | None = None
+    timeline: Annotated[int, Meta(ge=0)] = 0
+    seconds: Annotated[int, Meta(ge=0, le=MOST_OPEN_SECONDS)] = 0
+    close: bool = False
 
 
 _REQUEST = object_of(
     {
         "backup": described(TEXT, "the label of the backup"),
         "cancel": described({"type": "boolean"}, "stop the running verification"),
+        "to": described(TEXT, "restore to this target, and keep the copy open for inspection"),
+        "timeline": described({"type": "integer", "minimum": 0}, "the timeline to follow to the target"),
+        "seconds": described(
+            {"type": "integer", "minimum": 0, "maximum": MOST_OPEN_SECONDS},
+            "how long the copy stays open. The default is four hours",
+        ),
+        "close": described({"type": "boolean"}, "remove the copy for inspection"),
     }
 )
 
@@ -48,14 +60,14 @@ def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
 
 ENDPOINTS = (
     Endpoint(
-        "POST", "/verification", _unattached, "Verify a backup on this standby", STATUS,
+        "POST", "/verification", _unattached, "Verify a backup on this standby, or open a copy for inspection", STATUS,
         guarded=True, forwarded=True, body=Body(_REQUEST, required=False),
         answers={202: Answer("the state of the verification",
             OBJECT), 400: text("the request is invalid"), 409: text("the verification "
             "cannot begin")},
     ),
     Endpoint(
-        "GET", "/verification", _unattached, "The state of the backup verifications on this member", STATUS,
+        "GET", "/verification", _unattached, "The state of this member's verifications and copy for inspection", STATUS,
         guarded=True, answers={200: Answer("the state of the verification", OBJECT)},
     ),
 )  # fmt: skip
@@ -88,11 +100,21 @@ class Verifications:
     def _post(self, handlers: Handlers, request: HttpRequest) -> Response:
         try:
             body = convert(json_object(request, required=False), _Request)
-        except ValidationError as error:
+            target = None if body.to is None else str(parse_target(body.to))
+        except (TargetError, ValidationError) as error:
             refuse(400, f"The request is invalid: {error}")
+        why = ""
         if body.cancel:
             self._verifier.cancel()
-        elif why := self._verifier.begin(body.backup):
+        elif body.close:
+            self._verifier.close()
+        elif target:
+            why = self._verifier.open(target, body.timeline, body.backup, body.seconds)
+        elif body.timeline or body.seconds:
+            refuse(400, "The request is invalid: `timeline` and `seconds` require `to`")
+        else:
+            why = self._verifier.begin(body.backup)
+        if why:
             refuse(409, why)
         return json_response(202, to_builtins(self._verifier.status()))
 

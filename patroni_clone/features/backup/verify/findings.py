@@ -6,7 +6,7 @@ from ....domain.cluster import Cluster
 from ....domain.diagnosis import Contribution, Effect, Topic
 from ..findings import shared_settings
 from ..target import format_time
-from .state import last_result, running_member
+from .state import DISPLACED, Copy, last_result, live_copies, running_member
 
 _CHECK = "backup verification"
 _GRACE_SECONDS = 3600
@@ -35,10 +35,17 @@ _VERIFICATION_OVERDUE = Topic(_CHECK).warning(
 )
 
 
+def _describe(name: str, copy: Copy) -> str:
+    if not copy.until:
+        return f"{name} is restoring a copy for inspection, to {copy.target}."
+    return f"{name} has a read-only copy, restored to {copy.target}, open until {format_time(int(copy.until))}."
+
+
 def contribution(cluster: Cluster, now: float) -> Contribution:
-    settings, notes, problems = shared_settings(cluster), [], []
+    settings, problems, copies = shared_settings(cluster), [], live_copies(cluster)
+    notes = [_describe(member.name, copy) for member, copy in copies]
     if not settings.enabled:
-        return Contribution()
+        return Contribution(notes=tuple(notes))
     name, last = last_result(cluster) or ("", None)
     if last is not None and last.error:
         problems.append(_VERIFICATION_FAILED(name=name, error=last.error))
@@ -49,9 +56,9 @@ def contribution(cluster: Cluster, now: float) -> Contribution:
     due_at = last.ended + settings.verify_every if last else 0
     if running := running_member(cluster):
         notes.append(f"{running.name} is verifying a backup.")
-    elif settings.verify_every and now > due_at:
+    elif settings.verify_every and now > due_at and not copies:  # A copy may postpone the verification.
         name, incomplete = last_result(cluster, incomplete=True) or ("", None)
-        if incomplete is not None and incomplete.ended > due_at:
+        if incomplete is not None and incomplete.ended > due_at and incomplete.error != DISPLACED:
             problems.append(_VERIFICATION_INCOMPLETE(name=name, error=incomplete.error))
         elif last is None:
             notes.append("No running member has verified a backup yet.")

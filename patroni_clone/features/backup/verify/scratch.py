@@ -15,6 +15,7 @@ from ....postgresql.configuration import Configuration
 from ....postgresql.server import orphans
 from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.settings import PgSettings
+from ....system.files import fsync_directory
 from .._repositories import recovery_command
 from ..restore.private_server import _MARKERS, PrivateServer
 from ..settings import Settings
@@ -41,11 +42,15 @@ class Scratch:
             "external_pid_file": str(self.path / "postmaster.pid"),
             "cluster_name": "verification",
             "shared_buffers": "128MB",
+            "wal_buffers": "-1",
             "huge_pages": "off",
+            "archive_mode": "off",
         }
+        if self.runtime.major >= 140000:
+            parameters["min_dynamic_shared_memory"] = "0"
         if self.runtime.major < 150000:
             parameters["stats_temp_directory"] = "pg_stat_tmp"
-        return PrivateServer(self, parameters)
+        return PrivateServer(self, parameters, scratch=True)
 
     def restore_options(self) -> list[str]:
         """Return the options that override all locations in pgBackRest's configuration, which are the standby's."""
@@ -62,17 +67,23 @@ class Scratch:
         return f"case %f in *{end[8:]}) false;; *) {prefix}; {fetch};; esac"
 
     def create(self) -> None:
-        self.remove()
+        if (self.path / _MARKER).exists():
+            self._empty()
         self.path.mkdir(0o700, exist_ok=True)
         if any(self.path.iterdir()):
             raise OSError("it contains files that no verification has created")
         (self.path / _MARKER).touch()
+        fsync_directory(str(self.path))  # After a power failure, the next daemon needs the marker.
         os.mkdir(self.data_dir, 0o700)
 
     def remove(self) -> None:
-        """Stop all programs in the directory and remove it, if a daemon has created it. May raise RestoreError."""
-        if not (self.path / _MARKER).exists():
-            return
+        """Stop all programs in the directory and remove it, unless it has foreign files. May raise RestoreError."""
+        if (self.path / _MARKER).exists():
+            self._empty()
+        with suppress(OSError):  # It may be a mount point.
+            self.path.rmdir()
+
+    def _empty(self) -> None:
         self.private_server().stop(immediate=True)
         for worker in orphans.workers(self.data_dir):
             with suppress(psutil.Error):
@@ -81,5 +92,3 @@ class Scratch:
                 process.wait(_KILL_SECONDS)
         for entry in sorted(self.path.iterdir(), key=lambda entry: entry.name == _MARKER):
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
-        with suppress(OSError):  # It may be a mount point.
-            self.path.rmdir()

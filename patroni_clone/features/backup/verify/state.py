@@ -9,6 +9,10 @@ from ..report import leader_report
 
 FIELD = "verification"
 """The field of the member key."""
+DISPLACED = "A copy for inspection needed the scratch directory"
+"""The error of a verification that is repeated as soon as possible."""
+OPEN_SECONDS, MOST_OPEN_SECONDS = 4 * 3600, 7 * 86400
+"""The default and the longest time for which a copy stays open."""
 _RETRY_SECONDS = 3600
 _SECOND_RETRY_SECONDS = 86400
 
@@ -33,8 +37,34 @@ class Result(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.started + self.seconds
 
 
+class Copy(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A restore for inspection. It is being restored until `until` is set, and then open until `closed` is set."""
+
+    started: float
+    target: str
+    timeline: int = 0
+    """The timeline that the operator has chosen, if any."""
+    backup: str = ""
+    """The backup that the operator has chosen, if any. Once the copy is open, it is the restored one."""
+    seconds: int = OPEN_SECONDS
+    directory: str = ""
+    until: float = 0.0
+    conninfo: str = ""
+    last_commit: float = 0.0
+    notes: tuple[str, ...] = ()
+    closed: str = ""
+    """Why the copy has been removed, or could not be opened."""
+    refused: bool = False
+    """True if the cause was in this member, such as its disk space, and not in the target or the repository."""
+
+    def serves(self, target: str, timeline: int, backup: str) -> bool:
+        """Return True if a request asks for this copy. `latest` may mean more WAL once the copy is open."""
+        same = target == self.target and timeline == self.timeline and backup in ("", self.backup)
+        return same and not self.closed and not (target == "latest" and self.until)
+
+
 class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The verifications of one member."""
+    """The verifications of one member, and its last copy for inspection."""
 
     running_since: float = 0.0
     progress: str = ""
@@ -43,6 +73,12 @@ class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The last verification that has passed or failed."""
     incomplete: Result | None = None
     """A later one that was refused or stopped, and therefore proves nothing about the backup."""
+    copy: Copy | None = None
+
+    @property
+    def live_copy(self) -> Copy | None:
+        """The copy, if it is being restored or is open."""
+        return self.copy if self.copy and not self.copy.closed else None
 
 
 def state_of(member: Member) -> State:
@@ -63,15 +99,26 @@ def running_member(cluster: Cluster) -> Member | None:
     return next((member for member in cluster.members if state_of(member).running_since), None)
 
 
-def choose_standby(cluster: Cluster) -> Member | None:
-    """Return the streaming standby on which the load matters least. Those that could not finish take turns."""
+def live_copies(cluster: Cluster) -> list[tuple[Member, Copy]]:
+    return [(member, copy) for member in cluster.members if (copy := state_of(member).live_copy)]
 
-    def cost(member: Member) -> tuple[float, bool, str]:
-        incomplete = state_of(member).incomplete
-        return incomplete.ended if incomplete else 0, cluster.sync.lists(member.name), member.name
+
+def ranked_standbys(cluster: Cluster) -> list[Member]:
+    """Return the streaming standbys, first those on which the load matters least.
+
+    Those whose scratch directory is in use come last, and those that could not finish a verification take turns."""
+
+    def cost(member: Member) -> tuple[bool, bool, float, bool, str]:
+        state = state_of(member)
+        failed_at = state.incomplete.ended if state.incomplete else 0
+        return bool(state.live_copy), bool(state.running_since), failed_at, cluster.sync.lists(member.name), member.name
 
     standbys = (m for m in cluster.members if m.name != cluster.leader_name and m.replication_state == "streaming")
-    return min(standbys, key=cost, default=None)
+    return sorted(standbys, key=cost)
+
+
+def choose_standby(cluster: Cluster) -> Member | None:
+    return next(iter(ranked_standbys(cluster)), None)
 
 
 def is_due(cluster: Cluster, name: str, own: State, every: int, now: float) -> bool:
@@ -84,7 +131,9 @@ def is_due(cluster: Cluster, name: str, own: State, every: int, now: float) -> b
         return False
     if chosen is None or chosen.name != name:
         return False
-    if own.incomplete and now < own.incomplete.ended + min(every, _RETRY_SECONDS):
+    if own.live_copy:
+        return False
+    if own.incomplete and own.incomplete.error != DISPLACED and now < own.incomplete.ended + min(every, _RETRY_SECONDS):
         return False
     published = last_result(cluster)
     results = [result for result in (own.last, published[1] if published else None) if result]

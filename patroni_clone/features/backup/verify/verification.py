@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from ....domain.model import Progress
-from ....domain.restoring import RestorePlan
+from ....domain.restoring import Reached, RestorePlan
 from ....domain.timing import Deadline
 from ....domain.values import format_size
 from ....postgresql.configuration.configfiles import ConfigError
@@ -22,8 +22,8 @@ from ....postgresql.server.cut_off import segment_name
 from ....system.free_space import disk_space
 from ....system.threads import Thread
 from .._repositories import fallback_note, with_reachable_repository
-from ..archives import read_archives
-from ..choice import choose
+from ..archives import Archive, read_archives
+from ..choice import Choice, choose
 from ..context import Context, logger
 from ..pgbackrest import PgBackRest
 from ..repository import Backup, BackupError
@@ -31,6 +31,7 @@ from ..restore import catalog
 from ..restore.copying import refuses_corrupt_pages, shows_damage, stored_tablespaces
 from ..restore.inspection import explaining_damage
 from ..restore.port import RestoreError
+from ..restore.private_server import PrivateServer
 from ..target import Target, TargetError
 from ..timelines import Knowledge
 from .scratch import Scratch
@@ -44,12 +45,17 @@ _REPLAYED = "SELECT (pg_catalog.pg_last_wal_replay_lsn() - '0/0')::bigint"
 _QUERY = "SELECT count(*) FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_attribute ON attrelid = c.oid"
 
 
-class _Refused(Exception):
+class Refused(Exception):
     """The verification cannot run here and now, which shows nothing about the backup."""
+
+
+ERRORS = (Refused, BackupError, ConfigError, OSError, QueryError, RestoreError, TargetError)
 
 
 class Verification:
     """`obstacle` returns why the member must stop verifying, or ''. `on_damage` receives what is found damaged."""
+
+    _AFTER_NEW_TABLESPACE = ". Run patronictl backup now first"
 
     def __init__(
         self, context: Context, scratch: Scratch, obstacle: Callable[[], str], on_damage: Callable[[str], None]
@@ -58,6 +64,8 @@ class Verification:
         self._commands = scratch.runtime.commands
         self._tool = PgBackRest(context.settings(), self._commands)
         self._ended = threading.Event()
+        self.cancelled = ""
+        """The reason that was given to `cancel`."""
         self.stopped_because = ""
         """Why the verification was refused or stopped, if it was."""
 
@@ -69,26 +77,39 @@ class Verification:
     def _show(self, phase: str) -> None:
         self._scratch.runtime.set_progress(Progress("pgbackrest", phase))
 
+    def cancel(self, why: str) -> None:
+        self.cancelled = self.cancelled or why
+
     def run(self, started: float, label: str) -> Result:
         """Verify the backup `label`, by default the one that a restore would use, and remove the copy."""
         began, result = time.monotonic(), Result(started=started)
-        Thread(target=self._supervise, name="verification watch").start()
-        try:
+        with self._supervised():
             try:
-                plan, backup, end = self._plan(label)
+                choice, archive = self._choose_latest(label)
+                plan, backup, end = self._plan(Target("latest"), choice, archive)
                 result = replace(result, backup=plan.backup, checksum_errors=backup.checksum_errors)
                 self._copy(plan)
-                result = self._recover(plan, end, result)
-            except _Refused as refusal:
-                self.stopped_because = self.stopped_because or str(refusal)
-                result = replace(result, error=self.stopped_because)
-            except (BackupError, ConfigError, OSError, QueryError, RestoreError, TargetError) as error:
-                self.stopped_because = self.stopped_because or self._reason_to_stop()
-                result = replace(result, error=self.stopped_because or str(error))
+                with self._recovered(plan, end) as (server, reached):
+                    result = replace(result, last_commit=reached.last_commit, databases=self._query_databases(server))
+            except ERRORS as error:
+                result = replace(result, error=self._explain(error))
             return replace(result, seconds=round(time.monotonic() - began, 1))
+
+    @contextmanager
+    def _supervised(self) -> Iterator[None]:
+        """Cancel the block's programs as soon as there is a reason to stop, and remove the copy afterwards."""
+        Thread(target=self._supervise, name="verification watch").start()
+        try:
+            yield
         finally:
             self._ended.set()
             self.remove_copy()
+
+    def _explain(self, error: Exception) -> str:
+        """Return the message for one of `ERRORS`, and set `stopped_because` unless the backup may be its cause."""
+        if not self.stopped_because:
+            self.stopped_because = str(error) if isinstance(error, Refused) else self._reason_to_stop()
+        return self.stopped_because or str(error)
 
     def remove_copy(self) -> None:
         try:
@@ -115,35 +136,41 @@ class Verification:
         with suppress(OSError):  # The directory may not exist yet.
             if disk_space(self._scratch.data_dir).free < self._reserve():
                 return f"Disk space in {self._scratch.path} has become short. {_OTHER_DIRECTORY}"
-        return self._obstacle()
+        return self.cancelled or self._obstacle()
 
     # ------------------------------------------------------------------------------------ the checks
 
-    def _plan(self, label: str) -> tuple[RestorePlan, Backup, str]:
-        """Return the plan, its backup and the first WAL segment that is not replayed, and create the directory."""
+    def _read_repository(self) -> tuple[Sequence[Archive], Knowledge]:
         self._tool = PgBackRest(with_reachable_repository(self._tool.settings), self._commands)
         if note := fallback_note(self._tool.settings):
-            logger.warning("Verifying a backup. %s", note)
-        archives = read_archives(self._tool, self._tool.info())
-        known = Knowledge.of(self._context.state.view, time.time())
+            logger.warning("Restoring a backup into %s. %s", self._scratch.path, note)
+        return read_archives(self._tool, self._tool.info()), Knowledge.of(self._context.state.view, time.time())
+
+    def _choose_latest(self, label: str) -> tuple[Choice, Archive]:
+        """Choose how to restore all archived WAL, which must have no gap."""
+        archives, known = self._read_repository()
         if label and archives and label not in (backup.label for backup in archives[-1].backups):
-            raise _Refused(f"The repository has no backup {label} of this cluster. See patronictl backup list")
+            raise Refused(f"The repository has no backup {label} of this cluster. See patronictl backup list")
         if archives and archives[-1].backups:
             newest = max((number for number, each in archives[-1].timelines.items() if each.segments), default=0)
             if 0 < newest < known.timeline:
-                raise _Refused(f"No WAL of the cluster's timeline {known.timeline} has been archived yet")
-        choice = choose(archives, known, Target("latest"), label=label)
-        archive = archives[-1]
-        size, segments = archive.segment_size, archive.segments_to(choice.timeline)
-        end = segment_name(segments[choice.wal_end // size][0], choice.wal_end + size, size)
-        if choice.wal_end // size < max(segments):
-            state = "damaged in" if choice.wal_end // size + 1 in segments else "missing from"
+                raise Refused(f"No WAL of the cluster's timeline {known.timeline} has been archived yet")
+        choice, archive = choose(archives, known, Target("latest"), label=label), archives[-1]
+        last, segments = choice.wal_end // archive.segment_size, archive.segments_to(choice.timeline)
+        if last < max(segments):
+            state = "damaged in" if last + 1 in segments else "missing from"
+            end = _first_unread_segment(choice, archive)
             raise RestoreError(f"The WAL segment {end} after the backup {choice.backup} is {state} the archive")
+        return choice, archive
+
+    def _plan(self, target: Target, choice: Choice, archive: Archive) -> tuple[RestorePlan, Backup, str]:
+        """Return the plan, its backup and the first WAL segment that is not replayed, and create the directory."""
         backup = next(backup for backup in archive.backups if backup.label == choice.backup)
-        self._await_standby(choice.wal_end + size)
-        self._create_directory(backup.size + min(choice.wal_end + size - backup.start_lsn, _GIGABYTE))
-        plan = RestorePlan("latest", choice.backup, choice.timeline, choice.target_timeline, choice.system_id)
-        return replace(plan, wal_end=choice.wal_end), backup, end
+        end = choice.wal_end + archive.segment_size
+        self._await_standby(end)
+        self._create_directory(backup.size + min(end - backup.start_lsn, _GIGABYTE))
+        plan = RestorePlan(str(target), choice.backup, choice.timeline, choice.target_timeline, choice.system_id)
+        return replace(plan, wal_end=choice.wal_end), backup, _first_unread_segment(choice, archive)
 
     def _await_standby(self, position: int) -> None:
         """Wait until the standby has replayed all the WAL that the copy will, so that it knows every tablespace."""
@@ -156,7 +183,7 @@ class Verification:
             except QueryError as error:
                 problem, denied = f"cannot be queried: {error}", error.login.denied
             if denied or deadline.passed or not self._commands.pause(_POLL_SECONDS):
-                raise _Refused(f"The standby {problem}. Choose another one with --member")
+                raise Refused(f"The standby {problem}. Choose another one with --member")
 
     def _create_directory(self, needed: int) -> None:
         path = self._scratch.path
@@ -166,21 +193,24 @@ class Verification:
             self._scratch.create()
             free, reserve = disk_space(str(path)).free, self._reserve()
         except OSError as error:
-            raise _Refused(f"{path} cannot be used: {error.strerror or error}. {_OTHER_DIRECTORY}") from None
+            raise Refused(f"{path} cannot be used: {error.strerror or error}. {_OTHER_DIRECTORY}") from None
         if free < needed + reserve:
             kept = ", ".join(each.path for each in self._context.server.inventory.kept)
-            raise _Refused(
+            raise Refused(
                 f"Disk space is short: the copy needs {format_size(needed)} and a reserve of "
                 f"{format_size(reserve)}, but {path} has {format_size(free)}. {_OTHER_DIRECTORY}"
                 + (f". This member also keeps old data in {kept}" if kept else "")
             )
 
+    def _own_tablespaces(self) -> set[str]:
+        """Return the OIDs of the standby's tablespaces."""
+        links = Path(self._context.server.settings.data_dir, "pg_tblspc").iterdir()
+        return {link.name for link in links if link.is_symlink()}
+
     def _check_tablespaces(self, label: str) -> None:
         """Refuse to replay the creation of a tablespace, because the copy would then write into the standby's."""
-        links = Path(self._context.server.settings.data_dir, "pg_tblspc").iterdir()
-        own = {link.name for link in links if link.is_symlink()}
-        if own and not own.issubset(stored_tablespaces(self._tool, label)):
-            raise _Refused(f"A tablespace was created after the backup {label}. Run patronictl backup now first")
+        if (own := self._own_tablespaces()) and not own.issubset(stored_tablespaces(self._tool, label)):
+            raise Refused(f"A tablespace was created after the backup {label}{self._AFTER_NEW_TABLESPACE}")
 
     # ------------------------------------------------------------------------------------ the restore
 
@@ -202,20 +232,32 @@ class Verification:
         scratch.configuration.files.restore_backups()
         scratch.configuration.files.complete_copy()
 
-    def _recover(self, plan: RestorePlan, end: str, result: Result) -> Result:
+    @contextmanager
+    def _recovered(self, plan: RestorePlan, end: str) -> Iterator[tuple[PrivateServer, Reached]]:
+        """Yield the copy's server when it has reached the target, and stop it afterwards."""
         server = self._scratch.private_server()
         try:
             with explaining_damage(self._tool, self._scratch.data_dir, plan, self._on_damage):
                 reached = server.recover(plan, self._scratch.restore_command(self._tool.settings, end), again=False)
-            self._show("querying the databases")
-            names = catalog.databases(server.conn())
-            for name in names:
-                if self._commands.cancelled:
-                    raise _Refused(self.stopped_because)
-                try:
-                    run_once({**server.conn(), "dbname": name}, _QUERY, timeout=_WAIT_SECONDS)
-                except QueryError as error:
-                    raise RestoreError(f"The restored database {name} cannot be queried: {error}") from None
-            return replace(result, last_commit=reached.last_commit, databases=len(names))
+            yield server, reached
         finally:
             server.stop(immediate=True)
+
+    def _query_databases(self, server: PrivateServer) -> int:
+        """Return the number of databases, after all of them have answered."""
+        self._show("querying the databases")
+        names = catalog.databases(server.conn())
+        for name in names:
+            if self._commands.cancelled:
+                raise Refused(self.stopped_because)
+            try:
+                run_once({**server.conn(), "dbname": name}, _QUERY, timeout=_WAIT_SECONDS)
+            except QueryError as error:
+                raise RestoreError(f"The restored database {name} cannot be queried: {error}") from None
+        return len(names)
+
+
+def _first_unread_segment(choice: Choice, archive: Archive) -> str:
+    size = archive.segment_size
+    timeline = archive.segments_to(choice.timeline)[choice.wal_end // size][0]
+    return segment_name(timeline, choice.wal_end + size, size)

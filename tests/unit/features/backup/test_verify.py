@@ -16,7 +16,7 @@ from patroni_clone.features.backup.report import LastBackup, Report
 from patroni_clone.features.backup.verify.findings import contribution
 from patroni_clone.features.backup.verify.scratch import Scratch
 from patroni_clone.features.backup.verify.state import FIELD, Result, State, is_due, state_of
-from patroni_clone.features.backup.verify.verification import Verification, _Refused
+from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from tests.support.backup_views import with_report
@@ -74,7 +74,7 @@ def test_an_unsuitable_directory_is_refused(tmp_path: Path, name: str, size: int
     settings = PgSettings.read(config.effective, config.dynamic, config.timing)
     context = Context(config, ServerRuntime(settings, lambda: None, lambda: None))
     verification = Verification(context, Scratch(str(tmp_path / name), settings), lambda: "", lambda label: None)
-    with pytest.raises(_Refused, match=why):
+    with pytest.raises(Refused, match=why):
         verification._create_directory(size)
     verification.remove_copy()
     assert not (tmp_path / name).exists()

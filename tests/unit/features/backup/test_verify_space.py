@@ -13,7 +13,7 @@ import pytest
 from patroni_clone import Config
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.verify.scratch import Scratch
-from patroni_clone.features.backup.verify.verification import Verification, _Refused
+from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.features.upgrade.postgresql import kept
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.directory.sidecar_notes import Note
@@ -44,7 +44,7 @@ def test_a_verification_gives_way_to_rollback_data(tmp_path: Path, monkeypatch: 
     Note(str(data), "before").write(str(old))
     with closing(Housekeeper(runtime, ArchiveGap(runtime), ())):
         eventually(verification._reason_to_stop)
-    with pytest.raises(_Refused, match=f"space is short.*This member also keeps old data in {old}"):
+    with pytest.raises(Refused, match=f"space is short.*This member also keeps old data in {old}"):
         verification._create_directory(2 * GIGABYTE)
     kept.expire(str(data))
     assert kept.location(str(data)) == str(old)

@@ -1,0 +1,143 @@
+"""`patronictl backup inspect`. The standby's daemon does the work, so the command can end at any time."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+
+import click
+
+from ....cli.progress import Progress, notice_on_interrupt
+from ....cli.selection import confirm
+from ....cli.session import Session, Store, loop_seconds
+from ....cli.wrapping import escaped
+from ....domain.cluster import Cluster, Member
+from ....domain.values import parse_amount
+from ..target import TargetError, format_time, parse_target
+from ..verify.state import MOST_OPEN_SECONDS, Copy, State, live_copies, ranked_standbys, state_of
+from ._polling import poll
+from .requests import Refusal, ask, open_cluster
+from .restore import archive_current_wal, choose_member
+from .restore_texts import quoted, say
+
+_PATH = "/verification"
+_CLOSE = "patronictl backup inspect --close"
+
+
+def inspect(
+    session: Session,
+    name: str | None,
+    *,
+    to: str | None,
+    lifetime: str | None,
+    member: str | None,
+    backup: str | None,
+    timeline: int | None,
+    close: bool,
+    force: bool,
+) -> None:
+    if to is None and (lifetime is not None or backup or timeline):
+        raise click.UsageError("--for, --backup and --timeline require --to")
+    if to is not None and close:
+        raise click.UsageError("Give only one of --to and --close")
+    try:
+        target = None if to is None else str(parse_target(to))
+    except TargetError as error:
+        raise click.ClickException(str(error)) from None
+    seconds = 0 if lifetime is None else _parse_lifetime(lifetime)
+    dcs, cluster = open_cluster(session, name)
+    named = choose_member(cluster, member) if member else None
+    holders = [named] if named else [holder for holder, _ in live_copies(cluster)]
+    copies = [(each, copy) for each in holders if (copy := ask(dcs, each, "GET", _PATH, State).live_copy)]
+    if target:
+        same = [each for each, copy in copies if copy.serves(target, timeline or 0, backup or "")]
+        if not same:
+            for holder, copy in copies:
+                question = f"Close the copy on {holder.name}, which is restored to {escaped(copy.target)}?"
+                confirm(question, "That copy stays open. For a second one, name another standby with --member", force)
+                _close(dcs, cluster, holder, copy)
+            archive_current_wal(dcs, cluster, target)
+        body = {"to": target, "timeline": timeline or 0, "backup": backup or "", "seconds": seconds}
+        _follow(dcs, cluster, *_begin(dcs, same or holders or ranked_standbys(cluster), body))
+    elif copies:
+        for holder, copy in copies:
+            (_close if close else _follow)(dcs, cluster, holder, copy)
+    else:
+        _show_last(cluster, named)
+
+
+def _parse_lifetime(text: str) -> int:
+    seconds = parse_amount(text, "s") if text[-1:].isalpha() else None
+    if seconds is None or not 0 < seconds <= MOST_OPEN_SECONDS:
+        raise click.UsageError(f"--for needs a time with a unit, such as 30min or 12h, up to 7d, but is {text!r}")
+    return seconds
+
+
+def _other_way(target: object) -> str:
+    return (
+        "Alternatively, restore over a standby's own data, which takes that standby out of the cluster until you "
+        f"cancel the restore: patronictl restore --to {shlex.quote(str(target))}"
+    )
+
+
+def _begin(dcs: Store, standbys: Sequence[Member], body: Mapping[str, object]) -> tuple[Member, Copy]:
+    """Send the request to the first standby that knows it. Raises ClickException."""
+    for standby in standbys:
+        try:
+            if copy := ask(dcs, standby, "POST", _PATH, State, body).copy:
+                return standby, copy
+        except Refusal as refusal:
+            if refusal.status != 400 or "unknown field" not in refusal.reason:
+                raise
+    if not standbys:
+        raise click.ClickException("A copy for inspection needs a streaming standby, and the cluster has none")
+    raise click.ClickException(
+        "A copy for inspection needs patroni_clone 2.0 or later on the standby. Upgrade "
+        f"{' or '.join(standby.name for standby in standbys)}. {_other_way(body['to'])}"
+    )
+
+
+def _await(dcs: Store, cluster: Cluster, holder: Member, copy: Copy, done: Callable[[Copy], object]) -> Copy:
+    """Poll until the copy is closed, or `done` returns a true value. Raises ClickException."""
+    progress, started = Progress(), copy.started
+    while not (copy.closed or done(copy)):
+        state = poll(dcs, holder, "verification", State, loop_seconds(cluster))
+        if state.copy is None or state.copy.started != started:
+            raise click.ClickException(f"The copy on {holder.name} has been closed or replaced meanwhile")
+        copy = state.copy
+        progress.show(escaped(state.progress))
+    return copy
+
+
+def _follow(dcs: Store, cluster: Cluster, holder: Member, copy: Copy) -> None:
+    """Wait until the copy is open, and show how to connect. Raises ClickException."""
+    if not copy.until:
+        say(f"{holder.name} is restoring a copy into {copy.directory}, and keeps streaming.")
+    with notice_on_interrupt(f"The restore continues. To follow it, repeat the command. To stop it, run: {_CLOSE}"):
+        copy = _await(dcs, cluster, holder, copy, lambda now: now.until)
+    if copy.closed:
+        remedy = f"\nAnother standby can be chosen with --member. {_other_way(copy.target)}" if copy.refused else ""
+        raise click.ClickException(escaped(f"No copy was opened on {holder.name}: {copy.closed}.{remedy}", keep="\n"))
+    say(f"{holder.name} has a read-only copy, restored to {copy.target} from the backup {copy.backup}.")
+    if copy.last_commit:
+        say(f"The last replayed commit is from {format_time(copy.last_commit)}.")
+    for note in copy.notes:
+        say(f"Note: {note}")
+    say(f"To inspect the data, connect on the machine of {holder.name} as root or the daemon's OS user:")
+    say(f"  psql {quoted(copy.conninfo)}")
+    say(f"The copy is removed on {format_time(int(copy.until))}, or when you run: {_CLOSE}")
+
+
+def _close(dcs: Store, cluster: Cluster, holder: Member, copy: Copy) -> None:
+    ask(dcs, holder, "POST", _PATH, State, {"close": True})
+    _await(dcs, cluster, holder, copy, lambda now: False)
+    say(f"The copy on {holder.name} is closed.")
+
+
+def _show_last(cluster: Cluster, named: Member | None) -> None:
+    say(f"{f'{named.name} has no' if named else 'No running member has an'} open copy.")
+    members = [named] if named else cluster.members
+    closed = [(copy, each.name) for each in members if (copy := state_of(each).copy) and copy.closed]
+    if closed:
+        copy, name = max(closed, key=lambda each: each[0].started)
+        say(f"The last one, on {name}, {'was closed' if copy.until else 'was not opened'}: {copy.closed}.")
