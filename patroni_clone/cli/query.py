@@ -13,7 +13,10 @@ from typing import Any
 import click
 from msgspec import Struct
 
+from ..config import ConfigError
+from ..config.passwords import resolved
 from ..domain.cluster import Member
+from ..domain.values import mapping_at
 from .listing import repeat, watch_interval
 from .members import timestamp
 from .selection import reachable_members
@@ -21,6 +24,7 @@ from .session import Session, Store
 from .table import as_json, as_yaml, draw
 
 CONNECT_SECONDS = 5
+_NO_PASSWORD = "no password supplied"  # libpq does not translate this message.
 
 
 class Target(Struct, frozen=True):
@@ -125,7 +129,7 @@ def _run_query(dcs: Store, target: Target, sql: str) -> Rows:
     failure = target.unavailable
     for member in reachable_members(dcs.read_all(), target.role, target.member):
         try:
-            with _connect(member, target) as connection:
+            with _connect(member, target, _own_login(dcs, target)) as connection:
                 return _execute(connection, sql)
         except _WrongRole:
             continue
@@ -138,9 +142,33 @@ class _WrongRole(Exception):
     """The server does not have the requested role."""
 
 
+def _own_login(dcs: Store, target: Target) -> dict[str, Any]:
+    """Return the superuser's login from a member's configuration, or an empty mapping if it must not be used.
+
+    Only `password_file` counts, which `setup` writes and Patroni lacks. The user must not have named another role."""
+    session = dcs.session
+    superuser = mapping_at(session.config, "postgresql.authentication.superuser")
+    name = superuser.get("username")
+    user = target.username or os.environ.get("PGUSER") or (None if os.environ.get("PGSERVICE") else name)
+    if not (name and user == name and superuser.get("password_file") and dcs.name == session.scope):
+        return {}
+    try:
+        secrets = resolved({"postgresql": {"authentication": {"superuser": dict(superuser)}}})[0]
+    except ConfigError:
+        return {}
+    login = mapping_at(secrets, "postgresql.authentication.superuser")
+    return {
+        **{key: value for key, value in login.items() if key.startswith("ssl") or key == "password"},
+        "user": name,
+        "dbname": target.dbname or os.environ.get("PGDATABASE") or "postgres",
+    }
+
+
 @contextmanager
-def _connect(member: Member, target: Target) -> Iterator[Any]:
-    """Yield a connection to the member. Raises ConnectionError with the reason, or _WrongRole."""
+def _connect(member: Member, target: Target, own_login: Mapping[str, Any]) -> Iterator[Any]:
+    """Yield a connection to the member. Raises ConnectionError with the reason, or _WrongRole.
+
+    `own_login` is used only if libpq has no password, so that a login from `~/.pgpass` keeps its role."""
     import psycopg2
 
     given = {"user": target.username, "password": target.password, "dbname": target.dbname}
@@ -153,7 +181,12 @@ def _connect(member: Member, target: Target) -> Iterator[Any]:
         "options": "-c search_path=pg_catalog",
     }
     try:
-        connection = psycopg2.connect(**parameters)
+        try:
+            connection = psycopg2.connect(**parameters)
+        except psycopg2.OperationalError as error:
+            if not own_login or _NO_PASSWORD not in str(error):
+                raise
+            connection = psycopg2.connect(**{**parameters, **own_login})
     except psycopg2.Error as error:
         raise ConnectionError(_format_error(error)) from error
     with closing(connection):
@@ -171,7 +204,7 @@ def _format_error(error: Any) -> str:
     Scripts search for the prefix, because the exit code is 0.
     """
     text = error.pgcode or " ".join(str(error).split())
-    more = " (use -U USER --password)" if "no password supplied" in text else ""
+    more = " (use -U USER --password)" if _NO_PASSWORD in text else ""
     return f"ERROR, SQLSTATE: {text}{more}"
 
 

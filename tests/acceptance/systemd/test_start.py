@@ -29,6 +29,12 @@ def test_the_cluster_is_installed_switches_over_and_is_recovered_from_one_member
         assert "The plan" not in site.db1.run("patronictl setup apply")
         for section in ("4. Check the cluster", "Connect an application"):
             site.follow("start.md", section)
+        assert site.db1.run("patronictl query -c 'SELECT user, current_database()'").split()[-2:] == ["postgres"] * 2
+        assert "no password supplied" in site.db1.run("patronictl query -U shop -c 'SELECT 1'")
+        assert "no password supplied" in site.db1.run("PGUSER=shop patronictl query -c 'SELECT 1'")
+        assert (
+            site.db1.run("PGUSER=shop PGPASSFILE=shop.pgpass patronictl query -c 'SELECT user'").split()[-1] == "shop"
+        )
         former = primary(site)
         site.sql("CREATE TABLE kept AS SELECT 1 AS id")
         site.follow("start.md", "Try a switchover")
