@@ -18,6 +18,11 @@ from .configuration import FURTHER_CLUSTERS, Layout
 from .host.machine import RECORD
 from .plan import Member, Plan, SetupError
 
+HOW_TO_ERASE = (
+    'If this machine has left its cluster, erase it as the section "Delete the configuration and the data" of the '
+    "manual's uninstall.md describes"
+)
+
 
 class Record(Struct, frozen=True):
     """What was installed on this machine. It contains no secret."""
@@ -121,5 +126,5 @@ def check_other_clusters(config_dir: Path, plan: Plan, member: Member, command: 
     owners = " and ".join(sorted({taken[port] for port in clashes.values()}))
     raise SetupError(
         f"These ports of this machine belong to {owners}: {', '.join(map(str, clashes.values()))}. "
-        f"Give patronictl setup {command} other ports, for example: {' '.join(proposal)}"
+        f"{HOW_TO_ERASE}. Otherwise give patronictl setup {command} other ports, for example: {' '.join(proposal)}"
     )

@@ -16,7 +16,7 @@ from ..changes import entries
 from ..configuration import Layout
 from ..host import _locales, machine, sizing
 from ..plan import SetupError
-from ..record import Record, all_records, check_other_clusters, directory_of, read_record
+from ..record import HOW_TO_ERASE, Record, all_records, check_other_clusters, directory_of, read_record
 from ..settings import _own_rules, validation
 from . import _wal_directory, pgbackrest_file
 
@@ -192,10 +192,10 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
     if before.ca not in (after.ca, *new.former_cas):
         raise SetupError(
             f"{already}, but the bundle is from another setup directory. If the original directory is lost, run: "
-            "patronictl setup rebuild-directory. A second cluster needs another name"
+            f"patronictl setup rebuild-directory. A second cluster needs another name. {HOW_TO_ERASE}"
         )
     if before.name != after.name:
-        raise SetupError(f"{already}, but the bundle is for {after.name}. Install {before.name}.bundle")
+        raise SetupError(f"{already}, but the bundle is for {after.name}. Install {before.name}.bundle. {HOW_TO_ERASE}")
     if new.serial < old.serial and before.ca == after.ca:
         raise SetupError(f"A newer bundle is already installed. {_OUTDATED}")
     if after.is_witness and not before.is_witness:

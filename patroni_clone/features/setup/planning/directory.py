@@ -21,7 +21,7 @@ from ..host import _locales, machine
 from ..plan import DCS_SERVERS, Member, Plan, SetupError, check
 from ..settings import _own_rules, validation
 from ..sites import link
-from . import _bundles, _former_rules, _gitignore, _steps, two_members
+from . import _bundles, _former_rules, _gitignore, _steps, haproxy_file, two_members
 
 _PLAN, _CA, _CA_KEY = "plan.json", "ca.pem", "ca.key"
 DEFAULT_DAYS = 730
@@ -179,7 +179,7 @@ def _check_first_machine(plan: Plan, bin_dir: str | None) -> int:
         raise SetupError(
             f"This machine is already a member of a cluster named {plan.cluster}. Name its setup directory with "
             "--directory, or if that is lost, run: patronictl setup rebuild-directory. A second cluster needs another "
-            "name"
+            f"name. {record.HOW_TO_ERASE}"
         )
     record.check_other_clusters(Path(machine.CONFIG_DIR), plan, member)
     version = plan.version if plan.is_witness(member) else machine.find_postgresql(bin_dir)[1]
@@ -415,6 +415,7 @@ def publish(
         changes.file(directory / f"{name}.bundle", encode(_bundles.for_machine(name, plan, ca, *pair, secrets)))
     for member in (each for each in (stored.machines if stored else ()) if each.name not in pairs):
         changes.remove(directory / f"{member.name}.bundle")
+    haproxy_file.add(changes, directory, stored, plan)
     _add_client_files(changes, directory, plan, ca, secrets)
     changes.apply(dry_run=dry_run)
     if not (dry_run or quiet):
@@ -438,7 +439,6 @@ def _check_no_step(stored: Plan | None, plan: Plan) -> None:
 def _add_client_files(
     changes: Changes, directory: Path, plan: Plan, ca: str, secrets: Mapping[SecretName, str]
 ) -> None:
-    changes.file(directory / "haproxy.cfg", clients.haproxy(plan), 0o644)
     if is_generated(service_file := directory / "pg_service.conf") or not os.path.lexists(service_file):
         changes.file(service_file, clients.service_file(plan), 0o644)
     link.write_files(changes, directory, plan, ca, secrets)

@@ -201,7 +201,7 @@ def test_a_second_cluster_does_not_move_to_the_etcd_ports_of_the_first(tmp_path:
     installed(tmp_path, replace(PLAN, dcs="new-etcd", etcd_servers=PLAN.members))
     second = Plan("robin", PLAN.members, ports=Ports(5433, 8009))
     installed(tmp_path / "clusters" / "robin", second, "robin")
-    with pytest.raises(SetupError, match=r"Give patronictl setup move-to-etcd .* --etcd-port 2381"):
+    with pytest.raises(SetupError, match=r"uninstall.md .* give patronictl setup move-to-etcd .* --etcd-port 2381"):
         check_machine(tmp_path, replace(second, dcs="new-etcd", etcd_servers=PLAN.members))
 
 

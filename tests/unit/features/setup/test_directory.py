@@ -149,6 +149,26 @@ def test_adding_and_removing_a_member() -> None:
     assert read("db1").plan.former_voters == ()
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_the_timeouts_of_haproxy_survive_a_new_member(newline: str) -> None:
+    run(*CREATE)
+    path = DIRECTORY / "haproxy.cfg"
+    path.write_text(path.read_text().replace(" 30m", " 8h  # for the reports"), newline=newline)
+    assert "haproxy.cfg has been edited" not in run("add-member", "db4=192.0.2.14").output
+    assert path.read_text().count(" 8h  # for the reports") == 2
+    assert "server db4 " in path.read_text()
+    assert "haproxy.cfg.old" not in files()
+
+
+def test_other_edits_of_haproxy_are_saved_and_announced() -> None:
+    run(*CREATE)
+    path = DIRECTORY / "haproxy.cfg"
+    path.write_text(edited := path.read_text().replace("maxconn 1000", "maxconn 5000"))
+    assert "haproxy.cfg has been edited" in run("add-member", "db4=192.0.2.14").output
+    assert "haproxy.cfg has been edited" not in run("remove-member", "db4").output
+    assert files()["haproxy.cfg.old"].decode() == edited
+
+
 def test_a_renewal_keeps_the_keys_and_the_ca() -> None:
     run(*CREATE, "--days", "3")
     before, ca = secrets(), read("db1").ca
