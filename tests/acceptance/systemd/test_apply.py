@@ -5,6 +5,7 @@ The tests build on each other. Each change is interrupted once and then repeated
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -105,7 +106,8 @@ def test_a_user_with_sudo_removes_the_primary_from_another_machine(cluster: Clus
     cluster.run("patronictl setup remove-member db4; cp -a patroni-setup /share/; chown -R admin: /share/patroni-setup")
     output = cluster.client.run(f"runuser -u admin -- {APPLY} --sudo --directory /share/patroni-setup")
     print(output)
-    assert "Switched over" in output
+    [planned] = re.findall(r"switch over to (db\d), then", output)
+    assert f"Switched over to {planned}." in output
     removed = cluster.members.pop("db4")
     assert removed.attempt("systemctl is-enabled patroni").stdout == "disabled\n"
     assert removed.attempt("pgrep -x postgres").returncode == 1

@@ -191,6 +191,7 @@ class _Round:
             force=options.force,
             certificate_step=self.certificate_step,
             lists_steps=True,
+            staying=tuple(member.name for member in self.plan.members),
         )
 
     # ---------------------------------------------------------------- checking
@@ -289,7 +290,8 @@ class _Round:
         elif self._options.dry_run:
             _output.say("\nThe checked machines are up to date.")
         for member, report in self._former.items():
-            action = f"{'switch over, then ' if report.leader else ''}stop and disable its services"
+            switchover = f"switch over to {report.successor or 'another member'}, then " if report.leader else ""
+            action = f"{switchover}stop and disable its services"
             _output.say(f"  {_label(member)}: {'leaves the cluster; keep it switched off' if report.error else action}")
         for member in pending:
             report = self._reports[member]

@@ -36,6 +36,8 @@ class Request(Struct, frozen=True, kw_only=True):
     certificate_step: _company.Step = "forget"
     lists_steps: bool = False
     """The command prints `Report.next_steps`, which earlier releases ignore."""
+    staying: tuple[str, ...] = ()
+    """The names of the members that remain in the cluster, in the order in which they were added."""
 
 
 class Report(Struct, frozen=True, kw_only=True):
@@ -53,6 +55,8 @@ class Report(Struct, frozen=True, kw_only=True):
     running: bool = False
     ready: bool = False
     leader: bool = False
+    successor: str = ""
+    """The member to which a departing leader would switch over, if one is suitable."""
     paused: bool = False
     resumes: bool = False
     """An interrupted installation on this machine has paused the cluster, and its repetition will resume it."""

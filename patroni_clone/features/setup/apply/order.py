@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
+from ....domain.tags import Tags
+from ....domain.values import parse_int
 from ..plan import Member, Plan
 from .messages import Report
 
 Reports = Mapping[Member, Report]
+_MAX_LAG_BYTES = 16 << 20
 
 
 def departing(plan: Plan, installed: Iterable[Plan | None]) -> list[Member]:
@@ -71,6 +75,22 @@ def obstacles_to_stopping(reports: Reports, former: Reports) -> dict[Member, str
                 "the new one before you remove the old one. If you accept an outage, stop its services yourself"
             )
     return found
+
+
+def successor(rows: Iterable[Mapping[str, Any]], staying: Sequence[str]) -> str:
+    """Return the standby that should replace a departing leader, or an empty string. `rows` are from GET /cluster.
+
+    The oldest of the suitable members is chosen, because the clients may not list a new one yet."""
+    listed = {row.get("name"): row for row in rows}
+    synchronous = [name for name, row in listed.items() if row.get("role") in ("sync_standby", "quorum_standby")]
+    priorities = {
+        name: Tags(row.get("tags") or {}).failover_priority
+        for name in staying
+        if (row := listed.get(name, {})).get("state") == "streaming"
+        and (name in synchronous or not synchronous)
+        and (parse_int(row.get("lag")) or 0) <= _MAX_LAG_BYTES
+    }
+    return max(filter(priorities.get, priorities), key=priorities.__getitem__, default="")
 
 
 def _stays_paused(reports: Reports) -> bool:

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from ....cli.progress import EVERY_SECONDS
 from ....domain.member_status import MemberStatus
 from ....domain.timing import Deadline
-from ....domain.values import is_true
+from ....domain.values import is_true, lookup
 from .. import _output, bundle
 from ..bundle import Bundle
 from ..changes import Changes, read_text
@@ -33,7 +33,7 @@ from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, SetupError
 from ..planning import rollout
 from ..record import Record, directory_of, read_record
 from .messages import NEEDS_ROOT, REPORT_PREFIX, Report, Request
-from .order import departing
+from .order import departing, successor
 
 _BEGUN = "begun "
 
@@ -324,7 +324,27 @@ def _former_record(request: Request) -> Record:
 def _check_former(request: Request) -> Report:
     with _exclusive(request):
         record = _former_record(request)
-        return Report(installed=record.plan, leader=_is_leader(_status(record)))
+        leader = _is_leader(_status(record))
+        return Report(installed=record.plan, leader=leader, successor=_successor(request, record) if leader else "")
+
+
+def _successor(request: Request, record: Record) -> str:
+    document = running.ask(record.plan, record.member, record.layout, "cluster")
+    return successor(lookup(document, "members") or (), request.staying)
+
+
+def _switch_over(request: Request, record: Record) -> None:
+    """Switch over to the preferred successor, or to any member if that one is refused. Raises SetupError."""
+    command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(record.layout.config_file), "switchover", "--force"]
+    for candidate in dict.fromkeys((_successor(request, record), "")):
+        words = [*command, f"--candidate={candidate}"] if candidate else command
+        done = subprocess.run(words, cwd="/", capture_output=True, text=True, errors="replace", check=False)
+        if not _is_leader(_status(record)):
+            break
+    if done.returncode or _is_leader(_status(record)):
+        raise SetupError(f"The member was not stopped, because the switchover failed:\n{done.stdout}{done.stderr}")
+    statuses = running.other_statuses(record.plan, record.member, record.layout)
+    click.echo(f"Switched over to {next((n for n in statuses if _is_leader(statuses[n])), 'another member')}.")
 
 
 def _stop_former(request: Request) -> Report:
@@ -332,14 +352,8 @@ def _stop_former(request: Request) -> Report:
     with _exclusive(request):
         record = _former_record(request)
         layout = record.layout
-        switchover = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(layout.config_file), "switchover", "--force"]
         if _is_leader(_status(record)):
-            done = subprocess.run(switchover, cwd="/", capture_output=True, text=True, errors="replace", check=False)
-            if done.returncode or _is_leader(_status(record)):
-                raise SetupError(
-                    f"The member was not stopped, because the switchover failed:\n{done.stdout}{done.stderr}"
-                )
-            click.echo("Switched over to another member.")
+            _switch_over(request, record)
         for unit in UNITS:  # A unit may be left from an earlier plan. The daemon's comes from the package.
             name = layout.name_of(unit)
             installed = not record.is_witness if unit is DAEMON else (service.UNITS / name).exists()

@@ -77,6 +77,25 @@ def test_a_former_member_may_be_unreachable_unless_it_still_runs() -> None:
     assert "still runs" in order.obstacles_to_stopping({DB1: replace(PRIMARY, active_former=(DB3.ip,))}, former)[DB3]
 
 
+@pytest.mark.parametrize(
+    ("db2", "db4", "expected"),
+    [
+        ({}, {}, "db2"),
+        ({"role": "quorum_standby"}, {"role": "quorum_standby"}, "db2"),
+        ({}, {"role": "sync_standby"}, "db4"),
+        ({"tags": {"nofailover": True}}, {}, "db4"),
+        ({}, {"tags": {"failover_priority": 2}}, "db4"),
+        ({"state": "stopped"}, {}, "db4"),
+        ({"lag": 1 << 30}, {}, "db4"),
+        ({"lag": 1 << 30}, {"tags": {"failover_priority": 0}}, ""),
+    ],
+)
+def test_a_departing_leader_prefers_the_oldest_suitable_member(db2: dict, db4: dict, expected: str) -> None:
+    standby = {"role": "replica", "state": "streaming", "lag": 0}
+    rows = [{**standby, "name": "db4", **db4}, {**standby, "name": "db0"}, {**standby, "name": "db2", **db2}]
+    assert order.successor(rows, ["db2", "db3", "db4"]) == expected
+
+
 @pytest.fixture
 def ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Create a setup directory, and return the only program on the PATH."""
