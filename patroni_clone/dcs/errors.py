@@ -4,12 +4,15 @@ from __future__ import annotations
 
 _WRONG_NAME = ("certificate is not valid for", "subjectAltName fields", "doesn't match")
 _EXPIRED = ("certificate has expired", "alert certificate expired")  # OpenSSL's messages are not translated.
+_CLIENT_REFUSED = ("alert bad certificate", "alert certificate required", "alert unknown ca")
 
 
 def certificate_advice(error: object) -> str:
-    """Return a sentence to append if the error says that a certificate has expired or has another name, or else ''."""
+    """Return a sentence to append if the error says that a certificate was refused, or else ''."""
     if any(symptom in str(error) for symptom in _EXPIRED):
         return ". Renew the certificate or its CA. In a cluster from patronictl setup, use patronictl setup renew"
+    if any(symptom in str(error) for symptom in _CLIENT_REFUSED):
+        return ". The DCS requires a valid client certificate from a CA that it trusts. Set its options cert and key"
     if not any(symptom in str(error) for symptom in _WRONG_NAME):
         return ""
     return (

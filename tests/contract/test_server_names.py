@@ -92,3 +92,14 @@ def test_host_is_used_while_the_srv_lookup_hangs(server: EtcdServer, monkeypatch
         _read("etcd3", 10, srv="example.test", host=server.address)
     finally:
         over.set()
+
+
+@pytest.mark.ci
+def test_a_missing_client_certificate_is_not_blamed_on_the_dcs(tmp_path: Path) -> None:
+    ca = CertificateAuthority(tmp_path)
+    cert, key = ca.issue("etcd")
+    flags = (f"--cert-file={cert}", f"--key-file={key}", "--client-cert-auth", f"--trusted-ca-file={ca.cafile}")
+    with EtcdCluster(tmp_path / "etcd", 1, flags) as cluster:
+        with pytest.raises(DcsError, match="requires a valid client certificate") as failure:
+            _read("etcd3", 2, url=f"https://{cluster.hosts[0]}", cacert=ca.cafile)
+        assert failure.value.names_remedy
