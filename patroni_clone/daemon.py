@@ -76,7 +76,7 @@ SCRIPT_SECONDS = 10.0
 EXIT_FAILURE, EXIT_LOG_LOST = 1, 5
 PROGRAMS = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
 """The programs that every member needs. The others are looked up on first use."""
-DIVERGED = "This member has diverged from the cluster and cannot be rewound. Run patronictl reinit"
+DIVERGED = "This member has diverged from the cluster and cannot be rewound. Run patronictl reinit CLUSTER MEMBER"
 ROOT_REFUSED = (
     "PostgreSQL refuses to run as root. Start the daemon as the OS user that owns the data directory, usually "
     "postgres. Set User=postgres in the systemd unit, or run: runuser -u postgres -- patroni CONFIGFILE"
@@ -359,6 +359,10 @@ class _Daemon:
         def addresses() -> Mapping[str, str]:
             return {**self._known_peers.addresses, effective["name"]: self._api_url}
 
+        def remaining_peers() -> Mapping[str, str]:
+            removed = server.settings.removed_members
+            return {name: url for name, url in self._known_peers.addresses.items() if name not in removed}
+
         features = tuple(feature.rest for feature in self._features)
         contributors = [feature.overview for feature in features]
         self._reporter = Reporter(
@@ -380,7 +384,7 @@ class _Daemon:
             self._remarks,
             self._server.runtime.heartbeat.is_lost,
             features=features,
-            events=EventSource(self._recorder.events, lambda: self._known_peers.addresses, self._recorder.incidents),
+            events=EventSource(self._recorder.events, remaining_peers, self._recorder.incidents),
             reporter=self._reporter,
             reload_losses=self._config.reload_losses,
         )

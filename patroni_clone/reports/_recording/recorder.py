@@ -12,7 +12,7 @@ import os
 import queue
 import re
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from itertools import pairwise
@@ -23,6 +23,8 @@ from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
 from ... import RELEASE, __version__
+from ...config.finding import MOST_NAMED
+from ...config.redact import changes
 from ...domain.events import Event, Selection
 from ...domain.health import Vitals
 from ...domain.incidents import Incident
@@ -175,6 +177,7 @@ class Recorder:
         self._leader: str | None = None
         self._cycle_time: datetime | None = None
         self._paused = False
+        self._config: Mapping[str, Any] = {}
         self._written: tuple[str | None, tuple[str, ...]] | None = None
         self._waiting: queue.Queue[tuple[list[Any], _Entry | None] | None] = queue.Queue(_BACKLOG)
         self._thread = Thread(target=self._work, name="recorder")
@@ -204,6 +207,8 @@ class Recorder:
         if obs.pause is not self._paused:
             self._paused = obs.pause
             self.noted(_PAUSED if obs.pause else _RESUMED)
+        if (config := obs.cluster.config) is not None and config.data and config.data is not self._config:
+            self._note_changes(config.data)
         self._reasons += (*decision.reasons, *account(obs, decision))
         self._steps += tuple(step for step in decision.steps if not isinstance(step, ROUTINE))
         if decision.message is None:
@@ -224,6 +229,14 @@ class Recorder:
                 return
         if obs.now - self._recent[0][0].now >= SAVE_SECONDS:
             self._enqueue(None)
+
+    def _note_changes(self, config: Mapping[str, Any]) -> None:
+        """Record which settings have changed in the DCS. The values are omitted, because anyone may read the events."""
+        before, self._config = self._config, config
+        if before and before != config and (paths := [path for path, _ in changes(before, config) if path != "pause"]):
+            more = f" and {len(paths) - MOST_NAMED} more" if len(paths) > MOST_NAMED else ""
+            message = f"The dynamic configuration has changed: {', '.join(paths[:MOST_NAMED])}{more}"
+            self.noted(s.Decision(message=message, kind="request"))
 
     def _drop_redundant(self) -> None:
         """Drop the redundant decisions of a cycle that changed nothing.

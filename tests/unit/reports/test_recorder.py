@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import ClusterConfig, Failover
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.events import Selection
 from patroni_clone.domain.model import ControlData, PeerAnswer, PendingChange, Role, ServerOptions, Upstream
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.python310 import UTC
@@ -524,3 +525,14 @@ def test_a_disk_that_hangs_keeps_no_daemon_from_ending(tmp_path: Path) -> None:
     silent.clear()
     recorder.close(CLOSE_SECONDS)
     assert "gave way" in recorder.paths[1].read_text()
+
+
+def test_a_change_of_the_dynamic_configuration_is_an_event_without_its_values(tmp_path: Path) -> None:
+    recorder = Recorder(tmp_path, "n1")
+    changed = {"ttl": 30, "postgresql": {"parameters": {"archive_command": "push --key hunter2"}}}
+    for data in ({"ttl": 30, "postgresql": {"parameters": {}}}, changed, dict(changed), {**changed, "pause": True}):
+        recorder.decided(observation(cluster=view(config=ClusterConfig(data, 1))), Decision())
+    events, _ = recorder.events(Selection(kinds=("request",)))
+    recorder.close(CLOSE_SECONDS)
+    expected = "The dynamic configuration has changed: postgresql.parameters.archive_command"
+    assert [event.message for event in events] == [expected]
