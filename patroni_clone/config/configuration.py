@@ -529,7 +529,7 @@ def _restart_note(path: str) -> str:
     key = schema.find(path, schema.LOCAL)
     if key is None or key.reload != "server":
         return ""
-    return " (effective after a restart of PostgreSQL: patronictl restart)"
+    return " (effective after a restart of PostgreSQL: patronictl restart CLUSTER MEMBER)"
 
 
 def _has_usable_type(section: str, value: object) -> bool:

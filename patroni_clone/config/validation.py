@@ -136,7 +136,7 @@ def restart_notes(
             continue
         path, known = f"postgresql.parameters.{name}", catalogue.get(str(name).lower())
         if known.restart if known is not None else str(name).lower() in CONTROLLED_AT_START:
-            text = f"{path}: takes effect when PostgreSQL is restarted (patronictl restart)"
+            text = f"{path}: takes effect when PostgreSQL is restarted (patronictl upgrade --pending)"
             yield Finding(path, new.get(name), text, "takes effect with a restart", refused=False, kind="restart")
 
 

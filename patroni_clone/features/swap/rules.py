@@ -112,7 +112,10 @@ def obstacles(new: Snapshot, old: Snapshot) -> Iterator[str]:
         if one.settings.pause:
             yield f"Cluster {one.name} is paused. Run `patronictl resume` there"
         if one.cluster.failover is not None:
-            yield f"Cluster {one.name} has a pending switchover or failover. Wait, or run `patronictl flush` there"
+            yield (
+                f"Cluster {one.name} has a pending switchover or failover. Wait, or run there: "
+                f"patronictl flush {one.name} switchover"
+            )
     if (new.settings.standby_cluster or {}).get("recovery_min_apply_delay") not in (None, "", 0, "0"):
         yield f"Cluster {new.name} delays its replay. Remove standby_cluster.recovery_min_apply_delay there"
     if new.leader is None or old.leader is None:

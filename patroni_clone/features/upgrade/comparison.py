@@ -32,7 +32,7 @@ def differences(examined: Collection[Examination]) -> Iterator[Finding]:
         if label == CHECKSUMS:
             without = ", ".join(sorted(one.member for one in examined if one.layout.get(CHECKSUMS) == "0"))
             text = f"data checksums are enabled on some members, but not on {without}"
-            fix = "Run pg_checksums while the member is stopped, or clone the standbys that differ: patronictl reinit"
+            fix = "Run pg_checksums while the member is stopped, or run: patronictl reinit CLUSTER STANDBY"
             yield Finding("layout", "error", text, fix)
         else:
             text = f'"{label}" differs between the members: {values}'

@@ -65,7 +65,7 @@ class UnappliedParameters:
         """Report the parameters that are withheld from the running server."""
         texts = [
             f"Parameter {name} is not used yet, because only the installed version of PostgreSQL knows it. "
-            "Run patronictl restart"
+            "Run patronictl restart CLUSTER MEMBER"
             for name in sorted(names)
         ]
         self._remarks.put("unknown parameters", *abridged(texts, "parameters"))

@@ -363,7 +363,7 @@ def test_a_client_learns_what_needs_a_restart(capsys: pytest.CaptureFixture[str]
         got = call(port, "PATCH", "/config", json.dumps(change).encode())
         assert json.loads(got.body) == {"ttl": 30}
         assert json.loads(got.header("Patroni-Remarks") or "") == [
-            f"postgresql.parameters.{name}: takes effect when PostgreSQL is restarted (patronictl restart)"
+            f"postgresql.parameters.{name}: takes effect when PostgreSQL is restarted (patronictl upgrade --pending)"
             for name in ("shared_buffers", "max_connections")
         ]
         got = call(port, "PATCH", "/config", json.dumps({f"ü{n}": n for n in range(500)}).encode())
