@@ -86,7 +86,7 @@ class Member(Struct, frozen=True, dict=True):
         """The state of the member's PostgreSQL, or `unknown` if it has not published one."""
         return self._text("state") or "unknown"
 
-    @property
+    @computed_once
     def running(self) -> bool:
         return self.state == "running"
 
@@ -99,7 +99,7 @@ class Member(Struct, frozen=True, dict=True):
         """
         return self.state in _DOWN or self.diverged or self.upgrade is not None
 
-    @property
+    @computed_once
     def role(self) -> str | None:
         """The published role. Old members publish `master`, which is returned as `primary`."""
         role = self._text("role")
@@ -140,7 +140,7 @@ class Member(Struct, frozen=True, dict=True):
     def timeline(self) -> int | None:
         return self._number("timeline")
 
-    @property
+    @computed_once
     def replication_state(self) -> str | None:
         """On a standby, `streaming` or `in archive recovery`."""
         return self._text("replication_state")

@@ -70,19 +70,21 @@ def parse_bool(value: object) -> bool | None:
 def lookup(data: object, path: str) -> Any:
     """Return the value at a dotted path, or None if it is absent or one of its parents is not a mapping."""
     for name in path.split("."):
-        data = data.get(name) if isinstance(data, Mapping) else None
+        if data is None or not isinstance(data, (dict, Mapping)):  # The test for dict is much faster.
+            return None
+        data = data.get(name)
     return data
 
 
 def mapping_at(data: object, path: str) -> Mapping[str, Any]:
     """Return the mapping at a dotted path. It is empty if the value is absent or has another type."""
     found = lookup(data, path)
-    return found if isinstance(found, Mapping) else {}
+    return found if found is not None and isinstance(found, (dict, Mapping)) else {}
 
 
 def is_true(value: object) -> bool:
     """Return True if the value is a spelling of true. An invalid value counts as false."""
-    return parse_bool(value) is True
+    return value is not None and parse_bool(value) is True
 
 
 def _unit_factor(unit: str, base_unit: str | None) -> float | None:
@@ -154,7 +156,7 @@ def _in_base_unit(number: str, unit: str, base_unit: str | None) -> float | None
 
 def parse_int(value: object, base_unit: str | None = None) -> int | None:
     """Like `parse_real`, but round half to even, as PostgreSQL does."""
-    if isinstance(value, int) and not isinstance(value, bool):
+    if value is None or (isinstance(value, int) and not isinstance(value, bool)):
         return value
     if isinstance(value, str) and _PLAIN_INTEGER.fullmatch(value):
         return int(value.strip())  # an LSN may have more digits than a float can hold

@@ -214,7 +214,7 @@ class Monitor:
         elif self.configuration.outdated and not self._acting and not self.runtime.bootstrapping:
             self.configuration.apply()
             filled = replace(filled, pending_restart=self.runtime.pending_restart)
-        self.replication.seen(filled, row.receiving())
+        self.replication.seen(filled, row.receiving)
         if not self._acting and not self.runtime.restapi.backend_pid:
             self._open_session()
         if self._collations.mismatch(standby=row.in_recovery and not self._acting):

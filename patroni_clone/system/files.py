@@ -54,7 +54,8 @@ def replace_file(path: str, content: str | bytes, *, mode: int = 0o600, sync: bo
 def read_or_empty(path: str | Path) -> str:
     """Return the text of a file, or an empty string if it cannot be read. Invalid UTF-8 is replaced."""
     try:
-        return Path(path).read_text(encoding="utf-8", errors="replace")
+        with open(path, encoding="utf-8", errors="replace") as stream:
+            return stream.read()
     except OSError:
         return ""
 

@@ -31,6 +31,8 @@ class Remarks:
 
     def put(self, topic: str, *texts: str) -> bool:
         """Replace the remarks of a topic; without a non-empty text, remove them. Return True if they have changed."""
+        if topic not in self._topics and not any(texts):
+            return False
         new = tuple(dict.fromkeys(one_line(text) for text in texts if text))
         with self._lock:
             old = self._topics.pop(topic, ()) if not new else self._topics.get(topic, ())

@@ -42,11 +42,11 @@ class DiskProbes:
     # -- results
 
     def silent(self) -> bool:
-        return any(
-            since is not None and time.monotonic() >= since + SILENT_SECONDS
-            for probe, prober in tuple(self.probers.items())
-            for since in (self.histories[probe].begun, prober.looking_since)
-        )
+        for probe, prober in tuple(self.probers.items()):
+            for since in (self.histories[probe].begun, prober.looking_since):
+                if since is not None and time.monotonic() >= since + SILENT_SECONDS:
+                    return True
+        return False
 
     def full(self) -> bool:
         return any(self.histories[probe].tried.trouble is Fault.NO_ROOM for probe in tuple(self.probers))

@@ -196,8 +196,7 @@ class PgSettings:
 
     def program(self, name: str) -> str:
         """Return the path of a server program such as `pg_ctl`, or its bare name if PATH is to be searched."""
-        file_name = str(self.bin_name.get(name) or name)
-        return os.path.join(self.bin_dir, file_name) if self.bin_dir else file_name
+        return os.path.join(self.bin_dir, str(self.bin_name.get(name) or name))
 
     @computed_once
     def pgpass(self) -> str:

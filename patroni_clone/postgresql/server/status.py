@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from functools import cache
 from types import MappingProxyType
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, json
 from msgspec.structs import replace
 
 from ...domain.model import ServerSnapshot, SlotInfo, WalSender
-from ...domain.values import parse_int
+from ...domain.values import computed_once, parse_int
 from .conflicts import STARTUP_WAITS
 from .connection import with_xlog_names
 from .runtime import Positions
@@ -184,7 +183,7 @@ CONNECTIONS_QUERY = (
 """Returns the number of client connections and their limit."""
 
 
-class StatusRow(Struct, frozen=True):
+class StatusRow(Struct, frozen=True, dict=True):
     """The row of `monitoring_statement`. The server computes its columns in this order."""
 
     deaf: bool  # evaluated before the WAL positions, so that later commits are known to wait
@@ -211,25 +210,30 @@ class StatusRow(Struct, frozen=True):
     delayed: bool = False
     archiving: bool = False
 
+    @computed_once
     def receiving(self) -> Mapping[str, Any]:
-        """Return the row of the running walreceiver, which is empty if there is none."""
-        return _first(self.receiver)
+        """The row of the running walreceiver, which is empty if there is none."""
+        rows = _rows(self.receiver)
+        return rows[0] if rows else {}
+
+    @computed_once
+    def _senders(self) -> tuple[WalSender, ...]:
+        return tuple([WalSender(**row) for row in _rows(self.walsenders)])
 
     def positions(self) -> Positions | None:
         """Return the WAL positions of a primary, or None for a standby."""
         if self.in_recovery:
             return None
-        senders = tuple(row["pid"] for row in _rows(self.walsenders) if row["state"] in ("streaming", "catchup"))
+        senders = tuple([sender.pid for sender in self._senders if sender.state in ("streaming", "catchup")])
         return Positions(int(self.inserted), int(self.flush), senders)
 
     def receiver_conninfo(self) -> tuple[str | None, str | None]:
         """Return the running walreceiver's conninfo (with a masked password) and slot name."""
-        receiver = _first(self.receiver)
-        return receiver.get("conninfo"), receiver.get("slot_name")
+        return self.receiving.get("conninfo"), self.receiving.get("slot_name")
 
     def fill(self, snapshot: ServerSnapshot) -> ServerSnapshot:
         """Return the snapshot with the values of this row added."""
-        receiver = _first(self.receiver)
+        receiver = self.receiving
         latest_end = parse_int(receiver.get("latest_end_lsn") or 0) or 0
         # The walreceiver's timeline is meaningless until it has received something.
         received_timeline = int(receiver.get("received_tli") or 0) if latest_end else 0
@@ -260,19 +264,14 @@ class StatusRow(Struct, frozen=True):
             synchronous_commit=self.synchronous_commit,
             synchronous_standby_names=self.synchronous_standby_names,
             deaf=bool(self.deaf),
-            walsenders=tuple(WalSender(**row) for row in _rows(self.walsenders)),
+            walsenders=self._senders,
             slots=_slot_infos(self.slots or ""),
         )
 
 
 def _rows(text: str | None) -> list[dict[str, Any]]:
-    return json.loads(text) if text else []
+    return json.decode(text, type=list) if text else []
 
 
 def _slot_infos(text: str) -> Mapping[str, SlotInfo]:
     return MappingProxyType({row["name"]: SlotInfo(**row) for row in _rows(text)})
-
-
-def _first(text: str | None) -> Mapping[str, Any]:
-    rows = _rows(text)
-    return rows[0] if rows else {}
