@@ -39,7 +39,8 @@ def record_tablespaces(data_dir: str) -> set[str]:
     known = set(read_or_empty(path).split())
     used = set(known)
     with contextlib.suppress(OSError):
-        links = [link.name for link in Path(data_dir, "pg_tblspc").iterdir() if link.is_symlink()]
+        with os.scandir(os.path.join(data_dir, "pg_tblspc")) as entries:
+            links = [entry.name for entry in entries if entry.is_symlink()]
         directories = {oid: _own_directory(data_dir, oid) for oid in filter(str.isdigit, links)}
         used = {oid for oid, found in directories.items() if (_has_rows(found) if found else oid in known)}
         if used != known:

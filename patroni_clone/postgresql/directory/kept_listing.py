@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 import os
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 
 from ...domain.kept_data import FOR_ROLLBACK, KeptDirectory
 from ..server.settings import PgSettings
@@ -32,8 +32,9 @@ class KeptListing:
     def read(self, settings: PgSettings) -> tuple[KeptDirectory, ...]:
         keeper, data_dir = Keeper(settings), settings.data_dir
         found = [*keeper.listing(self._size), *self._rollback_data(data_dir, keeper)]
-        for suffix, reason in _WITHOUT_EXPIRY.items():
-            paths = filter(_has_entries, sorted(glob.glob(glob.escape(data_dir) + suffix)))
+        suffixes = _suffixes(data_dir)
+        for pattern, reason in _WITHOUT_EXPIRY.items():
+            paths = filter(_has_entries, [data_dir + suffix for suffix in suffixes if fnmatchcase(suffix, pattern)])
             found += (KeptDirectory(path, self._size(path), reason) for path in paths)
         counted = {target for each in found for target in linked_directories(each.path).values()}
         for target in linked_directories(data_dir).values():
@@ -55,6 +56,15 @@ class KeptListing:
         if path not in self._sizes or self._sizes[path][0] != changed:
             self._sizes[path] = changed, size_of(path)
         return self._sizes[path][1]
+
+
+def _suffixes(data_dir: str) -> list[str]:
+    """Return the sorted suffixes of the entries that are named after the data directory."""
+    parent, name = os.path.split(data_dir)
+    try:
+        return sorted(entry[len(name) :] for entry in os.listdir(parent) if entry.startswith(name))
+    except OSError:
+        return []
 
 
 def _has_entries(path: str) -> bool:
