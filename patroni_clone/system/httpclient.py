@@ -58,6 +58,7 @@ class _Attempt(Struct):
 
     connect_timeout: float
     may_reuse: bool
+    idle_seconds: float
     reused: bool = True
 
 
@@ -126,7 +127,7 @@ class ApiClient:
 
     Up to `connections` idle connections stay open for each member. With `certified=False`, the client presents no
     certificate. With `authenticated=False`, it sends no password. With `issuer_only`, it accepts any certificate from
-    the CA, and no other, even with `ctl.insecure`.
+    the CA, and no other, even with `ctl.insecure`. `idle_seconds` replaces `IDLE_SECONDS`.
     """
 
     def __init__(
@@ -137,7 +138,9 @@ class ApiClient:
         certified: bool = True,
         authenticated: bool = True,
         issuer_only: bool = False,
+        idle_seconds: float | None = None,
     ) -> None:
+        self._idle_seconds = idle_seconds
         self._ctl, self._restapi = mapping_at(config, "ctl"), mapping_at(config, "restapi")
         self._certified, self._issuer_only = certified, issuer_only
         self._password = password_header(config) if authenticated else {}
@@ -213,8 +216,9 @@ class ApiClient:
                 decode_content=False,
             )
 
+        attempt = _Attempt(connect, repeatable or method == "GET", self._idle_seconds or IDLE_SECONDS)
         try:
-            response = _read(_send(send, timeout, _Attempt(connect, may_reuse=repeatable or method == "GET")))
+            response = _read(_send(send, timeout, attempt))
         except (HTTPError, HTTPException, OSError, ValueError) as error:
             raise ApiUnreachable(describe_error(error)) from error
         certificate_wanted = response.status == 403 and response.text == CERTIFICATE_WANTED
@@ -323,8 +327,9 @@ class _Connection(HTTPConnection):
     @property
     def is_connected(self) -> bool:
         """True if the current request may reuse this connection. Otherwise the pool connects again."""
-        recent = time.monotonic() - self._answered_at < IDLE_SECONDS
-        return _attempt.get().may_reuse and recent and super().is_connected
+        attempt = _attempt.get()
+        recent = time.monotonic() - self._answered_at < attempt.idle_seconds
+        return attempt.may_reuse and recent and super().is_connected
 
     def getresponse(self) -> HTTPResponse:  # type: ignore[override]
         response = super().getresponse()

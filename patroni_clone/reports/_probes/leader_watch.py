@@ -1,4 +1,4 @@
-"""Sends the leader a load balancer's health check after each cycle, so that the reports can date its failure."""
+"""Sends the leader a load balancer's health check regularly, so that the reports can date its failure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from ...system.httpclient import ApiClient, ApiUnreachable, among_members, endpo
 from ...system.worker_pool import WorkerPool
 from .._events.signs_of_life import LeaderContact, may_block_commits
 
-_PAUSE_SECONDS = 1.2  # With a loop_wait of 1, every second cycle sends a request.
+_PAUSE_SECONDS = 2.5  # With a loop_wait of 1, every third cycle sends a request.
+_IDLE_SECONDS = 14.0  # The connection outlasts the default loop_wait. The leader closes it after 15 seconds.
 _REQUEST_SECONDS = 2.0
 
 
@@ -31,7 +32,7 @@ class LeaderWatch:
 
     def reload(self, config: Mapping[str, Any]) -> None:
         """Use new TLS settings for the following requests."""
-        self._client = ApiClient(among_members(config), connections=1, authenticated=False)
+        self._client = ApiClient(among_members(config), connections=1, authenticated=False, idle_seconds=_IDLE_SECONDS)
 
     @property
     def contact(self) -> LeaderContact:
