@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -116,6 +117,16 @@ def test_the_restore_survives_an_interrupted_command(backups: Backups, standby: 
     started = state(backups, standby)["copy"]["started"]
     assert open_copy(cluster, moment).sql(ROWS) == [(100,)]
     assert state(backups, standby)["copy"]["started"] == started
+
+
+def test_a_copy_from_just_before_drop_database_names_a_target_that_has_it(backups: Backups, standby: Member) -> None:
+    cluster, leader = backups.cluster, backups.cluster.leader()
+    cluster.sql(leader, "CREATE DATABASE shop")
+    target = cluster.value(leader, "SELECT now()::text")
+    cluster.sql(leader, "DROP DATABASE shop")
+    output = open_copy(cluster, target, "--force").output
+    [advice] = re.findall(r"The database shop is unusable.* run: patronictl backup inspect --to (.*)", output)
+    assert open_copy(cluster, *advice.split(), "--force").sql("SELECT current_database()", dbname="shop") == [("shop",)]
 
 
 def test_the_copy_is_removed_if_its_server_is_killed(copy: OpenCopy) -> None:

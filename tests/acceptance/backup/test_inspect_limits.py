@@ -1,4 +1,4 @@
-"""`patronictl backup inspect` after a restore, and on a disk that fills up."""
+"""`patronictl backup inspect` after a restore, during a major upgrade, and on a disk that fills up."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 from tests.support.backup import backed_up_cluster
 from tests.support.open_copy import open_copy
 from tests.support.own_disks import OWN_MOUNTS
+from tests.support.upgrades import Upgrading, install, programs
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -29,6 +30,30 @@ def test_the_rows_that_a_restore_has_discarded_can_be_read() -> None:
         assert open_copy(cluster, moment).sql("SELECT name FROM who ORDER BY 1") == [("discarded",), ("kept",)]
         cluster.ctl("backup", "inspect", "--close")
         assert set(backups.directory.glob("archive/*/*/*.history")) == archived
+
+
+def test_a_major_upgrade_removes_the_copy() -> None:
+    if not programs("15") or not programs("18"):
+        pytest.skip("PostgreSQL 15 or 18 is not installed")
+    with backed_up_cluster(etcd=True, count=2, programs=programs("15"), newest=True) as backups:
+        cluster, upgrading = backups.cluster, Upgrading(backups.cluster, "15", "18")
+        try:
+            first = backups.until_restorable(cluster.bootstrap(), "")
+            backups.write_and_archive("before")
+            moment = cluster.value(cluster.leader(), "SELECT now()").isoformat()
+            copy = open_copy(cluster, moment)
+            install(cluster.where, "18")
+            cluster.ctl("upgrade", "--to", "18", "--force", timeout=400)
+            leader = upgrading.until_all_have("18")
+            copy.until_removed("a major upgrade is in progress")
+            backups.until_restorable(leader, first["label"])
+            assert "as before a major upgrade" in backups.refusal("backup", "inspect", "--to", moment)
+            after = cluster.value(leader, "SELECT now()").isoformat()
+            cluster.sql(leader, "DROP TABLE who")
+            assert open_copy(cluster, after).sql("TABLE who") == [("before",)]
+        finally:
+            for member in cluster.members:
+                upgrading.kill_all(member)
 
 
 def test_a_copy_is_removed_before_the_disk_is_full_and_then_refused() -> None:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _Work = TypeVar("_Work", bound="Verification")
 _EXIT_SECONDS = 15.0
-_KILLED, _UNEXPECTED = "The daemon was killed", "See the daemon's log"
+_KILLED, _UNEXPECTED = "The daemon was killed, or its machine has failed", "See the daemon's log"
 
 
 class Verifier:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from patroni_clone import Config
 from patroni_clone.ctl import ctl
-from patroni_clone.domain.cluster import Cluster, ClusterConfig
+from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader
 from patroni_clone.domain.model import PgState
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.report import LastBackup, Report
@@ -123,6 +123,12 @@ def test_the_copy_yields_to_the_standby(
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=100 << 30, free=free << 30))
     context.server.set_state(state)
     assert why in copy._reason_to_stop() if why else not copy._reason_to_stop()
+
+
+@pytest.mark.parametrize(("leader", "why"), [("db1", ""), ("n1", "n1 is now the leader")])
+def test_only_a_standby_keeps_a_copy(context: Context, leader: str, why: str) -> None:
+    context.start(SimpleNamespace(view=replace(cluster_with(), leader=Leader(leader))))
+    assert Verifier(context, lambda label: None)._obstacle().partition(",")[0] == why
 
 
 def test_the_copy_is_kept_only_until_it_expires_or_its_server_stops(copy: OpenCopy) -> None:
