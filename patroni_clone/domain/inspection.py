@@ -285,11 +285,13 @@ def merged(parts: Iterable[Inspection]) -> Inspection:
     defaults = asdict(Inspection())
     for part in parts:
         for name, value in asdict(part).items():
+            if value == defaults[name]:
+                continue
             if isinstance(value, tuple):
                 fields[name] = fields.get(name, ()) + value
             elif isinstance(value, dict):
                 fields[name] = fields.get(name, {}) | value
-            elif value != defaults[name]:
+            else:
                 fields[name] = value
     return Inspection(**fields)
 

@@ -17,6 +17,7 @@ import threading
 import time
 from collections.abc import Callable
 from enum import Enum
+from math import inf
 
 from msgspec import Struct
 
@@ -53,6 +54,7 @@ ACCEPTS_AT_ONCE = 64
 STEPS_AT_ONCE = 100
 CLOSE_SECONDS = 1.0
 
+_FEW_CONNECTIONS = 16
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _IN, _OUT = select.EPOLLIN, select.EPOLLOUT
 _BUSY = error_page(503, "too many requests are waiting; try again later")
@@ -210,8 +212,7 @@ class HttpServer:
             os.close(descriptor)
 
     def _poll_once(self) -> None:
-        busy = self._connections or not self._accepting
-        for fd, _events in self._poll.poll(1.0 if busy else None):
+        for fd, _events in self._poll.poll(self._seconds_until_sweep()):
             if fd in self._connections:
                 self._advance(self._connections[fd])
             elif fd == self._wake_fd:
@@ -223,6 +224,13 @@ class HttpServer:
         now = time.monotonic()
         if now - self._swept_at >= 1.0 or self._closing_at is not None:
             self._sweep(now)
+
+    def _seconds_until_sweep(self) -> float | None:
+        """Return the time until the first connection times out. With many, the search would cost more than a sweep."""
+        if not self._accepting or self._closing_at is not None or len(self._connections) > _FEW_CONNECTIONS:
+            return 1.0
+        first = min((connection.deadline for connection in self._connections.values()), default=inf)
+        return None if first == inf else max(1.0, first - time.monotonic())
 
     def _sweep(self, now: float) -> None:
         """Close the connections that have timed out, and resume accepting after a shortage of resources."""
@@ -464,7 +472,7 @@ class HttpServer:
 
     def _defer(self, connection: Connection, work: Deferred) -> None:
         connection.state = State.WORK
-        connection.deadline = float("inf")
+        connection.deadline = inf
         self._register(connection, 0)  # Otherwise epoll would report a connection reset continuously.
         waiting = self._next_batch.get(work.shared) if work.shared else None
         if waiting is None:

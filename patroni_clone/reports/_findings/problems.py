@@ -32,8 +32,10 @@ _CLUSTER, _MEMBERS, _DCS, _REST_API = map(Topic, ("cluster", "members", "store",
 
 def all_findings(now: Situation) -> list[CheckResult]:
     """Return every warning and error. Both the reports and the verdict begin with this list."""
-    found = (*find_problems(now), *now.added, *find_threats(now, datetime.fromtimestamp(now.unix_time, UTC)))
-    return [result for result in dict.fromkeys(found) if result.severity >= Severity.WARNING]
+    if "findings" not in (known := vars(now)):  # One report asks several times.
+        found = (*find_problems(now), *now.added, *find_threats(now, datetime.fromtimestamp(now.unix_time, UTC)))
+        known["findings"] = [result for result in dict.fromkeys(found) if result.severity >= Severity.WARNING]
+    return list(known["findings"])
 
 
 def find_problems(now: Situation) -> Iterator[CheckResult]:

@@ -15,14 +15,14 @@ from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, primary_
 from ...domain.diagnosis import CheckResult, MemberFacts
 from ...domain.inspection import DcsServer, Inspection
 from ...domain.member_status import MemberStatus
-from ...domain.values import mapping_at, parse_bool, slot_name
+from ...domain.values import computed_once, mapping_at, parse_bool, slot_name
 from .checks import current_member, settings_of
 
 UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
 """The states of a member whose server's state is unknown."""
 
 
-class Situation(Struct, frozen=True):
+class Situation(Struct, frozen=True, dict=True):
     """The cluster after the members' responses have been merged into their keys.
 
     * `cluster`: the view, with the current member states. It has only members if the DCS is unreachable.
@@ -101,7 +101,7 @@ class Situation(Struct, frozen=True):
     def standby_cluster(self) -> bool:
         return settings_of(self.cluster).standby_cluster is not None
 
-    @property
+    @computed_once
     def primaries(self) -> list[str]:
         """The members that report a running primary, whether or not they have the leader lock or a member key."""
         statuses = {name: self.status(name) for name in sorted(self.facts)}
@@ -113,7 +113,7 @@ class Situation(Struct, frozen=True):
         name = self.cluster.leader_name
         return next((m for m in (*self.cluster.members, *self.missing) if m.name == name), None)
 
-    @property
+    @computed_once
     def leader_serves(self) -> bool:
         """True if the holder of the leader lock runs the primary, or the standby leader of a standby cluster."""
         leader = self.leader

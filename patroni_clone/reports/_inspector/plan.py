@@ -7,6 +7,7 @@ import shlex
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import datetime
 from functools import partial
 from math import inf
 from typing import Any
@@ -92,6 +93,7 @@ class Plan:
         self._fingerprinter = fingerprinter or Fingerprinter(runtime)
         self._keepalived = addresses.Keepalived()
         self._passed_databases: dict[str, float] = {}
+        self._presented: dict[datetime | None, float] = {}
         self._unlogged: dict[str, list[str]] = {}
 
     def checks(self, status: NodeStatus, leader_since: float) -> Iterator[Check]:
@@ -241,7 +243,7 @@ class Plan:
     def _certificates(self) -> Inspection:
         """Return when the certificates expire, and log the finding of the reports once a day."""
         status = self._node.status()
-        found = member.examine_certificates(self._config, self._cluster().member(status.name))
+        found = member.examine_certificates(self._config, self._cluster().member(status.name), self._presented)
         for due in threats.certificates(MemberFacts(Member(status.name), inspection=found), time.time()):
             if not findings.is_accepted(due, status.dynamic.accepted_findings):
                 remedy = due.remedy_for(shlex.quote(status.scope))

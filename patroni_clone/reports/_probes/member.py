@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from math import inf
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -28,6 +30,7 @@ from . import access_rules, catalogs, client_programs, machine, parameters, quer
 from .fingerprint import Fingerprinter
 
 _DCS_SECONDS = 1.3
+_PRESENTED_SECONDS = 600.0
 _CA_FILES = (
     *("restapi.cafile", "ctl.cacert", *(f"{dcs}.cacert" for dcs in WITH_CERTIFICATE)),
     *("postgresql.authentication.replication.sslrootcert", "postgresql.parameters.ssl_ca_file"),
@@ -40,8 +43,12 @@ def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, 
     return examine_certificates(config, member).certificates
 
 
-def examine_certificates(config: Mapping[str, Any], member: Member | None) -> Inspection:
-    """Read the certificate files. The servers are asked too, because they may not have loaded a new file."""
+def examine_certificates(
+    config: Mapping[str, Any], member: Member | None, presented: dict[datetime | None, float] | None = None
+) -> Inspection:
+    """Read the certificate files. The servers are asked too, because they may not have loaded a new file.
+
+    `presented` keeps the expiry time that the REST API has presented, and when it did, for the next call."""
     readers: dict[str, Callable[[], datetime | None]] = {}
     for keys, read in ((machine.CERTIFICATES, tls.file_expiry_time), (_CA_FILES, tls.ca_expiry_time)):
         readers |= {key: partial(read, str(path)) for key in keys if (path := lookup(config, key))}
@@ -49,11 +56,31 @@ def examine_certificates(config: Mapping[str, Any], member: Member | None) -> In
         with suppress(ValueError):
             api, server = urlsplit(member.api_url or ""), urlsplit(member.conn_url or "")
             if api.scheme == "https":
-                readers["REST API"] = partial(tls.server_expiry_time, api.hostname or "", api.port or 443)
+                readers["REST API"] = partial(
+                    _rest_api_expiry_time,
+                    config,
+                    api.hostname or "",
+                    api.port or 443,
+                    {} if presented is None else presented,
+                )
             if server.hostname and member.running:
                 port = server.port or 5432
                 readers["PostgreSQL"] = partial(tls.server_expiry_time, server.hostname, port, postgresql=True)
     return tls.inspect(readers)
+
+
+def _rest_api_expiry_time(
+    config: Mapping[str, Any], host: str, port: int, presented: dict[datetime | None, float]
+) -> datetime | None:
+    """Ask the REST API, unless it has recently presented the certificate that is still in its file."""
+    with suppress(OSError, ValueError):
+        in_file = tls.file_expiry_time(str(lookup(config, "restapi.certfile") or ""))
+        if time.monotonic() < presented.get(in_file, -inf) + _PRESENTED_SECONDS:
+            return in_file
+    presented.clear()
+    found = tls.server_expiry_time(host, port)
+    presented[found] = time.monotonic()
+    return found
 
 
 def dcs_servers(

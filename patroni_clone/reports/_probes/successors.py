@@ -66,7 +66,7 @@ def probe(
 ) -> tuple[ProbeResult, ...]:
     """Return a result for each need in `wanted`. Up to `probers` members may be probing this successor at once."""
     runtime = logins.runtime
-    api, status = ask(client, successor, runtime.settings.scope, connect_seconds)
+    api, status = ask(client, successor, runtime.settings.scope, connect_seconds, again=Need.REPLICATION in wanted)
     if Need.REPLICATION not in wanted:
         return (api,)
     port = reach(Need.REPLICATION, successor, runtime.known_major, connect_seconds)
@@ -125,13 +125,21 @@ def rewind_login(runtime: ServerRuntime, member: Member) -> dict[str, Any]:
 
 
 def ask(
-    client: ApiClient, member: Member, scope: str, connect_seconds: float = addresses.CONNECT_SECONDS
+    client: ApiClient,
+    member: Member,
+    scope: str,
+    connect_seconds: float = addresses.CONNECT_SECONDS,
+    *,
+    again: bool = False,
 ) -> tuple[ProbeResult, MemberStatus]:
-    """Request a member's status as an election does. The status is empty if the request fails."""
+    """Request a member's status as an election does. The status is empty if the request fails.
+
+    Each probe must test a new connection, so the connection stays open only if the probe will ask `again`."""
+    headers = {} if again else {"connection": "close"}
     result, url = ProbeResult(Need.REST_API, target=member.name), member.api_url or ""
     try:
         result = replace(result, address=urlsplit(url).netloc.rpartition("@")[2])
-        answer = client.request("GET", url, timeout=SECONDS, headers={"connection": "close"}, connect=connect_seconds)
+        answer = client.request("GET", url, timeout=SECONDS, headers=headers, connect=connect_seconds)
     except (ApiUnreachable, ValueError) as error:
         return result.conclude(str(error)), MemberStatus()
     status = MemberStatus(answer.json())

@@ -39,6 +39,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.postgresql.server.settings import Credentials
 from patroni_clone.reports._probes import extensions, machine, servers, tls
+from patroni_clone.reports._probes.member import examine_certificates
 
 LOGINS = {who: Credentials(who, "x") for who in ("superuser", "replication", "rewind")}
 NO_RELEASE = "Patroni, or patroni_clone before 1.0.0"
@@ -738,6 +739,25 @@ def serve_once(listener: socket.socket, answer: Callable[[socket.socket], None])
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
     return thread
+
+
+def test_the_rest_api_is_asked_until_it_presents_the_certificate_of_its_file(tmp_path: Path) -> None:
+    old, new, presented = certified(tmp_path, 10), certified(tmp_path, 20), dict[datetime | None, float]()
+
+    def days(in_file: Path, loaded: Path | None) -> int:
+        """Without `loaded`, the server refuses the connection."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            own = Member("n1", {"api_url": f"https://127.0.0.1:{listener.getsockname()[1]}/patroni"})
+            if loaded:
+                context.load_cert_chain(loaded)
+                serve_once(listener, lambda connection: context.wrap_socket(connection, server_side=True).close())
+            else:
+                listener.close()
+            found = examine_certificates({"restapi": {"certfile": str(in_file)}}, own, presented)
+        return found.certificate_lifetimes.get("REST API", 0) // 86400
+
+    assert [days(old, old), days(old, None), days(new, old), days(new, new), days(new, None)] == [10, 10, 10, 20, 20]
 
 
 @pytest.mark.parametrize("postgresql", [False, True])
