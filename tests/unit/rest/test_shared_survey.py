@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import socket
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from typing import Any
@@ -67,11 +68,15 @@ class Members:
         members = tuple(replace(each, data={**each.data, "api_url": urls[each.name]}) for each in view().members)
         self.nodes[name].publish(cluster=view(members=members))
 
+    def finish(self, name: str) -> None:
+        """Wait until a member's reporter has done the work that it has begun."""
+        finished = threading.Event()
+        self.reporters[name].pool.submit(finished.set)
+        assert finished.wait(120)
+
     def scrape(self, name: str) -> str:
-        """Return a member's metrics after the work that the scrape has caused is finished."""
-        text, finished = call(self.ports[name], "GET", "/metrics").text, list[bool]()
-        self.reporters[name].pool.submit(lambda: finished.append(True))
-        wait_until(lambda: finished)
+        text = call(self.ports[name], "GET", "/metrics").text
+        self.finish(name)
         return text
 
     def state(self, name: str) -> str:
@@ -111,13 +116,13 @@ def test_a_standby_shows_the_leaders_state_but_its_own_inspection(members: Membe
     assert members.surveys == ["n0"]
 
 
-def test_the_age_of_a_shared_result_counts(members: Members) -> None:
-    members.scrape("n1")
-    members.later = 10
-    members.scrape("n0")
-    members.connect("n0", n2=free_ports(1)[0])
-    for members.later in (20, 31):
-        members.scrape("n1")
+def test_a_shared_result_ages_from_the_leaders_survey(members: Members) -> None:
+    for members.later, name in ((0, "n1"), (5, "n0"), (15, "n1")):
+        members.scrape(name)
+    assert members.surveys == ["n0"] * 2
+    members.later = 5 + overview.METRIC_SECONDS / 2
+    members.reporters["n1"].after_cycle()
+    members.finish("n1")
     assert members.surveys == ["n0"] * 3
 
 
@@ -129,10 +134,10 @@ def test_the_overview_is_never_taken_from_the_leader(members: Members) -> None:
 
 def test_nothing_is_surveyed_without_a_scrape(members: Members) -> None:
     for members.later in (0, 100):
-        for reporter in members.reporters.values():
-            reporter.after_cycle()
-    call(members.ports["n0"], "GET", "/overview")
-    assert members.surveys == ["n0"]
+        for name in NAMES:
+            members.reporters[name].after_cycle()
+            members.finish(name)
+    assert not members.surveys
 
 
 @pytest.mark.parametrize("listens", [False, True], ids=["refuses", "never answers"])
