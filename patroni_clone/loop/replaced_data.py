@@ -32,15 +32,12 @@ def examine(
     return f"{why}, and {protection}" if protection else why, Disposal(not protection, discard, shared)
 
 
-def may_be_refused(state: LoopState) -> bool:
-    """Return False for a standby that receives the leader's WAL, whose reinitialization needs no `refusal` check."""
-    diverged = state.memory.divergence.rewind in (Rewind.NEED, Rewind.FAILED, Rewind.FOREIGN)
-    return diverged or state.last is None or not state.last.server.receiving
-
-
 def refusal(state: LoopState, leader: Upstream) -> str:
     """Return why protected data prevent a reinitialization, or ''. The server may be running, and is not stopped."""
-    why, disposal = examine(state, leader, state.last.server if state.last else None)
+    before = state.last.server if state.last else None
+    diverged = state.memory.divergence.rewind in (Rewind.NEED, Rewind.FAILED, Rewind.FOREIGN)
+    follows = before is not None and before.receiving and not diverged  # The leader then has all its WAL.
+    why, disposal = ("", Disposal()) if follows else examine(state, leader, before)
     return state.parts.server.refusal_to_clear(why, leader, disposal)
 
 

@@ -26,7 +26,7 @@ from ..rules.memory.rewind_memory import Rewind
 from ..rules.remote_cluster import remote
 from ..rules.startup import divergence
 from ..rules.steps import Begin, ReinitializeFromMember, ReinitializeFromRemote, RestartServer, StartStandby
-from . import procedures, replaced_data
+from . import procedures
 from .feature import Feature
 from .log import logger
 from .long_action import LongAction
@@ -255,7 +255,7 @@ class RequestQueue:
         self, procedure: ReinitializeFromMember | ReinitializeFromRemote, pending: _Pending
     ) -> None:
         """Begin the long action. If protected data may prevent it, the answer waits until it has examined them."""
-        doubtful = not procedure.discard and replaced_data.may_be_refused(self._state)
+        doubtful = not procedure.discard
 
         def accept() -> bool:
             refusal = procedures.refusal_to_reinitialize(procedure, self._state) if doubtful else ""

@@ -9,11 +9,14 @@ import logging
 import os
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from ..domain.kept_data import PROTECTED, Disposal
 from ..domain.model import DataDir, PgState, Role, Unfinished, Upstream
 from ..domain.ports import CriticalTask
 from ..system.remarks import Remarks
 from .copies.bootstrap import Bootstrapper
+from .copies.damaged_pages import has_damaged_page
 from .copies.replica import ReplicaBuilder
 from .copies.rewind import Rewinder
 from .directory import links, other_files, reuse, unfinished
@@ -23,6 +26,7 @@ from .directory.kept_copies import Keeper, kept_directories
 from .lifecycle import _saved_segments as saved
 from .monitor import Monitor
 from .server import controldata, orphans
+from .server._logins import Logins
 from .server.runtime import ServerRuntime
 from .server.settings import PgSettings
 
@@ -161,8 +165,18 @@ class Provisioner:
         unfinished.key_settled(self.settings.data_dir)
 
     def refusal_to_clear(self, keep: str, source: Upstream, disposal: Disposal) -> str:
-        keep = "" if self._holds_no_complete_data() else keep
+        keep, disposal = ("", disposal) if self._holds_no_complete_data() else self._protect(keep, source, disposal)
         return Keeper(self.settings).refusal(keep, self._clone_size(keep, source), disposal)
+
+    def _protect(self, keep: str, source: Upstream | None, disposal: Disposal) -> tuple[str, Disposal]:
+        """Return `keep` and `disposal`, changed to protect the data if the source has a damaged page."""
+        decided = disposal.discard or (keep and not disposal.expendable)
+        if decided or source is None or not source.conn_kwargs.get("host"):
+            return keep, disposal
+        if not has_damaged_page(Logins(self.runtime, tuple), source):
+            return keep, disposal
+        why = f"it may have the only good copy of a page, for which {source.name} has recorded a checksum failure"
+        return f"{keep}, and {why}" if keep else why, replace(disposal, expendable=False)
 
     def _clone_size(self, keep: str, source: Upstream | None) -> int:
         """Return the size of the source's databases, or 0 if it is unknown or no old data compete with the clone."""
@@ -176,6 +190,7 @@ class Provisioner:
             return False
         data_dir, commands, complete = self.settings.data_dir, self.runtime.commands, not self._holds_no_complete_data()
         if complete:
+            keep, disposal = self._protect(keep, source, disposal)
             links.remember(data_dir)
         else:
             moved = [p for p in unfinished.clusters_below(data_dir) if not unfinished.copied_along(p)]

@@ -279,6 +279,7 @@ def test_a_refusal_to_reinitialize_counts_the_wal_that_the_running_server_has_re
     standby = standby_of(primary)
     standby.server.fits_two_copies = False
     hide_wal_that_the_leader_lacks(standby, faults)
+    force_setattr(state_of(standby).last.server, "receiving", False)
     refusal = call(standby, replaced_data.refusal, state_of(standby), leader_as_upstream(standby))
     assert "and the leader only up to" in refusal
 

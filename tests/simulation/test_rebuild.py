@@ -53,7 +53,7 @@ class Standby:
         patch.setattr(_examination, "removed_segment", returning(SEGMENT))
         patch.setattr(_examination, "value_after_restart", returning(""))
         patch.setattr(_wal_reset, "was_reset", returning(False))
-        patch.setattr(_source, "has_damaged_page", returning(False))
+        patch.setattr(_examination, "has_damaged_page", returning(False))
         patch.setattr(_source, "probes", returning(()))
         self.restart_daemon()
 
@@ -126,7 +126,7 @@ def setting(name: str, value: str) -> Any:
         ((_daily_limit, "is_reached", returning(True)), "less than a day"),
         ((_daily_limit, "is_reached", raising(OSError("read-only"))), "cannot be recorded"),
         ((_wal_reset, "was_reset", raising(QueryError("denied"))), "rewind credentials"),
-        ((_source, "has_damaged_page", returning(True)), "damaged page"),
+        ((_examination, "has_damaged_page", returning(True)), "damaged page"),
         ((_source, "probes", returning((ProbeResult(Need.FILES).conclude("a file of root"),))), "a file of root"),
         ((replaced_data, "reason_to_keep_data", returning("it has diverged")), "diverged"),
     ],

@@ -61,6 +61,15 @@ def test_reinit_is_refused_after_a_forced_failover_unless_the_data_are_discarded
     assert node.server.data not in (data, None)
 
 
+def test_a_streaming_standby_refuses_reinit_before_it_stops_its_server() -> None:
+    world, first = settled(1, untagged=True)
+    node = others(world, first)[0]
+    node.server.refusal_to_clear = returning("it may have the only good copy of a page")
+    generation, answer = node.server.generation, loop(node).submit(Reinitialize())
+    world.run(30.0)
+    assert (answer.result(0).status, node.server.generation) == (409, generation)
+
+
 def test_half_rewound_data_that_must_stay_are_not_retried_in_a_busy_loop() -> None:
     world, node = diverged(forced=False)
     server, attempts = node.server, []

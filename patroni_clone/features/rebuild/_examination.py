@@ -12,6 +12,7 @@ from ...loop.state import LoopState
 from ...postgresql._streaming import Segment, removed_segment
 from ...postgresql.configuration.parameters import value_after_restart
 from ...postgresql.configuration.recovery import in_files
+from ...postgresql.copies.damaged_pages import has_damaged_page
 from ...postgresql.server._logins import Logins
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
@@ -67,7 +68,7 @@ class Examination:
         yield reset
         source = next(iter(clone_sources(obs)), obs.cluster.leader_member)
         assert source
-        yield Evidence(source=source.name, source_damaged=_source.has_damaged_page(self._logins, upstream_of(source)))
+        yield Evidence(source=source.name, source_damaged=has_damaged_page(self._logins, upstream_of(source)))
         yield Evidence(source=source.name, source_probes=_source.probes(self._config.effective, source))
         # The upstream may be another standby. Besides, the server may have got the segment meanwhile.
         if removed_segment(self._logins, obs.server.receive_lsn, primary) != segment:

@@ -365,14 +365,26 @@ class ReplicaBuilder:
                 f". Free disk space on the file system of {self._settings.data_dir} (or of its WAL and tablespaces). "
                 "The base backup will be retried"
             )
+        elif "checksum verification fail" in said or "checksum error" in said:
+            text += f". Repair the damaged page on {source.name}. The log of its PostgreSQL server names the file"
         elif leftover:
-            text += (
-                f". Empty the directory {leftover[1]} if an earlier base backup left it. If another server has a "
-                "tablespace there, give this member another location with the option tablespace-mapping"
-            )
+            text += f". {self._remedy_for_files_in(leftover[1])}"
         elif "all replication slots are in use" in said or "max_wal_senders" in said:
             text += ". Raise max_wal_senders or max_replication_slots in the dynamic configuration"
         return text
+
+    def _remedy_for_files_in(self, directory: str) -> str:
+        """Return what to do about a directory that is not empty. pg_basebackup names the data directory `.`."""
+        path = os.path.normpath(os.path.join(self._settings.data_dir, directory))
+        if os.path.isdir(os.path.join(path, "lost+found")):
+            setting = "postgresql.data_dir" if directory == "." else "waldir or tablespace-mapping"
+            return f"pg_basebackup refuses the lost+found of the mount point {path}. Set {setting} to a subdirectory"
+        if directory == ".":
+            return f"Find out what has written to the data directory {path}"
+        return (
+            f"Empty the directory {path} if an earlier base backup left it. If another server has a tablespace there, "
+            "give this member another location with the option tablespace-mapping"
+        )
 
     # -- custom methods
 

@@ -26,7 +26,7 @@ from ...postgresql.server._logins import Logins
 from ...system.addresses import Names
 from ...system.worker_pool import map_in_parallel
 from .._findings.situation import hosts_of, is_loopback
-from . import access_rules, catalogs, client_programs, machine, parameters, queries, servers, sites, tls
+from . import access_rules, catalogs, client_programs, machine, parameters, queries, servers, sites, storage, tls
 from .fingerprint import Fingerprinter
 
 _DCS_SECONDS = 1.3
@@ -181,13 +181,17 @@ def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus
 def examine_configuration(
     logins: Logins, fingerprinter: Fingerprinter, configured: Mapping[str, str], status: NodeStatus
 ) -> Inspection:
-    """Return the server's fingerprint, and the faults of its parameters and catalogs. Raises QueryError or OSError."""
+    """Return the server's fingerprint, and the faults of its parameters, catalogs and files.
+
+    Raises QueryError or OSError."""
     config = logins.runtime.settings
     own_roles = [login.username or "" for login in (config.superuser, config.replication, config.rewind)]
     with logins.session() as session:
         settings = parameters.read_settings(session)
         fingerprint = fingerprinter.take(session, settings, status.cluster.members if status.cluster else ())
         results = [*parameters.find_contradictions(settings, configured), *catalogs.find_changed_collations(session)]
+        results += storage.find_damaged_pages(session, status.name, primary=status.server.primary)
+        results += storage.find_empty_tablespaces(session, config.data_dir)
         if status.server.primary:
             results += catalogs.find_expired_roles(session, own_roles)
             results += catalogs.find_reached_limits(session)

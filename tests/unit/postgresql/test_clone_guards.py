@@ -132,6 +132,8 @@ def test_a_method_is_told_its_source_unless_it_has_no_params(member: ScriptedMem
         ("No space left on device", "Free disk space"),
         ('directory "space" exists but is not empty', "tablespace-mapping"),
         ("all replication slots are in use", "max_replication_slots"),
+        ("checksum error occurred", "Repair the damaged page"),
+        ('directory "." exists but is not empty', "written to the data directory /"),
     ],
 )
 def test_a_failed_base_backup_leaves_no_files_and_names_the_remedy(
@@ -145,6 +147,17 @@ def test_a_failed_base_backup_leaves_no_files_and_names_the_remedy(
     assert earlier_wal.exists() == ("No space" not in error)
     call = member.calls("pg_basebackup")[0]
     assert {"--no-clean", "--no-sync", "--compress=gzip"} & set(call.split()) == {"--no-clean", "--no-sync"}
+
+
+@pytest.mark.parametrize(("directory", "setting"), [(".", "postgresql.data_dir"), ("../space", "waldir or tablespace")])
+def test_the_remedy_for_a_mount_point_is_a_subdirectory(
+    member: ScriptedMember, directory: str, setting: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    error = f'directory "{directory}" exists but is not empty'
+    member.set_program("pg_basebackup", f"mkdir -p {directory}/lost+found; echo '{error}' >&2; exit 1")
+    assert not member.daemon().clone(source(member))
+    assert f"mount point {os.path.normpath(member.data / directory)}. Set {setting}" in caplog.text
+    assert "Empty the directory" not in caplog.text
 
 
 def test_wal_that_another_program_has_put_into_the_wal_directory_meanwhile_stays(member: ScriptedMember) -> None:
