@@ -23,6 +23,7 @@ from ...domain.inspection import DcsServer, Need
 from ...domain.model import PeerAnswer
 from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
+from ...rules.reason_codes import Code
 from ...rules.replication import cross_site
 from .._findings import findings, gaps, probed, threats
 from .._findings.checks import NO_CANDIDATE, settings_of
@@ -457,6 +458,8 @@ def _candidacies(now: Situation, wall: datetime) -> tuple[Candidacy, ...]:
             timeline=member.timeline or 0,
             watchdog_failed=now.status(member.name).watchdog_failed,
             site=member.site,
+            # Only an operator ends this veto. Most others end by themselves.
+            vetoes={code: text for code, text in now.status(member.name).vetoes.items() if code == Code.LOCK},
         )
         for member in now.cluster.members
     }

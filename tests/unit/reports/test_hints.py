@@ -22,7 +22,7 @@ PLACEHOLDER = re.compile(r"{[^}]*}")
 HINTS = {text: place for text, place in all_hints().items() if re.search(r"\w", PLACEHOLDER.sub("", text))}
 COMMAND = re.compile(
     r"\b(patronictl [a-z]|patroni --|(SELECT|ALTER|CREATE|GRANT|REINDEX|RESUME) |(systemctl|journalctl|kubectl|"
-    r"etcdctl|consul|timedatectl|openssl|pg_ctl|modprobe|psql|pgbackrest|vacuumdb) [-a-z])"
+    r"etcdctl|consul|timedatectl|openssl|pg_ctl|modprobe|psql|pgbackrest|vacuumdb|mkdir) [-a-z])"
 )
 FILE_OR_SETTING = re.compile(r"\w[_.][a-z]|[a-z]{3}[A-Z][a-z]|`\w+`| /\w|\btags? no\w|\bsetting slots|\w-[a-z]+-[a-z]")
 """It matches max_connections, settings.yml, podAntiAffinity, `scope`, a path, a tag and archive-push-queue-max."""

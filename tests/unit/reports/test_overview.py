@@ -393,6 +393,14 @@ def test_action_is_requested_when_the_stated_time_has_passed() -> None:
     assert late.reason.endswith("db2 reports: stuck.")
 
 
+def test_a_member_that_has_found_a_primary_in_its_former_scope_is_not_about_to_be_promoted() -> None:
+    refusing = standby(replication_state=None, election_vetoes={"lock": "db1 was found to be the primary"})
+    found = seen(view(("db2",), leader=None, status=Status()), db2=refusing)
+    assert found.state == "no primary"
+    assert found.reason.endswith("db1 was found to be the primary.")
+    assert "remove <data_dir>.members" in found.advice
+
+
 def test_no_recovery_is_promised_against_a_known_obstacle() -> None:
     refusing = standby(election_vetoes={"store": "db1 may have more"})
     assert "db2 reports: db1 may have more" in seen(NO_LEADER, db2=refusing, db3=refusing).advice
