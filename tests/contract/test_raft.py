@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +33,7 @@ from patroni_clone.dcs.raft.transport import Contact, strip_known_entries
 from patroni_clone.domain.timing import Timing
 from tests.support.etcd import LONG_TIMEOUTS
 from tests.support.patronictl import run
-from tests.support.raft import addresses, section, voter
+from tests.support.raft import QUICK, addresses, section, voter
 from tests.support.raft_voters import Members, admin, config, members, until
 from tests.support.stopwatch import Stopwatch
 
@@ -89,6 +89,40 @@ def test_idle_members_wake_for_heartbeats_only(three: Members, monkeypatch: pyte
     time.sleep(2)
     a_second = len(ticks) / (time.monotonic() - begin)
     assert 0 < a_second < 1000  # about 150; a thread that never sleeps ticks many thousand times
+
+
+def record_sleeps(node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    sleeps, poller = [], node._store._poller
+    poll = type(poller).poll
+
+    def record(self: Any, seconds: float) -> None:
+        if self is poller:
+            sleeps.append(seconds)
+        poll(self, seconds)
+
+    monkeypatch.setattr(type(poller), "poll", record)
+    return sleeps
+
+
+@pytest.mark.ci
+def test_a_voter_skips_ticks_only_while_all_voters_are_connected(tmp_path: Path, monkeypatch: Any) -> None:
+    three, tick = addresses(3), QUICK["append_entries_period"] / 2
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(closing(voter(tmp_path, three, index))) for index in range(3)]
+        sleeps = [record_sleeps(node, monkeypatch) for node in nodes]
+        until(lambda: all(max(each, default=0) > tick for each in sleeps))
+        nodes[2].close()
+        until(lambda: all(set(each[-10:]) == {tick} for each in sleeps[:2]))
+
+
+@pytest.mark.ci
+def test_an_expiry_and_a_stop_do_not_wait_for_the_next_heartbeat(tmp_path: Path, monkeypatch: Any) -> None:
+    with closing(voter(tmp_path, addresses(1), 0)) as node:
+        sleeps = record_sleeps(node, monkeypatch)
+        node._store.conf.appendEntriesPeriod = 3600
+        assert node.submit("_set", "/key", {"value": "", "created": 0, "updated": 0, "expire": 0.2}, timeout=60)
+        until(lambda: not node.entries() and sleeps[-1] > 3000)
+    assert not node._threads[0].is_alive()
 
 
 def test_command_line_tool_reads_what_was_just_written(three: Members) -> None:

@@ -68,6 +68,10 @@ class Admission:
                 self._held.remove((connection, client))
                 self._refuse(connection, client)
 
+    @property
+    def is_holding(self) -> bool:
+        return bool(self._held)
+
     def close(self) -> None:
         for connection, _ in self._held:
             connection.close()

@@ -59,10 +59,10 @@ class Keyring:
         return self._with_any_key("decrypt", token)
 
     def _with_any_key(self, method: str, token: bytes) -> Any:
-        from cryptography.fernet import InvalidToken
-
         *others, last = self._keys.values()
         for key in others:
+            from cryptography.fernet import InvalidToken  # This costs as much as a decryption, so one key avoids it.
+
             try:
                 return getattr(key, method)(token)
             except InvalidToken:

@@ -1,7 +1,8 @@
 """One node of the raft cluster: its thread, its membership, the submission of commands, and the expiry of keys.
 
-The thread sleeps in pysyncobj's poller, which also wakes up for submitted commands. A command therefore takes a few
-round trips instead of a few ticks.
+The thread sleeps in pysyncobj's poller, which wakes up for messages, submitted commands and finished disk writes. A
+command therefore takes a few round trips instead of a few ticks. While all voters are well, the only timer is the next
+heartbeat. Otherwise the thread ticks twice in each `append_entries_period`.
 
 The raft leader measures the TTL of a key on its monotonic clock, from the moment when it applied the write. Members
 that run patroni_clone thus need no synchronized clocks. If the raft leader runs another implementation, it may compare
@@ -84,6 +85,8 @@ class RaftNode:
         self._unanswered_since = inf
         """When the oldest command that has timed out was submitted. Any later success resets it, even a late one."""
         self._leases: dict[str, tuple[int, float]] = {}
+        self._leases_as_of, self._first_expiry = -1, inf
+        """The last applied index that `_leases` reflects, and the earliest time in it."""
         self._closing = threading.Event()
         self.seated = threading.Event()
         """Set once the other voters no longer count a previous address of this voter."""
@@ -139,8 +142,11 @@ class RaftNode:
 
     def close(self) -> None:
         """Stop the threads, and close sockets and files. This takes a few seconds at most."""
-        self._closing.set()
         with self._leadership:
+            if not self._closing.is_set():
+                self._closing.set()
+                if self._store is not None:
+                    self._store.wake()
             self._leadership.notify_all()
         for thread in self._threads:
             if thread is not threading.current_thread():
@@ -289,12 +295,18 @@ class RaftNode:
         data, failing = store.live(), False
         while not self._closing.is_set():
             try:
-                store.doTick(tick)
-                if store.live() is not data:
-                    self._report_snapshot(data, store.live())
-                    data, self._leases = store.live(), {}  # An index may now stand for another write.
-                self._observe(store)
-                self._propose_expiry(store, data)
+                store.work()
+                pause = tick
+                try:
+                    if store.live() is not data:
+                        self._report_snapshot(data, store.live())
+                        # An index may now stand for another write.
+                        data, self._leases, self._leases_as_of = store.live(), {}, -1
+                    self._observe(store)
+                    self._propose_expiry(store, data)
+                    pause = self._idle_seconds(store, tick)
+                finally:
+                    store.wait(pause)  # A lasting error above must not stop the node from reading its messages.
                 failing = False
             except OSError as error:
                 if not failing:
@@ -311,6 +323,19 @@ class RaftNode:
         self._transfer_leadership(store)
         self._free(store)
 
+    def _idle_seconds(self, store: KVStoreTTL, tick: float) -> float:
+        """Return how long the thread may sleep unless something wakes it.
+
+        No timeout can end within three periods of a node's last message, because `min_timeout` is longer."""
+        leader, overdue = self._tick_state.leader, 3 * tick
+        if leader is None or not store.is_settled():
+            return tick
+        if not store._isLeader():
+            return max(tick, overdue - self._contact.seconds_since(leader))
+        all_answer = all(self._contact.seconds_since(node.id) < overdue for node in store.otherNodes)
+        due = min(store.seconds_until_heartbeat(), self._first_expiry - time.monotonic())
+        return max(0.0, due) if all_answer else tick
+
     @staticmethod
     def _transfer_leadership(store: KVStoreTTL) -> None:
         """Transfer the raft leadership before stopping, so that the other nodes need not wait for an election
@@ -324,13 +349,12 @@ class RaftNode:
                         store.transferLeadership(callback=lambda _, answer: answers.append(answer))
                     store.doTick(0.02)
 
-    @staticmethod
-    def _free(store: KVStoreTTL) -> None:
+    def _free(self, store: KVStoreTTL) -> None:
         store.destroy()
         # pysyncobj does not close its wake-up pipe.
         notifier = getattr(store, "_SyncObj__pipeNotifier", None)
         for name in ("_PipeNotifier__pipeR", "_PipeNotifier__pipeW"):
-            with suppress(AttributeError, OSError):
+            with self._leadership, suppress(AttributeError, OSError):  # `close` may be writing to the pipe.
                 os.close(getattr(notifier, name))
 
     def _observe(self, store: KVStoreTTL) -> None:
@@ -359,6 +383,8 @@ class RaftNode:
     def _propose_expiry(self, store: KVStoreTTL, data: dict[str, Entry]) -> None:
         """Track the TTL of each key. Every node does this, but only the raft leader proposes that a key expire."""
         now = time.monotonic()
+        if self._leases_as_of == store.raftLastApplied and now < self._first_expiry:
+            return
         leases: dict[str, tuple[int, float]] = {}
         for key, entry in list(data.items()):
             if entry.get("expire") is None:
@@ -370,7 +396,8 @@ class RaftNode:
                 store._expire(key, dict(entry))
                 end = now + REPEAT
             leases[key] = (index, end)
-        self._leases = leases
+        self._leases, self._leases_as_of = leases, store.raftLastApplied
+        self._first_expiry = min((end for _, end in leases.values()), default=inf)
 
     # ---------------------------------------------------------------- commands and reads
 

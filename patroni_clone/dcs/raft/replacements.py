@@ -20,7 +20,7 @@ from .disk import Disk, state_of
 
 PYSYNCOBJ_ATTRIBUTES: Attributes = {
     SyncObj: (
-        "__encryptor",
+        *("__encryptor", "__newAppendEntriesTime"),
         *("__doChangeCluster", "__generateRaftTimeout", "__loadDumpFile", "__parseChangeClusterRequest"),
         *("__pipeNotifier", "__raftCommitIndex", "__raftCurrentTerm", "__raftElectionDeadline", "__raftLastApplied"),
         *("__raftLog", "__raftMatchIndex", "__serializer", "__setCurrentTerm", "__transport", "__votedForNodeId"),

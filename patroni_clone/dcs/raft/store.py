@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, replicated
+from pysyncobj.monotonic import monotonic
 from pysyncobj.node import TCPNode
 
 from ..errors import DcsConfigError
@@ -87,7 +88,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         """Replace pysyncobj's log and snapshots, which are never flushed, with those that `disk` stores."""
         journal = Journal(disk)
         journal.limit = self.__committed
-        disk.wake = self.__wake
+        disk.wake = self.wake
         parts = {
             "raftLog": journal,
             "serializer": Dump(disk, self.conf.logCompactionBatchSize, self.__applied),
@@ -104,6 +105,26 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
             if not hasattr(self, f"_SyncObj__{name}"):
                 raise DcsConfigError(f"raft: this version of pysyncobj is not supported, because it has no {name}")
             setattr(self, f"_SyncObj__{name}", value)
+
+    def work(self) -> None:
+        """Do a tick without the wait at its end, because how long that may last is known only afterwards."""
+        self._poller.poll = lambda seconds: None
+        try:
+            self.doTick(0)
+        finally:
+            del self._poller.poll
+
+    def wait(self, seconds: float) -> None:
+        """Wait for messages, a command or the disk, and handle the messages. `work` must follow."""
+        self._poller.poll(seconds)
+
+    def is_settled(self) -> bool:
+        """Return True if no connection waits for another attempt or for its admission."""
+        is_holding = self.__admission is not None and self.__admission.is_holding
+        return not is_holding and all(map(self.isNodeConnected, self.otherNodes))
+
+    def seconds_until_heartbeat(self) -> float:
+        return float(self._SyncObj__newAppendEntriesTime - monotonic())
 
     def __applied(self) -> int:
         return int(self.raftLastApplied)
@@ -126,8 +147,8 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftCommitIndex = index
         return index
 
-    def __wake(self) -> None:
-        """Wake the ticking thread, because more of the log is on disk."""
+    def wake(self) -> None:
+        """Wake the ticking thread, because more of the log is on disk or the node is closing."""
         with suppress(Exception):  # The node may be closing.
             self._SyncObj__pipeNotifier.notify()
 
