@@ -110,13 +110,13 @@ def server_expiry_time(host: str, port: int, *, postgresql: bool = False) -> dat
 
 def handshake(plain: socket.socket, host: str, *, postgresql: bool) -> datetime | None:
     """Like `server_expiry_time`, on a new connection."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
     if postgresql:
         plain.sendall(_SSL_REQUEST)
         if plain.recv(1) != b"S":
             return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     with context.wrap_socket(plain, server_hostname=host) as wrapped:
         certificate = wrapped.getpeercert(binary_form=True)
         with suppress(OSError):
