@@ -20,13 +20,13 @@ from msgspec.structs import replace
 from ...domain._pgbackrest import without_warnings
 from ...postgresql.server.commands import Commands
 from . import pgbackrest
+from .pgbackrest import KILL_AFTER
 from .settings import Settings
 
 _USUAL_NUMBERS = (1, 2, 3, 4)  # Old versions of pgBackRest allow no others, and cannot list the configured ones.
 _TOO_MANY_ARGUMENTS = 96  # pgBackRest checks its arguments after `--repo`, and before it contacts a repository.
 _NOT_CONFIGURED = 32
 _TIMED_OUT = (124, 137)  # Before coreutils 9.1, `timeout` returns the first code even after SIGKILL.
-_KILL_AFTER = "timeout --foreground -s KILL"
 _NOTHING, _FULL_BACKUPS, _ARCHIVES = "--filter=^$", "--filter=F$", "--filter=-[0-9]+$"
 
 
@@ -41,7 +41,7 @@ def answer_seconds(settings: Settings) -> int:
 
 
 def _listing(settings: Settings, number: int, directory: str, pattern: str) -> list[str]:
-    limit = [*_KILL_AFTER.split(), str(answer_seconds(settings))]
+    limit = [*KILL_AFTER.split(), str(answer_seconds(settings))]
     path = f"{directory}/{settings.stanza}"
     return [*limit, *pgbackrest._program(settings), f"--repo={number}", pattern, "repo-ls", path]
 
@@ -118,8 +118,8 @@ def _fetch_function(settings: Settings, data_dir: str, markers: str) -> str:
     The function exits the shell if it has fetched the file, and succeeds if the repository answers that it lacks it.
     Only the first call may be asynchronous, because the spool does not record which repository has answered."""
     program, marker = f"{_quoted(*pgbackrest._program(settings))} --repo=$1", '"$m$1-$2"'
-    listing = f"{_KILL_AFTER} $2 {program} {_quoted(_NOTHING, 'repo-ls', f'archive/{settings.stanza}')}"
-    fetch = f'{_KILL_AFTER} $3 {program} {_quoted(f"--pg1-path={data_dir}")} archive-get %f "%p"'
+    listing = f"{KILL_AFTER} $2 {program} {_quoted(_NOTHING, 'repo-ls', f'archive/{settings.stanza}')}"
+    fetch = f'{KILL_AFTER} $3 {program} {_quoted(f"--pg1-path={data_dir}")} archive-get %f "%p"'
     return (
         f'm={_quoted(markers)}; get() {{ [ -z "$(find {marker} -mmin -1 2>/dev/null)" ] || return 1; '
         f"{listing} && {fetch} && exit 0; c=$?; export PGBACKREST_ARCHIVE_ASYNC=n; "

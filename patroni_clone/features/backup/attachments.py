@@ -47,7 +47,8 @@ class Backups:
         self.rest = RestFeature(endpoints=endpoints, metrics=metrics, overview=contribution)
 
     def checks(self, status: NodeStatus) -> Iterator[Check]:
-        return readiness.checks(self._context.settings(), self._context.major_version, status)
+        context = self._context
+        return readiness.checks(context.settings(), context.major_version, status, context.server.settings.data_dir)
 
     def reason_to_expect(self, segment: str) -> str:
         """Return why `restore_command` may supply a segment, or '' if the repository answers that it lacks it."""

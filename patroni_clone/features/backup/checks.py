@@ -14,7 +14,7 @@ from .context import Context
 from .messages import Check, CheckRequest
 from .pgbackrest import PgBackRest
 from .repository import BackupError, Repository
-from .requirements import require_backups
+from .requirements import require_backups, require_timeout
 from .schedule import foreign_stanza, stanza_state
 from .settings import Settings, stanza_mistake
 
@@ -38,6 +38,7 @@ def check(context: Context, request: CheckRequest) -> Check:
         if (context.config.local.get("backup") or {}).get("stanza"):
             raise BackupError(f"backup.stanza in this member's file selects {settings.stanza}. Remove that setting")
         settings = _with_stanza(settings, request.stanza)
+    require_timeout()
     tool = PgBackRest(settings)
     version, repository = require_backups(tool, context.major_version()), tool.info()
     identifier = context.snapshot().system_identifier or context.state.view.initialize or ""

@@ -10,6 +10,7 @@ import tempfile
 import time
 import zlib
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from ...domain._pgbackrest import without_warnings
@@ -22,6 +23,8 @@ from .settings import Settings, stanza_mistake
 
 TIMEOUT = 30.0
 """The seconds that a command may take, unless it copies a data directory."""
+KILL_AFTER = "timeout --foreground -s KILL"
+"""The beginning of a shell command that has a time limit."""
 
 OnProgress = Callable[[int], None]
 """Receives the percentage of the bytes that have been copied."""
@@ -73,7 +76,7 @@ def limited_restore_command(settings: Settings, data_dir: str) -> str:
     A standby asks the archive for several files before it streams or is promoted, and pgBackRest retries each of them
     for eight minutes if S3 is unreachable. Backups and pg_rewind do not copy the directory that holds the marker."""
     marker = shlex.quote(os.path.join(data_dir, "pg_stat_tmp", "archive_timed_out")).replace("%", "%%")
-    fetch = f"timeout --foreground -s KILL {settings.fetch_timeout} {restore_command(settings, data_dir)}"
+    fetch = f"{KILL_AFTER} {settings.fetch_timeout} {restore_command(settings, data_dir)}"
     note = f"[ $? -lt 124 ] || touch {marker}; exit 1"
     return f'[ -z "$(find {marker} -mmin -1 2>/dev/null)" ] && {{ {fetch} || {{ {note}; }}; }}'
 
@@ -132,6 +135,12 @@ class PgBackRest:
         except BackupError as error:
             return error.code == _STOP_FILE_EXISTS
         return False
+
+    def try_archiving(self, data_dir: str, name: str) -> None:
+        """Archive an empty file with this name, which must not look like that of a WAL file. Raises OSError too."""
+        with tempfile.TemporaryDirectory(prefix="patroni-wal-") as directory:
+            Path(directory, name).touch()
+            self.run("archive-push", f"--pg1-path={data_dir}", "--no-archive-async", os.path.join(directory, name))
 
     def read_file(self, path: str) -> str:
         """Return a text file of the repository, such as a timeline history. It is decrypted, but not decompressed."""

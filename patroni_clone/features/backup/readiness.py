@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 
 from ...domain.cluster import Cluster
 from ...domain.diagnosis import Effect, Topic, encode_finding
 from ...domain.inspection import Inspection
 from ...domain.node import NodeStatus
+from ...domain.values import slot_name
 from ...reports import Check, Intervals
 from .findings import BACKUP
 from .pgbackrest import PgBackRest
 from .report import leader_report
 from .repository import BackupError
-from .requirements import require_backups
+from .requirements import require_backups, require_timeout
 from .schedule import stanza_state
 from .settings import Settings
 
@@ -28,6 +31,11 @@ _START_REMEDY = (
     "As the daemon's OS user, run pgbackrest start there, both with and without --stanza={stanza}. Until then, it "
     "could not archive WAL after a promotion"
 )
+_WRITE_REMEDY = (
+    "Let the daemon's OS user write to the repository from there. Until then, it could not archive WAL after a "
+    "promotion"
+)
+_TIMEOUT_REMEDY = "Put the timeout of GNU coreutils into the daemon's PATH there"
 _UNUSABLE = Topic(BACKUP).warning(
     "standby_repository", Effect.BACKUPS, "it cannot use the repository: {error}", _REMEDY, "backup", degrades=True
 )
@@ -36,16 +44,22 @@ _NO_STANZA = Topic(BACKUP).warning(
 )
 
 
-def checks(settings: Settings, major: Callable[[], int], status: NodeStatus) -> Iterator[Check]:
+def checks(settings: Settings, major: Callable[[], int], status: NodeStatus, data_dir: str) -> Iterator[Check]:
     """Yield the check for a failover candidate, once the primary has a backup and the stanza must therefore exist."""
     cluster = status.cluster or Cluster()
     candidate = cluster.leader_name != status.name and status.server.running and not status.tags.nofailover
     if settings.enabled and candidate and (report := leader_report(cluster)) and report.last:
-        yield Check("backup repository", partial(_read_stanza, settings, major, cluster), _INTERVALS, expensive=True)
+        run = partial(inspect, settings, major, cluster, status.name, data_dir)
+        yield Check("backup repository", run, _INTERVALS, expensive=True)
 
 
-def _read_stanza(settings: Settings, major: Callable[[], int], cluster: Cluster) -> Inspection:
+def inspect(settings: Settings, major: Callable[[], int], cluster: Cluster, name: str, data_dir: str) -> Inspection:
+    """Try the programs, read the stanza, and write into its archive."""
     tool = PgBackRest(settings, timeout=_SECONDS)
+    try:
+        require_timeout()
+    except BackupError as error:
+        return Inspection(findings=(encode_finding(_UNUSABLE(error=error, remedy=_TIMEOUT_REMEDY)),))
     try:
         require_backups(tool, major())
         state = stanza_state(tool.info(), cluster.initialize or "", cluster.upgrade, cluster.restore)
@@ -63,4 +77,11 @@ def _read_stanza(settings: Settings, major: Callable[[], int], cluster: Cluster)
                 raise BackupError(f"the stanza {settings.stanza} is missing")
         except BackupError as error:
             return Inspection(findings=(encode_finding(_UNUSABLE(error=f"repo{number}: {error}")),))
+    # If the primary does not archive either, the cause is not on this machine, and the primary reports it.
+    if state == "ready" and report and report.archiving and not (report.archiving.failing_since or report.excluded):
+        try:
+            with suppress(OSError):
+                tool.try_archiving(os.path.abspath(data_dir), f"probe-{slot_name(name)}")
+        except BackupError as error:
+            return Inspection(findings=(encode_finding(_UNUSABLE(error=error, remedy=_WRITE_REMEDY)),))
     return Inspection()

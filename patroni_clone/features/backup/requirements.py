@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from .pgbackrest import PgBackRest
+from ...postgresql.server.commands import Commands
+from .pgbackrest import KILL_AFTER, TIMEOUT, PgBackRest
 from .repository import BackupError
 
 _LOWEST = {0: "2.41", 16: "2.46", 17: "2.53.1", 18: "2.55", 19: "2.59"}
@@ -30,6 +31,15 @@ def require_backups(tool: PgBackRest, postgresql: int) -> str:
             f"{_WITH_REPOSITORY_HOST} or later on all machines, or use a shared directory or an S3 bucket"
         )
     return version
+
+
+def require_timeout() -> None:
+    """Raise BackupError if `timeout` lacks the options that a standby's `restore_command` uses."""
+    if Commands().run(f"{KILL_AFTER} {TIMEOUT:g} true", shell=True, timeout=TIMEOUT).code not in (0, None):
+        raise BackupError(
+            "restore_command cannot fetch WAL, because the program timeout is missing or, like BusyBox's, lacks the "
+            "option --foreground. Install GNU coreutils"
+        )
 
 
 def restore_limit(postgresql: int) -> str:

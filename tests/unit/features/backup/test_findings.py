@@ -206,7 +206,7 @@ def test_a_candidate_tries_the_repository_once_it_has_a_backup(
 ) -> None:
     cluster = with_report(replace(GOOD, last=last))
     settings = replace(shared_settings(cluster), program="/nonexistent/pgbackrest")
-    checks = readiness.checks(settings, lambda: 15, replace(node_status(cluster=cluster, tags=tags), name=name))
+    checks = readiness.checks(settings, lambda: 15, replace(node_status(cluster=cluster, tags=tags), name=name), "/d")
     found = [(each.id, each.degrades) for check in checks for each in check.run().findings]
     assert found == [("standby_repository", True)] * count
 
