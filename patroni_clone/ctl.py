@@ -664,6 +664,7 @@ ctl.add_command(LazyCommands("backup", _backup_commands, help="Take and list bac
     "--commit",
     help="Switch the cluster to the data that --to has restored. All transactions after the target are discarded.",
 )
+@flag("--keep-config", help="In a new cluster, do not restore the dynamic configuration that the backup holds.")
 @flag("--cancel", help="Cancel the restore, and reinitialize the standby on which it ran.")
 @flag("--force", help="Do not ask for confirmation. With --to, the restore is prepared but never committed.")
 @_pass_strict_session

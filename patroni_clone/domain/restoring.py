@@ -55,6 +55,8 @@ class RestorePlan(Struct, frozen=True):
     """The last segments that the stanza had when this cluster took it over. Later ones reveal another writer."""
     repository: int = 0
     """The number of the repository that has the backup, or 0 for the first one."""
+    with_config: bool = False
+    """True if the commit also restores the dynamic configuration, because the cluster has lost it or never had it."""
 
 
 class Reached(Struct, frozen=True):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Mapping
+from typing import Any
 
 from ..domain.model import PgState, Role
 from ..domain.restoring import Reached, RestoredData, RestorePlan, Stage
@@ -44,6 +46,9 @@ class SimRestorer(Restorer):
             raise RestoreError("The archive does not have the WAL up to the target")
         directory.data, directory.running = data, True
         return Reached(data.end)
+
+    def configuration(self, current: Mapping[str, Any]) -> Mapping[str, Any]:
+        return current
 
     def finish(self, least_timeline: int) -> tuple[int, int]:
         self._work(0.2, 3.0)

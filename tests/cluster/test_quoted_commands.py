@@ -27,6 +27,7 @@ ELSEWHERE = {
     "edit-config --force -p archive_mode": "needs an archive: tests/acceptance/systemd/test_runbooks.py",
     "backup": "needs a repository: tests/acceptance/backup, tests/acceptance/systemd/test_backup.py",
     "restore": "the same",
+    "remove staging": "needs a copy: tests/acceptance/systemd/test_staging.py",
     "edit-config --force -s postgresql.create_replica_methods": "the same",
     "swap-cluster": "takes a second cluster: tests/acceptance/test_swap_cluster.py",
     "list --site": "needs sites: test_sites.py",
@@ -67,9 +68,7 @@ def cluster() -> Iterator[TestCluster]:
     with running_cluster(etcd=True, dynamic={"slots": slots}, change=as_in_the_manual) as cluster:
         cluster.bootstrap()
         saved = patronictl(cluster, "show-config")
-        (cluster.where / "patroni-setup").mkdir()
-        for path in ("dynamic.yml", "patroni-setup/dynamic.yml"):
-            (cluster.where / path).write_text(saved)
+        (cluster.where / "dynamic.yml").write_text(saved)
         yield cluster
 
 

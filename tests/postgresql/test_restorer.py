@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -14,11 +15,15 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone import Config
+from patroni_clone.domain.cluster import Cluster, Leader
+from patroni_clone.domain.cluster import Member as ClusterMember
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.domain.restoring import RestorePlan, Stage
+from patroni_clone.features.backup import readiness
 from patroni_clone.features.backup.restore import private_server
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.primary import archive_current_wal, impact
+from patroni_clone.features.backup.restore.record import STORED_CONFIG
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.postgresql.server.connection import run_once
 from patroni_clone.postgresql.server.controldata import read_head
@@ -29,6 +34,7 @@ from tests.support.rules import cluster
 
 pytestmark = pytest.mark.ci
 FUTURE = "2099-01-01 00:00:00+00"
+STORED = {"ttl": 40, "postgresql": {"parameters": {"shared_preload_libraries": "pg_prewarm,not_installed"}}}
 
 
 @dataclass
@@ -53,6 +59,7 @@ def backup() -> Iterator[Backup]:
         with primary(config) as source:
             tool += [f"--pg1-port={source.settings.port}", f"--pg1-socket-path={top}", "--pg1-user=postgres"]
             source.query("CREATE TABLE t (id int); CREATE TABLE dropped ()")
+            write(Path(source.settings.data_dir, "patroni.dynamic.json"), json.dumps(STORED))
             for command in (["stanza-create"], ["--type=full", "--start-fast", "backup"]):
                 subprocess.run([*tool, *command], check=True)
             times = []
@@ -73,6 +80,8 @@ class Restoring:
         self.repository = shutil.copytree(backup.top / "repo", top / "repo")
         text = (backup.top / "pgbackrest.conf").read_text().replace(str(backup.top), str(top))
         config = member_config(top, "n2", plain=True, parameters={"shared_preload_libraries": libraries})
+        if not libraries:
+            del config["postgresql"]["parameters"]["shared_preload_libraries"]
         local = {"restapi": {"listen": "127.0.0.1:2"}, "backup": {"config": str(write(top / "pgbackrest.conf", text))}}
         self.member, self.data, self._plan = Member.of(config), top / "n2/data", backup.plan
         loaded = Config.load(str(write(top / "n2.yml", json.dumps(config | local))), {})
@@ -115,6 +124,40 @@ def test_recovery_ends_without_background_workers_if_a_table_is_locked(restoring
     assert restoring.value("SHOW max_worker_processes") == "0"
     with pytest.raises(RestoreError, match="Another server has also begun timeline 2"):
         restoring.restorer.finish(3)
+
+
+def test_recovery_preloads_the_installed_libraries_of_the_stored_configuration(restoring: Restoring) -> None:
+    restoring.prepare("latest", with_config=True)
+    assert restoring.value("SHOW shared_preload_libraries") == "pg_prewarm"
+    assert not (restoring.data / "patroni.dynamic.json").exists()
+    wanted = restoring.restorer.configuration({})
+    assert (wanted["ttl"], wanted["postgresql"]["parameters"]["shared_preload_libraries"]) == (40, "pg_prewarm")
+    for damaged in ('{"ttl": 4', '{"postgresql": 7}', "[]"):
+        write(restoring.data / STORED_CONFIG, damaged)
+        assert restoring.restorer.configuration({"ttl": 50})["ttl"] == 50
+
+
+def test_a_standby_that_could_not_archive_or_fetch_wal_is_reported(
+    restoring: Restoring, backup: Backup, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    restoring.prepare("latest")
+    settings = replace(restoring.restorer.settings(), enabled=True)
+    leader = ClusterMember("n1", {"backup": {"stanza": "demo", "archiving": {"on": True}}})
+    view = Cluster(initialize=backup.plan.system_identifier, leader=Leader("n1"), members=(leader,))
+
+    def findings() -> str:
+        return "".join(map(str, readiness.inspect(settings, lambda: 0, view, "n2", str(restoring.data)).findings))
+
+    assert findings() == ""
+    (archive,) = restoring.repository.glob("archive/demo/*-1")
+    archive.chmod(0o500)
+    try:
+        assert "archive-push failed" in findings()
+    finally:
+        archive.chmod(0o700)
+    write(tmp_path / "timeout", "#!/bin/sh\necho 'timeout: unrecognized option: foreground' >&2; exit 1\n").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    assert "GNU coreutils" in findings()
 
 
 def test_a_target_beyond_the_wal_is_reached_only_on_a_closed_timeline(restoring: Restoring) -> None:

@@ -14,6 +14,7 @@ from ...config.backup_section import known_settings
 from ...domain.values import mapping_at
 
 DAY = 86400
+REFRESH = 'To refresh the copy from its source, delete its data as "Refresh a staging copy" in the manual describes.'
 _STANZA = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])")
 

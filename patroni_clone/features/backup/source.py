@@ -15,7 +15,7 @@ from ._repositories import fallback_note, with_reachable_repository
 from .archives import Archive, read_archives
 from .pgbackrest import PgBackRest
 from .repository import BackupError, Repository
-from .settings import Settings
+from .settings import REFRESH, Settings
 from .target import TargetError, format_time
 
 _NOT_ENABLED = (
@@ -65,14 +65,14 @@ def read_origin(settings: Settings, cluster: Cluster) -> Origin:
         note = f"This creates a copy from the stanza {settings.source_stanza}, which is only read. It {archiving}."
         return _origin(source[0], read_archives(*source), [note], source=settings.source_stanza)
     if not settings.enabled:
-        copied = "This copy has no backups of its own, and only a new cluster is restored from backup.source_stanza"
+        copied = f"This copy has no backups of its own, and only a new cluster is restored from its source. {REFRESH}"
         raise TargetError(copied if settings.source_stanza else _NOT_ENABLED)
     tool = PgBackRest(settings)
     repository = tool.info()
     if why := ownership.other_owner(settings, repository):
         raise TargetError(why)
     archives = read_archives(tool, repository)
-    notes = [f"The copy is restored from its own stanza {settings.stanza}."] if settings.source_stanza else []
+    notes = [f"The copy is restored from its own stanza {settings.stanza}. {REFRESH}"] if settings.source_stanza else []
     if cluster.initialized or not archives:
         return _origin(tool, archives, notes, ownership.abandoned_ends(cluster.restore))
     if times := [time for timeline in archives[-1].timelines.values() for time in timeline.segments.values()]:

@@ -242,17 +242,28 @@ class GucCheck:
     def library_problem(self, data_dir: str, config_file: str) -> str:
         """Return why the server could not preload its libraries, or '' if it could or that is unknown."""
         try:
-            libraries = _listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
+            libraries = listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
             if not libraries:
                 return ""
             path = self._value_in_files(_LIBRARY_PATH, data_dir, config_file)
-            with _scratch_directory(data_dir) as scratch:
-                _, refused = loadable(libraries, lambda some: self._load(some, path, data_dir, scratch), certain=True)
         except _Unchecked as error:
-            self.gap = str(error)
-            logger.warning("The libraries in %s could not be checked: %s", _LIBRARIES, error)
+            self._report_unchecked_libraries(error)
             return ""
+        refused = self.unloadable(libraries, path, data_dir)
         return load_error(_LIBRARIES, "; ".join(refused.values())) if refused else ""
+
+    def unloadable(self, libraries: Sequence[str], path: str, data_dir: str) -> dict[str, str]:
+        """Return the error for each library that certainly cannot be preloaded from the search path `path`."""
+        try:
+            with _scratch_directory(data_dir) as scratch:
+                return loadable(libraries, lambda some: self._load(some, path, data_dir, scratch), certain=True)[1]
+        except _Unchecked as error:
+            self._report_unchecked_libraries(error)
+            return {}
+
+    def _report_unchecked_libraries(self, error: _Unchecked) -> None:
+        self.gap = str(error)
+        logger.warning("The libraries in %s could not be checked: %s", _LIBRARIES, error)
 
     def _value_in_files(self, name: str, data_dir: str, config_file: str) -> str:
         """Return the value that the server's files give to a parameter. Raises _Unchecked."""
@@ -264,8 +275,8 @@ class GucCheck:
 
     def _load(self, libraries: Sequence[str], path: str, data_dir: str, scratch: str) -> Completed:
         files = (os.path.join(data_dir, name) if "/" in name and name[0] != "$" else name for name in libraries)
-        listed = ",".join(f'"{file}"' for file in files)
-        return self._simulate_start({_LIBRARIES: listed, _LIBRARY_PATH: path}, scratch)
+        names = ",".join(f'"{file}"' for file in files)
+        return self._simulate_start({_LIBRARIES: names, _LIBRARY_PATH: path}, scratch)
 
     @property
     def timed_out(self) -> bool:
@@ -328,9 +339,9 @@ class GucCheck:
         path = next((value for name, value in settings.items() if name.lower() == _LIBRARY_PATH), None)
         if path is None:  # another file of the server may set it
             path = self._value_in_files(_LIBRARY_PATH, data_dir, config_file)
-        shared = _listed(next((value for name, value in settings.items() if name.lower() == _LIBRARIES), ""))
+        shared = listed(next((value for name, value in settings.items() if name.lower() == _LIBRARIES), ""))
         with suppress(_Unchecked):
-            shared = shared or _listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
+            shared = shared or listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
         with _scratch_directory(data_dir) as scratch:
             return {
                 name: self._present(name, value, path, data_dir, scratch, shared)
@@ -349,7 +360,7 @@ class GucCheck:
             # A library may use symbols of one that the postmaster has loaded.
             return self._load([*shared, *files], path, data_dir, scratch) if "undefined symbol" in done.stderr else done
 
-        good, refused = loadable(_listed(value), load, certain=True)
+        good, refused = loadable(listed(value), load, certain=True)
         if not refused:
             return value
         value = ",".join(f'"{library}"' for library in good)
@@ -579,7 +590,7 @@ def _group_problem(group: str) -> str:
     return "" if mine or os.geteuid() == 0 else "the daemon's OS user is not a member of that group"
 
 
-def _listed(value: str) -> list[str]:
+def listed(value: str) -> list[str]:
     """Split a list-valued parameter into its elements. A comma between double quotes separates nothing."""
     return [part for raw in re.findall(r'(?:"[^"]*"|[^,])+', value) if (part := raw.strip().strip('"'))]
 

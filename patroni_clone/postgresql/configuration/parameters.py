@@ -106,7 +106,7 @@ def _keep_wal(dynamic: Mapping[str, Any], major: int) -> tuple[str, str]:
     return "wal_keep_segments", "8"
 
 
-def _default(name: str, usual: object, major: int) -> object:
+def default_in_version(name: str, usual: object, major: int) -> object:
     """Return a parameter's default, which is never lower than PostgreSQL's own default in this version."""
     return next((new[name] for since, new in _DEFAULTS_SINCE.items() if major >= since and name in new), usual)
 
@@ -122,7 +122,7 @@ def _protected(settings: PgSettings, major: int, hot_standby: bool) -> dict[str,
     for name, key in CONTROLLED_BY_NAME.items():
         if name in _KEEP:
             continue
-        default = _default(name, key.default, major)
+        default = default_in_version(name, key.default, major)
         value = dynamic.get(name, default)
         if not key.is_valid(value):
             _log_invalid(name, value, "hot_standby" if name == "wal_level" else text(default))  # as Patroni logs it

@@ -51,6 +51,36 @@ def test_another_scope_takes_over_the_stanza_only_if_told_to(production: Backups
         assert other.rows() == ["both"]
 
 
+@pytest.mark.ci("backup")
+def test_a_lost_cluster_gets_the_configuration_of_its_backup() -> None:
+    parameters = {"max_connections": 123, "wal_level": "logical"}
+    with backed_up_cluster(count=1, dynamic={"slots": {"dr": None}, "postgresql": {"parameters": parameters}}) as lost:
+        member = lost.bootstrap()
+        stored = member.get("/config", 30)
+        member.kill()
+        with lost.new_cluster("batman") as new:
+            assert "max_connections: " in new.cluster.ctl("restore", "--to", "latest", "--force")
+            new.cluster.ctl("restore", "--commit", "--force")
+            leader = new.cluster.leader()
+            assert leader.get("/config", 30) == stored
+            assert {name: new.cluster.value(leader, f"SHOW {name}") for name in parameters} == {
+                name: str(value) for name, value in parameters.items()
+            }
+
+
+@pytest.mark.parametrize("option", ["--to", "--commit"])
+def test_the_configuration_of_the_backup_can_be_declined(production: Backups, option: str) -> None:
+    production.cluster.ctl("edit-config", "--force", "-p", "work_mem=7MB")
+    production.cluster.until_value(production.cluster.leader(), "SHOW work_mem", "7MB")
+    production.cluster.ctl("backup", "now")
+    production.cluster.members[0].kill()
+    with production.new_cluster("batman") as new:
+        for words in (("--to", "latest"), ("--commit",)):
+            shown = new.cluster.ctl("restore", *words, "--force", *(["--keep-config"] if option in words else []))
+            assert ("work_mem" in shown) == (option == "--commit" and "--to" in words)
+        assert "work_mem" not in new.cluster.ctl("show-config")
+
+
 def test_a_copy_needs_only_read_access_and_inherits_no_archiving(production: Backups) -> None:
     cluster, leader = production.cluster, production.cluster.leader()
     cluster.sql(leader, "ALTER SYSTEM SET archive_mode = on")

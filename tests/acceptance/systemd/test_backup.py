@@ -60,11 +60,10 @@ def site() -> Iterator[Site]:
         site.db1.run("patronictl failover-time --set 30 --force")  # A busy host must not cause a failover.
         site.follow("start.md", "Connect an application")
         on_all(site.all, MOUNT)
-        prepare, bundles, enable, save = commands("Set up backups")
+        prepare, bundles, enable = commands("Set up backups")
         on_all(site.all, prepare)
         site.type_in(site.db1, bundles)
         type_in(site.db1, enable, "y\n")
-        site.db1.run(save)
         yield site
 
 

@@ -185,7 +185,7 @@ def test_the_second_repository_restores_the_archived_rows_after_all_else_is_lost
     archived = cluster.writer.acknowledged()
     segment = cluster.sql("SELECT pg_walfile_name(pg_switch_wal())")
     cluster.home.wait_for(f"ls /offsite/archive/batman/{NEW_MAJOR}-*/*/{segment}-*.zst")
-    cluster.run("patronictl show-config >patroni-setup/dynamic.yml; cp -a patroni-setup /share/")
+    cluster.run("cp -a patroni-setup /share/")
     for machine in cluster.members.values():
         machine.destroy()
     shutil.rmtree(cluster.machines.share / "backup")
@@ -197,10 +197,10 @@ def test_the_second_repository_restores_the_archived_rows_after_all_else_is_lost
     cluster.home = cluster.members["db1"]
     cluster.run("cp -a /share/patroni-setup .; ln -s /patroni-setup /root/")
     cluster.type_in(PAGE, "Restore from the second repository", "--force", "--force --backup-from standby")
-    apply, restore, configure = (text for _, text in shell_blocks("backup.md", "Restore after everything is lost"))
+    apply, restore = (text for _, text in shell_blocks("backup.md", "Restore after everything is lost"))
     prepare, commit = restore.splitlines()
     cluster.run(f"{apply}printf 'y\\nn\\n' | {prepare}")
-    cluster.run(f"echo y | {commit}\n{configure}")
+    cluster.run(f"echo y | {commit}")
     assert archived <= set(cluster.client.wait_for(f"{cluster.writer.psql} -c 'TABLE written'").split())
     cluster.home.wait_for("[ $(patronictl list | grep -c streaming) = 2 ]")
     cluster.run("patronictl backup enable")

@@ -48,10 +48,10 @@ def create_production(site: Site, s3: S3Server) -> None:
         site.follow("start.md", section)
     site.await_streaming(2)
     site.db1.run("patronictl failover-time --set 30 --force")  # A busy host must not cause a failover.
-    _, bundles, enable, save = commands("Set up backups", s3)
+    _, bundles, enable = commands("Set up backups", s3)
     site.type_in(site.db1, commands("Use an S3 bucket", s3)[0] + bundles.partition("\n")[2])
     site.db1.run(enable, stdin="y\n")
-    site.db1.run(f"{save}cp -a patroni-setup /share/")
+    site.db1.run("cp -a patroni-setup /share/")
 
 
 def test_production_has_only_its_own_rows_after_a_total_loss() -> None:
@@ -70,17 +70,25 @@ def test_production_has_only_its_own_rows_after_a_total_loss() -> None:
             write_and_archive(primary(site), "production")
             staging.run(PSQL, stdin="INSERT INTO who VALUES ('staging'); SELECT pg_switch_wal();")
 
+            configuration = site.db1.run("patronictl show-config")
             for machine in site.all:
                 machine.unplug()
             site.all = [machines.boot_at(f"new-{machine.name}", machine.address) for machine in site.all]
             site.db1 = site.all[0]
             install_packages(site, site.all, s3)
             site.db1.run("cp -a /share/patroni-setup .")
-            bundles, fill, configure = commands("Restore after everything is lost", s3)
+            bundles, fill = commands("Restore after everything is lost", s3)
             site.type_in(site.db1, bundles)
             restore(site.db1, fill)
-            site.db1.run(configure)
             site.await_streaming(2)
             assert [machine.run(PSQL, stdin=ROWS) for machine in site.all] == ["both,production"] * 3
             assert staging.run(PSQL, stdin=ROWS) == "both,staging"
+            assert site.db1.run("patronictl show-config") == configuration
             site.db1.wait_for("patronictl backup now")
+
+            empty, start, fill = commands("Refresh a staging copy", s3, "reference/backup.md")
+            remove, _, fill = fill.partition("\n")
+            staging.run(empty + start)
+            staging.run(remove, stdin="staging\nYes I am aware\n")
+            restore(staging, fill)
+            assert staging.run(PSQL, stdin=ROWS) == "both,production"

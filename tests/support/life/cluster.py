@@ -146,8 +146,7 @@ class Cluster:
             f"patronictl edit-config --force -s 'slots.{SLOT}={{type: logical, database: shop, plugin: pgoutput}}'"
         )
         self.application.subscribe()
-        *_, enable, save = blocks("backup.md", "Set up backups")
-        self.run(f"{enable}\n{save}\nsync patroni-setup/dynamic.yml")
+        self.run(blocks("backup.md", "Set up backups")[-1])
 
     def drop_tablespace(self) -> None:
         self.sql(self.members[self.primary()], "ALTER TABLE orders SET TABLESPACE pg_default; DROP TABLESPACE ssd")

@@ -366,16 +366,14 @@ def total_loss(cluster: Cluster) -> None:
     cluster.rolled_back = False
     lost_at = time.time()
     cluster.move_home(min(addresses))
-    apply, restore_latest, configure = blocks("backup.md", "Restore after everything is lost")
+    apply, restore_latest = blocks("backup.md", "Restore after everything is lost")
     prepare, commit = restore_latest.splitlines()
     cluster.run(f"{apply}\n{prepare}", "y\nn\n")
-    cluster.run(f"{commit}\n{configure}", "y\n")
+    cluster.run(commit, "y\n")
     stored = application.stored_rows()
     assert archived <= stored, f"Archived rows are lost: {sorted(archived - stored)}"
     cluster.note(f"All {len(archived)} archived rows are restored.")
     last = max(row.sent for row in application.ledger.rows() if row.number in stored and row.sent < lost_at)
     application.ledger.record_return(at=lost_at, to=last)
-    cluster.wait_for("patronictl list | grep -E 'Leader.*(wal_level|shared_preload_libraries): '")
     cluster.wait_for(f"[ $(patronictl list | grep -c streaming) = {len(addresses) - 1} ]")
-    cluster.run("patronictl upgrade --pending", "y\n")
     _resubscribe(cluster)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 
 import click
 from msgspec import Struct
@@ -14,6 +15,8 @@ from ....domain.cluster import Cluster, Member
 from ....domain.restoring import Restore, RestorePhase
 from ..archives import LISTING_SECONDS
 from ..choice import Choice
+from ..restore.configuration import Preview
+from ..settings import REFRESH
 from ..target import Target, TargetError, parse_target
 from . import restore_texts as texts
 from .requests import REPOSITORY_SECONDS, ask, open_cluster
@@ -51,20 +54,23 @@ def run(
     cancel: bool,
     force: bool,
     backup: str | None = None,
+    keep_config: bool = False,
 ) -> None:
     if (to is not None) + commit + cancel > 1:
         raise click.UsageError("Give only one of --to, --commit and --cancel")
     if to is None and (timeline or member or dry_run or backup):
         raise click.UsageError("--backup, --timeline, --member and --dry-run require --to")
+    if keep_config and to is None and not commit:
+        raise click.UsageError("--keep-config requires --to or --commit")
     try:
         target = None if to is None else parse_target(to)
     except TargetError as error:
         raise click.ClickException(str(error)) from None
     dcs, cluster = open_cluster(session, name)
     if target:
-        _restore(dcs, cluster, target, timeline, member, backup, dry_run=dry_run, force=force)
+        _restore(dcs, cluster, target, timeline, member, backup, dry_run=dry_run, force=force, keep_config=keep_config)
     elif commit:
-        _commit(dcs, cluster, force)
+        _commit(dcs, cluster, force, keep_config)
     elif cancel:
         _cancel(dcs, cluster, force)
     else:
@@ -95,12 +101,13 @@ def _restore(
     *,
     dry_run: bool,
     force: bool,
+    keep_config: bool,
 ) -> None:
     key = cluster.restore
-    if dry_run or key is None or not is_repeated(cluster, key, target, timeline, name, backup):
-        key = _prepare(
-            dcs, cluster, target, timeline, choose_member(cluster, name), backup, dry_run=dry_run, force=force
-        )
+    if dry_run or key is None or not is_repeated(cluster, key, target, timeline, name, backup, keep_config):
+        given = {"timeline": timeline, "backup": backup, "keep_config": keep_config and not cluster.initialized}
+        options = {field: value for field, value in given.items() if value}
+        key = _prepare(dcs, cluster, target, choose_member(cluster, name), options, dry_run=dry_run, force=force)
         if key is None:
             return
     if key.phase not in COMMITTING:
@@ -125,7 +132,13 @@ def _wants_commit() -> bool:
 
 
 def is_repeated(
-    cluster: Cluster, key: Restore, target: Target, timeline: int | None, name: str | None, backup: str | None = None
+    cluster: Cluster,
+    key: Restore,
+    target: Target,
+    timeline: int | None,
+    name: str | None,
+    backup: str | None = None,
+    keep_config: bool = False,
 ) -> bool:
     """Return True if the options describe the restore in progress, so that the command only has to follow it."""
     if key.phase in (RestorePhase.FAILED, RestorePhase.CANCELLED, RestorePhase.DONE) or not cluster.member(key.member):
@@ -133,6 +146,8 @@ def is_repeated(
     if target.kind == "latest" and key.phase == RestorePhase.PREPARED:  # The archive may have grown since.
         return False
     if backup and backup != (key.reached.backup or key.plan.backup):
+        return False
+    if key.phase not in COMMITTING and not cluster.initialized and keep_config == key.plan.with_config:
         return False
     return key.plan.target == str(target) and timeline in (None, key.plan.timeline) and name in (None, key.member)
 
@@ -148,6 +163,8 @@ def choose_member(cluster: Cluster, name: str | None) -> Member:
     if key and key.pending and key.member != cluster.leader_name and (current := cluster.member(key.member)):
         return current
     candidates = [m for m in cluster.members if m.name != cluster.leader_name and not m.tags.nofailover]
+    if not candidates and key and key.committed and key.plan.source:
+        raise click.ClickException(f"A copy of one member cannot be restored while it has data. {REFRESH}")
     if not candidates:
         raise click.ClickException(
             "A restore needs a member that is not the leader and has no nofailover tag, because that member becomes "
@@ -169,18 +186,19 @@ def _prepare(
     dcs: Store,
     cluster: Cluster,
     target: Target,
-    timeline: int | None,
     member: Member,
-    backup: str | None,
+    options: Mapping[str, object],
     *,
     dry_run: bool,
     force: bool,
 ) -> Restore | None:
     """Show the plan, and have the member begin. Return the new key, or None after a dry run."""
-    body = {"to": str(target), **({"timeline": timeline} if timeline else {}), **({"backup": backup} if backup else {})}
+    body = {"to": str(target), **options}
     seconds = LISTING_SECONDS + REPOSITORY_SECONDS + loop_seconds(cluster)
     choice = ask(dcs, member, "POST", _PATH, Choice, {"action": "plan", **body}, seconds)
     texts.say(texts.plan(cluster, member, target, choice))
+    if not cluster.initialized and "keep_config" not in options:
+        texts.say(texts.CONFIG_FOLLOWS)
     if dry_run:
         texts.say("This was a dry run, so nothing has changed.")
         return None
@@ -205,11 +223,13 @@ def archive_current_wal(dcs: Store, cluster: Cluster, target: str = "") -> None:
         texts.warn(f"{primary.name} has not archived its latest WAL, so recent commits may be missing: {result.why}")
 
 
-def _show_impact(dcs: Store, cluster: Cluster, key: Restore) -> None:
+def _show_impact(dcs: Store, cluster: Cluster, key: Restore, keep_config: bool = False) -> None:
     primary = primary_of(cluster)
     texts.say(texts.discarded(key, primary, time.time()))
-    settings = dynamic(cluster)
-    if settings.strict:
+    preview, member = None, cluster.member(key.member)
+    if key.plan.with_config and not keep_config and member is not None:
+        preview = ask(dcs, member, "POST", _PATH, Preview, {"action": "config"}, REPOSITORY_SECONDS)
+    if (preview or dynamic(cluster)).strict:
         texts.say(texts.STRICT_MODE)
     impact = _Impact((), (), (), None if primary else ())
     if primary is not None:
@@ -219,9 +239,11 @@ def _show_impact(dcs: Store, cluster: Cluster, key: Restore) -> None:
         except click.ClickException as error:
             texts.warn(f"The affected logical slots and standby clusters are unknown: {error.message}")
     texts.say("\n".join(texts.other_changes(key, impact.subscriptions, impact.unlogged_tables)))
+    if preview is not None:
+        texts.say(texts.configuration(key, preview))
 
 
-def _commit(dcs: Store, cluster: Cluster, force: bool) -> None:
+def _commit(dcs: Store, cluster: Cluster, force: bool, keep_config: bool) -> None:
     key = cluster.restore
     if key is None or key.phase == RestorePhase.CANCELLED:
         raise click.ClickException("No restore is prepared. To prepare one, run: patronictl restore --to TARGET")
@@ -230,9 +252,9 @@ def _commit(dcs: Store, cluster: Cluster, force: bool) -> None:
     elif key.phase not in COMMITTING:
         key = follow_preparation(dcs, key)
     if key.phase == RestorePhase.PREPARED:
-        _show_impact(dcs, dcs.read(), key)
+        _show_impact(dcs, dcs.read(), key, keep_config)
         confirm(texts.COMMIT_QUESTION, f"The restore was not committed, and stays prepared on {key.member}", force)
-        key = _request(dcs, key, "commit")
+        key = _request(dcs, key, "commit", keep_config and key.plan.with_config)
     follow_commit(dcs, key)
 
 
@@ -249,10 +271,11 @@ def _cancel(dcs: Store, cluster: Cluster, force: bool) -> None:
     texts.say(f"The restore is cancelled. {key.member} is reinitialized {when}. To follow that, run: patronictl list")
 
 
-def _request(dcs: Store, key: Restore, action: str) -> Restore:
+def _request(dcs: Store, key: Restore, action: str, keep_config: bool = False) -> Restore:
     """Send a commit or a cancellation. Any member can write the key, so the restored member may be down."""
     cluster = dcs.read()
     member = cluster.leader_member or cluster.member(key.member) or next(iter(cluster.members), None)
     if member is None:
         raise click.ClickException(f"No daemon of the cluster is running. Start the one of {key.member}, and try again")
-    return ask(dcs, member, "POST", _PATH, Restore, {"action": action, "id": key.id}, loop_seconds(cluster))
+    body = {"action": action, "id": key.id, **({"keep_config": True} if keep_config else {})}
+    return ask(dcs, member, "POST", _PATH, Restore, body, loop_seconds(cluster))

@@ -7,11 +7,13 @@ from collections.abc import Iterator
 
 import click
 
+from ....cli.members import dynamic
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import Store, StoreUnreachable, loop_seconds
 from ....domain.cluster import Cluster, Member
 from ....domain.restoring import Restore, RestorePhase
 from ....domain.timing import Deadline
+from ..settings import is_enabled
 from . import restore_texts as texts
 
 COMMITTING = (RestorePhase.FINISHING, RestorePhase.READY, RestorePhase.COMMITTED)
@@ -46,7 +48,7 @@ def follow_commit(dcs: Store, key: Restore) -> None:
             if current.phase == RestorePhase.DONE:
                 primary = primary_of(cluster)
                 if primary and (primary.timeline or 0) >= current.timeline:
-                    texts.say(texts.committed(current, primary))
+                    texts.say(texts.committed(current, primary, is_enabled(dynamic(cluster).data)))
                     return
                 promotion = promotion or Deadline(2 * loop_seconds(cluster))
                 if promotion.passed:

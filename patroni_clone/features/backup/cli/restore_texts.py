@@ -13,11 +13,14 @@ from ....domain.cluster import Cluster, Member
 from ....domain.restoring import Restore, RestorePhase
 from ....domain.values import format_lsn, mapping_at
 from ..choice import Choice
+from ..restore.configuration import Preview
+from ..settings import REFRESH
 from ..target import Target, TargetError, format_time, parse_target
 
 _MOST_NAMES = 20
 COMMIT_QUESTION = "Commit the restore, and replace the cluster's data?"
 STRICT_MODE = "Because synchronous_mode_strict is on, writes then wait until another member has been rewound or cloned."
+CONFIG_FOLLOWS = "Before the commit, you will see how the backup's settings change the dynamic configuration."
 NEXT_STEPS = (
     "The restore is not committed. You can now run:\n"
     "  patronictl restore --commit       to make these data the cluster's data\n"
@@ -199,6 +202,18 @@ def other_changes(key: Restore, subscriptions: Sequence[str], unlogged: Sequence
         )
 
 
+def configuration(key: Restore, preview: Preview) -> str:
+    backup = key.reached.backup or key.plan.backup
+    lines = [f"The backup {backup} does not change the dynamic configuration."]
+    if preview.changes:
+        taken = "the parameters that the data need" if key.plan.source else "the dynamic configuration"
+        lines = [f"A commit also restores {taken} from the backup {backup}. To decline that, add --keep-config."]
+        lines += [f"  {change}" for change in preview.changes]
+    if not key.plan.source:
+        lines.append("Settings that were changed after that backup may be missing.")
+    return "\n".join([*lines, *(f"Warning: {warning}" for warning in preview.warnings)])
+
+
 def commit_step(key: Restore) -> str:
     if key.phase == RestorePhase.FINISHING:
         return f"{key.member} is ending recovery on a new timeline."
@@ -207,16 +222,17 @@ def commit_step(key: Restore) -> str:
     return f"The restore is committed, and {key.member} is being promoted."
 
 
-def committed(key: Restore, primary: Member) -> str:
+def committed(key: Restore, primary: Member, backups: bool) -> str:
+    backup = "and it takes a full backup" if backups else "but backups are not enabled"
     return (
         f"{primary.name} is the primary on timeline {primary.timeline}, with the restored data. The other members "
-        f"follow it by themselves, and it takes a full backup.\n{undo(key)}"
+        f"follow it by themselves, {backup}.\n{undo(key)}"
     )
 
 
 def undo(key: Restore) -> str:
     if key.plan.source:
-        return f"The cluster is a copy from the stanza {key.plan.source}. For another target, create it anew."
+        return f"The cluster is a copy from the stanza {key.plan.source}. {REFRESH}"
     if not key.commits:
         return "To undo it, restore to a time before its commit."
     moment = math.floor(key.commits[-1].committed_at * 1000) / 1000  # Rounding up would select the new timeline.

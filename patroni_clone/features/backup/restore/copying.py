@@ -19,9 +19,11 @@ from ....postgresql.directory import directories, links, rewind_marker
 from ....postgresql.directory.external_dirs import user_of
 from ....postgresql.directory.protection import wal_entries
 from ....postgresql.server.commands import user_option
+from ....system.files import fsync_directory
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from .port import RestoreError
+from .record import PRIVATE_DIRECTORY, STORED_CONFIG
 
 logger = logging.getLogger(__name__)
 
@@ -101,7 +103,10 @@ def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None
     if name == directories.STAGING:
         directories.remove_unlinked(location, data_dir)
         directories.unstage(data_dir)
-    _remove(data_dir, CACHE)  # It has the dynamic configuration from the time of the backup.
+    os.makedirs(os.path.join(data_dir, PRIVATE_DIRECTORY), 0o700, exist_ok=True)
+    with contextlib.suppress(FileNotFoundError):
+        os.replace(os.path.join(data_dir, CACHE), os.path.join(data_dir, STORED_CONFIG))
+        fsync_directory(os.path.join(data_dir, PRIVATE_DIRECTORY))
     files = ConfigFiles(server.settings)
     files.restore_backups()
     files.complete_copy()

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Mapping
+from typing import Any, Protocol
 
 from ....domain.restoring import Reached, RestoredData, RestorePlan
 
@@ -38,6 +39,11 @@ class Restorer(Protocol):
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
         """Long. Set the data directory of the stopped server aside, restore the backup, and replay WAL up to the
         target. Files and progress from an earlier call are reused. Raises RestoreError."""
+        ...
+
+    def configuration(self, current: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Long. Return the dynamic configuration that replaces `current` if the prepared data are committed. Raises
+        RestoreError, also if another cluster still writes into the stanza."""
         ...
 
     def finish(self, least_timeline: int) -> tuple[int, int]:

@@ -82,12 +82,25 @@ class Procedures:
 
     def _finish(self, procedure: s.FinishData, state: LoopState, task: CriticalTask) -> bool:
         key = procedure.key
-        return _record(
-            state,
-            task,
-            key.id,
-            lambda: RestoredData(key.id, Stage.FINISHED, key.reached, *self._port.finish(procedure.timeline)),
-        )
+
+        def work() -> RestoredData:
+            if key.plan.with_config:  # The daemon then has several cycles to apply it before the server starts.
+                self._write_configuration(state)
+            return RestoredData(key.id, Stage.FINISHED, key.reached, *self._port.finish(procedure.timeline))
+
+        try:
+            return _record(state, task, key.id, work)
+        except DcsError as error:
+            logger.warning("Could not write the restored configuration, so the next cycle will retry: %s", error)
+            return False
+
+    def _write_configuration(self, state: LoopState) -> None:
+        """Raises DcsError or RestoreError."""
+        dcs = state.parts.dcs
+        found = dcs.get_cluster().config
+        wanted = self._port.configuration(found.data if found and found.data else state.parts.config.dynamic)
+        if not dcs.set_config_value(wanted, found.revision if found else None):
+            raise DcsError("another client has changed it")
 
     def _adopt(self, _: s.AdoptData, state: LoopState, task: CriticalTask) -> bool:
         try:

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
+from ....config import CACHE
 from ....domain.restoring import RestoredData, RestorePlan, Stage
 from ....domain.values import parse_lsn
 from ....postgresql.directory import note_names
@@ -27,6 +28,8 @@ logger = logging.getLogger(__name__)
 
 PRIVATE_DIRECTORY = "pitr"
 """The private server's own directory within the data directory."""
+STORED_CONFIG = f"{PRIVATE_DIRECTORY}/{CACHE}"
+"""The dynamic configuration from the time of the backup. No starting daemon takes it from here."""
 _COPY = "patroni.restore-state"
 
 

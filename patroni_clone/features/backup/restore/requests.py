@@ -32,6 +32,8 @@ class CommitRestore(Request, frozen=True):
     """Commit the prepared restore. If `id` is given, it must still be that restore."""
 
     id: str = ""
+    keep_config: bool = False
+    """Decline the dynamic configuration that the backup holds."""
 
 
 class CancelRestore(Request, frozen=True):
@@ -91,7 +93,8 @@ class Requests:
             return Answer(412, why)
         if not facts.backups_enabled(obs) and not key.plan.source:
             return Answer(412, "Backups are turned off, so the commit could not be undone. Enable them again first")
-        return self._write(replace(key, phase=RestorePhase.FINISHING))
+        plan = replace(key.plan, with_config=False) if request.keep_config else key.plan
+        return self._write(replace(key, phase=RestorePhase.FINISHING, plan=plan))
 
     def _cancel(self, _: CancelRestore) -> Answer:
         obs = self._observation()
@@ -122,7 +125,7 @@ def _refusal(obs: Observation) -> Answer | None:
 
 def _repeats(key: Restore, plan: RestorePlan) -> bool:
     """Return True if `plan` asks for what the key is already doing. `latest` may mean more WAL once it is reached."""
-    same = (key.plan.target, key.plan.timeline) == (plan.target, plan.timeline)
+    same = (key.plan.target, key.plan.timeline, key.plan.with_config) == (plan.target, plan.timeline, plan.with_config)
     usable = (plan.backup, *dict(plan.fallbacks))
     return (
         same

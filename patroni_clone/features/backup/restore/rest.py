@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ....config import Config
 from ....domain.cluster import Cluster, restore_document
 from ....domain.node import ChangeConfig, Request
-from ....domain.restoring import RestorePlan
+from ....domain.restoring import RestorePhase, RestorePlan
 from ....postgresql.server.connection import QueryError
 from ....postgresql.server.runtime import ServerRuntime
 from ....rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, text
@@ -25,7 +25,7 @@ from . import primary
 from .requests import CancelRestore, CheckRestore, CommitRestore, PrepareRestore
 from .restorer import PgBackRestRestorer
 
-Action = Literal["archive", "impact", "plan", "prepare", "commit", "cancel"]
+Action = Literal["archive", "impact", "plan", "prepare", "config", "commit", "cancel"]
 
 
 class RestoreRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -36,6 +36,7 @@ class RestoreRequest(Struct, frozen=True, forbid_unknown_fields=True):
     timeline: Annotated[int, Meta(ge=1)] | None = None
     id: str = ""
     backup: Annotated[str, Meta(max_length=64)] = ""
+    keep_config: bool = False
 
 
 _REQUEST = object_of(
@@ -44,12 +45,15 @@ _REQUEST = object_of(
             {"enum": list(get_args(Action))},
             "the step to run. On the primary, `archive` archives the current WAL, and `impact` lists the slots and "
             "other objects that a restore would affect. Send `plan` and `prepare` to the member that is to restore "
-            "the backup",
+            "the backup. There, `config` shows how the commit would change the dynamic configuration",
         ),
         "to": described(TEXT, "the target of `plan` and `prepare`: a time, an LSN, a restore point or `latest`"),
         "timeline": described({"type": ["integer", "null"], "minimum": 1}, "the timeline to follow to the target"),
         "id": described(TEXT, "the restore to commit. The default is the prepared one"),
         "backup": described(TEXT, "the label of the backup to restore. No other backup is then tried"),
+        "keep_config": described(
+            {"type": "boolean"}, "with `prepare` or `commit`, do not restore the backup's dynamic configuration"
+        ),
     },
     "action",
 )
@@ -69,7 +73,7 @@ ENDPOINTS = (
         "POST", "/restore", _unattached, "Plan, prepare, commit or cancel a point-in-time restore", OPERATION,
         guarded=True, forwarded=True, body=Body(_REQUEST),
         answers={
-            200: Answer("the result of `archive`, `impact` or `plan`", OBJECT),
+            200: Answer("the result of `archive`, `impact`, `plan` or `config`", OBJECT),
             202: Answer("the new state of the restore", OBJECT),
             400: text("the request or its target is invalid"), 404: text("no restore is prepared"),
             409: text("the phase of the restore does not allow this action"),
@@ -98,9 +102,10 @@ class RestoreApi:
         except ValidationError as error:
             refuse(400, f"The request is invalid: {error}")
         if body.action in ("commit", "cancel"):
-            return json_response(
-                202, _ask(handlers, CancelRestore() if body.action == "cancel" else CommitRestore(body.id))
-            )
+            wanted = CancelRestore() if body.action == "cancel" else CommitRestore(body.id, body.keep_config)
+            return json_response(202, _ask(handlers, wanted))
+        if body.action == "config":
+            return json_response(200, self._preview(handlers))
         if self._config.effective.get("citus"):
             refuse(412, "A Citus cluster cannot be restored by this command")
         if body.action in ("archive", "impact"):
@@ -111,6 +116,18 @@ class RestoreApi:
         if handlers.node.fresh_cluster().config is None:  # The promoted server needs the section for archiving.
             _ask(handlers, ChangeConfig({**self._config.dynamic, "backup": dict(self._restorer.section())}, False))
         return json_response(202, {"choice": choice, "restore": _ask(handlers, PrepareRestore(plan))})
+
+    def _preview(self, handlers: Handlers) -> Any:
+        from .configuration import Preview, preview
+
+        cluster = handlers.node.fresh_cluster()
+        key = cluster.restore
+        if key is None or key.phase != RestorePhase.PREPARED or key.member != self._runtime.settings.name:
+            refuse(404, "No restore is prepared on this member")
+        if not key.plan.with_config:
+            return to_builtins(Preview())
+        current = cluster.config.data if cluster.config and cluster.config.data else self._config.dynamic
+        return to_builtins(preview(current, self._restorer.inheritance(key.plan, current), len(cluster.members)))
 
     def _on_primary(self, handlers: Handlers, body: RestoreRequest) -> dict[str, Any]:
         if not handlers.node.status().server.primary:
@@ -170,6 +187,7 @@ class RestoreApi:
             source=origin.source,
             archive_ends=origin.archive_ends,
             repository=origin.repository,
+            with_config=not cluster.initialized and not body.keep_config,
         )
 
 

@@ -13,27 +13,33 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from ....config import Config
+from ....config import Config, merge, schema
+from ....config.checks.fatal import refusal_reason
+from ....config.normalize import normalize
 from ....domain.model import HistoryLine, PgState, Progress, Role
 from ....domain.restoring import Reached, RestoredData, RestorePlan, Stage
 from ....domain.values import format_lsn, mapping_at, parse_lsn
 from ....postgresql import Postgresql
+from ....postgresql.configuration import next_start, parameters
 from ....postgresql.configuration.configfiles import ConfigError
+from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.directory import note_names, own_files
 from ....postgresql.directory.sidecar_notes import Note
 from ....postgresql.lifecycle import archive
 from ....postgresql.server import controldata, orphans, timelines
 from ....postgresql.server.connection import QueryError
 from ....postgresql.server.permissions import file_mode, write_atomically
+from ....system.files import read_or_empty
 from .. import _repositories, ownership
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from ..settings import Settings, is_enabled, read_settings
 from . import catalog
 from .port import RestoreError
-from .record import Record, RecordFile
+from .record import STORED_CONFIG, Record, RecordFile
 
 if TYPE_CHECKING:
+    from .configuration import Inheritance
     from .private_server import PrivateServer
 
 logger = logging.getLogger(__name__)
@@ -56,7 +62,7 @@ class PgBackRestRestorer:
         self.damaged_backups: tuple[str, ...] = ()
         """The last backups and WAL segments that this daemon has found damaged."""
         note = self._note(note_names.BACKUP_SECTION)
-        self._section = _parse_section(note.read())
+        self._section = _parse_object(note.read())
         self._section_damaged = not self._section and note.exists()
 
     def _note(self, name: str) -> Note:
@@ -179,6 +185,8 @@ class PgBackRestRestorer:
             self.damaged_backups = (*self.damaged_backups, label)[-_REPORTED_BACKUPS:]
 
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
+        from .private_server import PrivateServer
+
         private, before, settings = self._private_server(), self._record.read(), self._server.settings
         self._hide()
         with self._reporting(), self._stopping_on_failure():
@@ -199,6 +207,7 @@ class PgBackRestRestorer:
             plan = replace(plan, backup=record.plan.backup, target_timeline=record.plan.target_timeline)
             self._record.write(replace(record, data=RestoredData(restore_id), plan=plan))
             own_files.forget(settings.data_dir)
+            self._private = PrivateServer(self._server, self._recovery_parameters(plan) if plan.with_config else {})
             return replace(self._recover(plan, again), backup=plan.backup, own_files=record.own_files)
 
     def _recover(self, plan: RestorePlan, again: bool) -> Reached:
@@ -238,6 +247,45 @@ class PgBackRestRestorer:
             remove_archiving(settings)
         return Record(RestoredData(restore_id), copied, self.damaged_backups, own_files.put_back(settings.data_dir))
 
+    def inheritance(self, plan: RestorePlan, current: Mapping[str, Any]) -> Inheritance:
+        """Return what the configuration in the restored backup makes of the current one. Any thread may call this."""
+        from .configuration import in_wal, inherit
+
+        settings = self._server.settings
+        stored = _parse_object(read_or_empty(os.path.join(settings.data_dir, STORED_CONFIG)))
+        check = GucCheck(settings.program("postgres"), limits=settings.limits)
+        return inherit(
+            stored if stored and not refusal_reason(stored) else None,
+            normalize(mapping_at(self._config.local, "bootstrap.dcs"), schema.DYNAMIC),
+            current,
+            copy=bool(plan.source),
+            replayed=in_wal(controldata.read_control_data(settings), self._runtime.major),
+            unloadable=lambda libraries, path: check.unloadable(libraries, path, settings.data_dir),
+        )
+
+    def _recovery_parameters(self, plan: RestorePlan) -> dict[str, str]:
+        """Return the inherited parameters that recovery needs, unless the member's files override them."""
+        from .configuration import FOR_RECOVERY, parameters_of
+
+        config = self._config
+        wanted = self.inheritance(plan, config.dynamic).configuration
+        values = parameters_of(merge(config.local, wanted, config.timing))
+        altered = next_start.altered_parameters(self._server.settings).difference(parameters.COMMAND_LINE)
+        return {name: parameters.text(values[name]) for name in FOR_RECOVERY if name in values.keys() - altered}
+
+    def configuration(self, current: Mapping[str, Any]) -> Mapping[str, Any]:
+        with self._reporting(), self._stopping_on_failure():
+            return self.inheritance(self._plan_to_finish()[1], current).configuration
+
+    def _plan_to_finish(self) -> tuple[Record, RestorePlan]:
+        """Return the record and its plan. Raises RestoreError if these data must not be committed, or BackupError."""
+        record = self._record.read()
+        if record is None or record.plan is None:
+            raise RestoreError(f"{self._record.note} has been removed or changed")
+        if why := ownership.other_writer(self._tool(record.plan), record.plan.archive_ends):
+            raise RestoreError(why)
+        return record, record.plan
+
     @contextmanager
     def _stopping_on_failure(self) -> Iterator[None]:
         try:
@@ -247,14 +295,11 @@ class PgBackRestRestorer:
             raise
 
     def finish(self, least_timeline: int) -> tuple[int, int]:
-        record, settings = self._record.read(), self._server.settings
-        if record is None or record.plan is None:
-            raise RestoreError(f"{self._record.note} has been removed or changed")
+        settings = self._server.settings
         with self._reporting(), self._stopping_on_failure():
             self._runtime.set_progress(Progress("pgbackrest", "ending recovery"))
-            if why := ownership.other_writer(self._tool(record.plan), record.plan.archive_ends):
-                raise RestoreError(why)
-            wanted = self._begin_timeline(record.plan, least_timeline)
+            record, plan = self._plan_to_finish()
+            wanted = self._begin_timeline(plan, least_timeline)
             self._private_server().shut_down()
             control = controldata.read_control_data(settings)
             timeline = control.number("Latest checkpoint's TimeLineID")
@@ -354,7 +399,7 @@ def _continues(before: Record, plan: RestorePlan, again: bool) -> bool:
     return old.kind == new.kind == "lsn" and new.lsn >= old.lsn
 
 
-def _parse_section(text: str | None) -> Mapping[str, Any]:
+def _parse_object(text: str | None) -> Mapping[str, Any]:
     try:
         section = json.loads(text or "{}")
     except ValueError:

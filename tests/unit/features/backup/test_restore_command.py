@@ -16,6 +16,7 @@ from patroni_clone.domain.restoring import CommittedRestore, Reached, Restore, R
 from patroni_clone.features.backup.cli import restore_texts as texts
 from patroni_clone.features.backup.cli.restore import choose_member, is_repeated
 from patroni_clone.features.backup.target import parse_target
+from tests.support.book import TOP
 
 TARGET = parse_target("2026-03-01 13:30:00Z")
 KEY = Restore("1", "db3", "prepared", RestorePlan(str(TARGET), "backup", 2), Reached(1 << 24, TARGET.time - 5))
@@ -36,6 +37,7 @@ def cluster(*standbys: Member, **fields: Any) -> Cluster:
         (["--commit", "--cancel"], "only one of"),
         (["--commit", "--dry-run"], "require --to"),
         (["--cancel", "--member", "db2"], "require --to"),
+        (["--cancel", "--keep-config"], "requires --to or --commit"),
         (["--to", ""], "it is empty"),
         (["--to", "latest", "--timeline", "0"], "not in the range"),
         (["--to", "2026-03-01 13:30"], "no known time zone"),
@@ -78,7 +80,7 @@ def test_a_missing_member_is_refused() -> None:
 
 
 def test_only_the_same_options_count_as_a_repetition() -> None:
-    view = cluster(member("db2"), member("db3"))
+    view = cluster(member("db2"), member("db3"), initialize="7000000000000000001")
     assert is_repeated(view, KEY, TARGET, None, None)
     assert is_repeated(view, KEY, TARGET, 2, "db3")
     assert not is_repeated(view, KEY, TARGET, 1, None)
@@ -86,6 +88,23 @@ def test_only_the_same_options_count_as_a_repetition() -> None:
     assert not is_repeated(view, KEY, parse_target("latest"), None, None)
     assert not is_repeated(view, replace(KEY, phase="failed"), TARGET, None, None)
     assert not is_repeated(cluster(member("db2")), KEY, TARGET, None, None)
+
+
+def test_declining_the_configuration_is_no_repetition() -> None:
+    view, key = Cluster(members=(member("db3"),)), replace(KEY, plan=replace(KEY.plan, with_config=True))
+    assert is_repeated(view, key, TARGET, None, None)
+    assert not is_repeated(view, key, TARGET, None, None, keep_config=True)
+
+
+def test_a_copy_is_told_how_it_is_refreshed_and_that_it_takes_no_backups() -> None:
+    key = replace(KEY, phase="done", plan=replace(KEY.plan, source="production"))
+    heading = "Refresh a staging copy"
+    assert f"## {heading}\n" in (TOP / "docs/reference/backup.md").read_text()
+    with pytest.raises(click.ClickException, match=heading):
+        choose_member(cluster(restore=key), None)
+    text = texts.committed(key, member("db1"), backups=False)
+    assert heading in text
+    assert "full backup" not in text
 
 
 def test_the_discarded_time_counts_from_the_target() -> None:
