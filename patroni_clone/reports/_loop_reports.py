@@ -12,7 +12,7 @@ from ..loop.log import logger
 from ..rules.model import Observation
 from ..rules.replication import name_conflicts
 from ..rules.steps import Decision
-from ._events import incident_reports, story
+from ._events import incident_reports, missed, story
 from ._forecast import vetoes
 from ._state import timers
 
@@ -27,6 +27,7 @@ class LoopReports:
         self._watch = watch
         self._story = story.Story()
         self._incidents = incident_reports.Tracker()
+        self._schedules = missed.Watch()
         self._vetoes: dict[str, str] = {}
         self._name_conflicts: dict[str, str] = {}
 
@@ -39,7 +40,8 @@ class LoopReports:
             yield Decision(message=sentence.text, kind=sentence.kind)
         tracker, self._incidents = self._incidents, incident_reports.Tracker()
         self._incidents, incidents = incident_reports.advance(tracker, obs, decision, before, self._story)
-        for incident in incidents:
+        self._schedules, not_run = missed.advance(self._schedules, obs, decision)
+        for incident in (*not_run, *incidents):
             yield Decision(message=incident.what or incident.outage, kind=incident.kind, incident=incident)
 
     def cycle_ended(self, obs: Observation) -> None:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.events import Selection
-from patroni_clone.domain.incidents import DONE, IN_PROGRESS, Incident, combine
+from patroni_clone.domain.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, Incident, combine
 from patroni_clone.domain.model import PgState
-from patroni_clone.domain.node import WriteFailover
+from patroni_clone.domain.node import CancelSwitchover, ChangeConfig, Restart, ScheduleRestart, WriteFailover
 from patroni_clone.reports._events import incident_reports
 from patroni_clone.reports._events.decision_log import account
 from patroni_clone.reports._events.story import Story
@@ -252,3 +253,66 @@ def test_a_server_that_the_daemon_has_restarted_has_not_crashed(action: RunningA
     for obs in (observation(action=action), observation(starting, lease_until=2000.0)):
         tracker, reports = incident_reports.advance(tracker, obs, done(""), Story(), Story())
     assert [report.kind for report in reports] == kinds
+
+
+def _refused(cluster: Recorded, at: datetime) -> None:
+    submit(cluster.first, WriteFailover(cluster.first.name, "absent", at))
+
+
+def _schedule_switchover(cluster: Recorded, at: datetime) -> None:
+    submit(cluster.first, WriteFailover(cluster.first.name, None, at))
+
+
+def _schedule_restart(cluster: Recorded, at: datetime) -> None:
+    submit(cluster.first, ScheduleRestart(at, {}))
+
+
+def _pause_past(cluster: Recorded, at: datetime) -> None:
+    for pause in (True, None):
+        submit(cluster.first, ChangeConfig({"pause": pause}))
+        cluster.world.run(150.0)
+
+
+def _schedule_later(cluster: Recorded, at: datetime) -> None:
+    _schedule_switchover(cluster, at + timedelta(days=1))
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ([_refused], ("switchover", FAILED, "refused it: absent is not registered in the DCS.")),
+        ([_schedule_switchover, _pause_past], ("switchover", FAILED, "The cluster was paused at that time.")),
+        ([_schedule_switchover, _schedule_later], ("switchover", CANCELLED, "It was replaced")),
+        (
+            [_schedule_switchover, lambda cluster, _: cluster.first.power_off()],
+            ("switchover", CANCELLED, "lost the leader lock"),
+        ),
+        (
+            [lambda cluster, at: submit(cluster.first, WriteFailover("former", None, at))],
+            ("switchover", FAILED, "not former."),
+        ),
+        ([_schedule_restart, _pause_past], ("restart", FAILED, "The cluster was paused at that time.")),
+        (
+            [_schedule_restart, lambda cluster, _: submit(cluster.first, Restart())],
+            ("restart", CANCELLED, "had been restarted"),
+        ),
+        (
+            [lambda cluster, at: submit(cluster.first, ScheduleRestart(at, {"restart_pending": True}))],
+            ("restart", CANCELLED, "no restart is pending"),
+        ),
+        ([_schedule_switchover], None),
+        ([_schedule_restart], None),
+        ([_schedule_switchover, lambda cluster, _: submit(cluster.first, CancelSwitchover())], None),
+    ],
+)
+def test_a_scheduled_operation_that_does_not_run_is_an_incident(
+    cluster: Recorded, steps: list[Callable[[Recorded, datetime], None]], expected: tuple[str, str, str] | None
+) -> None:
+    at = cluster.first.runtime.wall() + timedelta(seconds=120)
+    for step in steps:
+        step(cluster, at)
+        cluster.world.run(12.0)
+    cluster.world.run(150.0)
+    missed = [one for one in cluster.incidents() if one.what.endswith("did not run.")]
+    assert [(one.kind, one.status) for one in missed] == ([expected[:2]] if expected else [])
+    assert expected is None or expected[2] in missed[0].why

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Sequence, Set
 
 from msgspec.structs import replace
 
@@ -220,4 +220,20 @@ def refusal(facts: Facts) -> tuple[Reason, ...]:
         return ()
     if verdict.ok:
         return ()
-    return verdict.reasons or (Reason(Code.CANDIDATES, "no member can be promoted"),)
+    return in_plain_words(verdict.reasons, obs) or (Reason(Code.CANDIDATES, "no member can be promoted"),)
+
+
+def in_plain_words(reasons: Sequence[Reason], obs: Observation) -> tuple[Reason, ...]:
+    """Return the leader's reasons for a refusal. Its log has Patroni's message if the keys show no candidate at all."""
+    return tuple(replace(one, text=_why_no_candidate(obs)) if one.test == Code.CANDIDATES else one for one in reasons)
+
+
+def _why_no_candidate(obs: Observation) -> str:
+    request = obs.cluster.failover
+    name = request.candidate if request else None
+    if name is None:
+        return f"the cluster has no {'synchronous ' if obs.sync_active else ''}standby that may be promoted"
+    member = obs.cluster.member(name)
+    if member is None or not member.api_url:
+        return f"{name} is not registered in the DCS"
+    return f"{name} has the tag nofailover" if member.tags.nofailover else f"{name} is not a synchronous standby"

@@ -140,9 +140,8 @@ def overview_and_results(evidence: Evidence) -> tuple[Overview, list[CheckResult
         state, reason, seconds = State.NO_PRIMARY, _capitalized(archive.cause, now), None
         advice = f"{_WRITES_DOWN} {archive.exit}"
     judged = verdict.judge(now, evidence.wall)
-    everything = [
-        fitted(r, evidence.facts, now.cluster.leader_name, pods=now.pods) for r in _results(now, state, judged)
-    ]
+    found = (*_results(now, state, judged), *scheduled.warnings(now, evidence.wall))
+    everything = [fitted(result, evidence.facts, now.cluster.leader_name, pods=now.pods) for result in found]
     names = checks.settings_of(evidence.cluster).accepted_findings
     accepted = [result for result in everything if findings.is_accepted(result, names)]
     results = [result for result in everything if result not in accepted]

@@ -449,6 +449,11 @@ def successors(now: Situation, wall: datetime) -> tuple[str, ...]:
 
 
 def _candidacies(now: Situation, wall: datetime) -> tuple[Candidacy, ...]:
+    return candidacy.candidacies(election_facts(now, wall))
+
+
+def election_facts(now: Situation, wall: datetime) -> Facts:
+    """Return the input for the rules of `explain`, with the answers that the members would give."""
     answers = {
         member.name: PeerAnswer(
             member.name,
@@ -463,4 +468,4 @@ def _candidacies(now: Situation, wall: datetime) -> tuple[Candidacy, ...]:
         )
         for member in now.cluster.members
     }
-    return candidacy.candidacies(Facts("", now.cluster, settings_of(now.cluster), answers, wall))
+    return Facts("", now.cluster, settings_of(now.cluster), answers, wall)

@@ -209,6 +209,38 @@ def test_scheduled_operations_are_shown_and_degrade_nothing() -> None:
     assert (citus.state, "Group 1: A switchover to db2" in as_text(citus)) == ("healthy", True)
 
 
+LATER = datetime(2030, 1, 2, tzinfo=UTC)
+TO_DB2 = Failover("db1", "db2", LATER)
+
+
+def with_restart(config: dict[str, Any] | None = None, **conditions: object) -> Cluster:
+    cluster, restart = view(config=config or {}), {"schedule": LATER.isoformat(), **conditions}
+    first, *standbys = cluster.members
+    return replace(cluster, members=(replace(first, data={**first.data, "scheduled_restart": restart}), *standbys))
+
+
+@pytest.mark.parametrize(
+    ("found", "obstacle"),
+    [
+        (seen(view(failover=TO_DB2)), None),
+        (seen(view(failover=TO_DB2, config=SYNC, sync=SyncState("db1", ("db3",)))), "db2 is not a synchronous standby"),
+        (seen(view(failover=Failover("db1", "db3", LATER), members=TAGGED)), "db3 has the tag nofailover"),
+        (seen(view(failover=Failover("db3", "db2", LATER))), "the leader is db1, not db3"),
+        (seen(view(failover=TO_DB2), db2=DEAD), "Member db2 is not reachable"),
+        (seen(view(failover=TO_DB2), db2=DETACHED), "Member db2 is not streaming"),
+        (seen(view(failover=TO_DB2, config=PAUSED)), "the cluster is paused"),
+        (seen(with_restart(role="primary")), None),
+        (seen(with_restart(role="replica")), "its role is primary, not replica"),
+        (seen(with_restart(restart_pending=True)), "no changed parameter requires a restart"),
+        (seen(with_restart(restart_pending=True), db1=primary(pending_restart=True)), None),
+        (seen(with_restart(PAUSED)), "the cluster is paused"),
+    ],
+)
+def test_a_scheduled_operation_that_would_not_run_is_a_warning(found: Overview, obstacle: str | None) -> None:
+    warnings = [(p.message.partition("would not run: ")[2], p.degrades) for p in found.causes if "scheduled" in p.id]
+    assert warnings == ([(obstacle, False)] if obstacle else [])
+
+
 def test_a_failover_stops_writes_and_needs_no_action() -> None:
     assert seen(NO_LEADER).advice == "Writes are down. No action is needed. The outage should end within 42 s."
     lasting = "If db1 keeps its lock instead, check the network to it."
