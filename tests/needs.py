@@ -19,6 +19,7 @@ NEEDS = {
     "released-packages": "the Debian packages of earlier releases",
     "drivers": "the PostgreSQL drivers of several languages",
     "default-clients": "these drivers, frameworks that use them, and the newest PgBouncer",
+    "browser": "Chromium and its driver",
     "s3": "an S3 server",
     "btrfs": "the tools of this file system",
 }

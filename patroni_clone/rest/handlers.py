@@ -184,7 +184,7 @@ class Handlers:
             if status.cluster is None:
                 refuse(503, f"{status.name} has not seen the cluster yet")
             return status.cluster
-        fresh = fresh or status.cluster_at < self._changed_at
+        fresh = fresh or request.query.get("view") == "current" or status.cluster_at < self._changed_at
         return (None if fresh else status.view(time.monotonic())) or self.node.fresh_cluster()
 
     def cluster(self, request: HttpRequest) -> Response:

@@ -7,7 +7,11 @@ from pathlib import Path
 
 from .http import Response, error_page
 
-_MODULES = ("page", "view", "members", "operations", "dialog", "requests", "dom", "format")
+_MODULES = (
+    *("page", "sources", "view", "members"),
+    *("operations", "configuration", "obstacles", "dialog"),
+    *("requests", "dom", "format"),
+)
 FILES: Mapping[str, tuple[str, str]] = {
     "/ui": ("index.html", "text/html;charset=utf-8"),
     "/ui/": ("index.html", "text/html;charset=utf-8"),

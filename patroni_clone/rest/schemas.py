@@ -36,7 +36,10 @@ PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     ),
     "mode": ({"enum": ["apply", "write"]}, "`apply` checks the replay lag, and `write` checks the write lag"),
     "member": (TEXT, "forward the request to this member, with the same credentials"),
-    "view": ({"enum": ["last"]}, "return this member's last view of the cluster, even while the DCS is unreachable"),
+    "view": (
+        {"enum": ["last", "current"]},
+        "`last` returns this member's last view, even while the DCS is unreachable. `current` reads the DCS first",
+    ),
     "action": (
         {"enum": ["switchover", "failover"]},
         "predict the result of a requested `switchover` or `failover`. "

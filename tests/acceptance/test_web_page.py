@@ -17,6 +17,7 @@ from tests.support.browser import browser
 from tests.support.cluster import REST_LOGIN, TestCluster, running_cluster
 from tests.support.page import LAPTOP, PHONE, Page, row
 
+pytestmark = pytest.mark.needs("browser")
 TALL = (LAPTOP[0], 1500)
 LAYOUT: dict[str, dict[str, Any]] = {
     "n1": {"site": "dc1"},
@@ -125,7 +126,7 @@ def _check_power_loss_of_the_primary(cluster: TestCluster, page: Page) -> None:
 def _check_reload_and_manual_failover(cluster: TestCluster, page: Page) -> None:
     page.act("Reload", "n5")
     page.confirm("Reload n5")
-    page.has("Done: reload scheduled", "#outcome")
+    page.has("Done: n5 was asked to reload", "#outcome")
     page.act("Reinitialize", "n5")
     page.dialog("Reinitialize n5")
     page.picture("reinitialize-dialog", PHONE, "dark")

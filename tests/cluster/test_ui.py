@@ -17,6 +17,8 @@ from tests.support.browser import browser
 from tests.support.cluster import REST_LOGIN, TestCluster, running_cluster
 from tests.support.page import PHONE, Page, row
 
+pytestmark = pytest.mark.needs("browser")
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[TestCluster]:
@@ -65,13 +67,13 @@ def test_a_pending_restart_is_explained_and_done(cluster: TestCluster, page: Pag
     page.confirm("Edit")
     page.has("111", "#dialog pre")
     page.confirm("Apply")
-    page.has("Done: The configuration has been changed", "#outcome")
+    page.has("Done: The configuration was changed", "#outcome")
     page.has("max_connections 100 → 111", row(replica.name))
     page.has("111", "#configuration")
     page.has("restart", "#findings")
     page.act("Restart", cluster.leader().name)
     page.confirm("Restart")  # standbys must not have fewer connections than the primary, but more are welcome
-    page.has("Done: restarted successfully", "#outcome")
+    page.has("was restarted", "#outcome")
     page.act("Restart", replica.name)
     page.confirm("Restart")
     cluster.wait(lambda: cluster.value(replica, "SHOW max_connections") == "111", 90, "a restarted replica")
@@ -97,6 +99,8 @@ def test_pause_and_resume(cluster: TestCluster, page: Page) -> None:
 
         cluster.wait(known, 60, button)
         (page.has if told else page.lacks)("Paused", "#state")
+    page.has("Done: The cluster was resumed", "#outcome")
+    assert "Unknown" not in page.text("#state")
 
 
 def test_wrong_credentials_change_nothing(cluster: TestCluster, page: Page) -> None:
@@ -119,6 +123,7 @@ def test_a_switchover(cluster: TestCluster, page: Page) -> None:
     page.has(f"{candidate.name} would be promoted", "#forecast")
     page.confirm("Switch over")
     page.has(f'Done: Successfully switched over to "{candidate.name}"', "#outcome")
+    assert "Failing over" not in page.text("#state")
     assert cluster.leader() is candidate
     cluster.settle()
     page.has("primary", f"{row(candidate.name)} .role")
@@ -132,14 +137,14 @@ def test_a_scheduled_switchover(cluster: TestCluster, page: Page) -> None:
     leader = cluster.settle()
     page.sign_in(*REST_LOGIN)
     page.press("#switchover")
-    field = page.element('[name="scheduled_at"]')
+    field = page.element('[name="at"]')
     page.script("arguments[0].value = '2040-01-01T10:00'", field)
     page.confirm("Switch over")
-    page.has("Done: Switchover scheduled", "#outcome")
+    page.has("was scheduled for 2040-01-01 10:00:00", "#outcome")
     page.has("A switchover is scheduled for 2040-01-01 10:00:00", "#notices")
     page.press("#notices button")
     page.confirm("Cancel the scheduled switchover")
-    page.has("Done: scheduled switchover deleted", "#outcome")
+    page.has("was cancelled", "#outcome")
     cluster.wait(lambda: "2040" not in page.text("#notices"), 60, "nothing scheduled")
     assert cluster.leader() is leader
 
@@ -155,7 +160,7 @@ def test_a_member_made_again(cluster: TestCluster, page: Page) -> None:
     assert page.element("#dialog").get_attribute("open"), "without its name nothing happens"
     page.element('[name="name"]').send_keys(replica.name)
     page.confirm("Reinitialize")
-    page.has("Done: reinitialize started", "#outcome")
+    page.has(f"Done: The reinitialization of {replica.name} was started", "#outcome")
     cluster.wait(lambda: not marker.exists(), 60, "a new copy")
     cluster.settle()
     page.has("streaming", f'{row(replica.name)}[data-state="streaming"]')

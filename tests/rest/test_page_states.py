@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -19,7 +18,7 @@ from selenium.webdriver.common.keys import Keys
 from patroni_clone import RELEASE
 from patroni_clone.dcs import DcsError
 from patroni_clone.demo.members import wait_until
-from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Member, Status, SyncState
+from patroni_clone.domain.cluster import ClusterConfig, Failover, History, Member, Status, SyncState
 from patroni_clone.domain.diagnosis import Contribution, MemberFacts
 from patroni_clone.domain.events import Event
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
@@ -30,31 +29,13 @@ from patroni_clone.domain.python310 import UTC
 from patroni_clone.rest import forward
 from patroni_clone.rest.events import EventSource
 from patroni_clone.rest.overview import Reporter
-from tests.support.api import GivenNode, LivingNode, call, member, node_status, running, snapshot, view
+from tests.support.api import LivingNode, call, member, node_status, running, snapshot, view
 from tests.support.browser import browser
 from tests.support.login_proxy import login_proxy
-from tests.support.page import LAPTOP, PHONE, Page, row
+from tests.support.page import LAPTOP, PHONE, Page, Shown, row
 
+pytestmark = pytest.mark.needs("browser")
 EVIL = "<img src=x onerror=alert(1)>"
-
-
-class Shown(Page):
-    """The page of n0, the leader; `node` is what it shows."""
-
-    def __init__(self, driver: webdriver.Chrome, node: GivenNode, port: int) -> None:
-        super().__init__(driver, port)
-        self.node = node
-
-    def show(self, cluster: Cluster, **dynamic: Any) -> None:
-        """A cluster of which only n0 has an API."""
-        here = f"http://127.0.0.1:{self.port}/patroni"
-        own = {"api_url": here, "role": "primary" if cluster.leader else "replica"}
-        members = tuple(
-            replace(m, data={**m.data, **(own if m.name == "n0" else {"api_url": None})}) for m in cluster.members
-        )
-        cluster = replace(cluster, members=members)
-        self.node.current = node_status(Role.PRIMARY, lock=cluster.leader is not None, cluster=cluster, dynamic=dynamic)
-        self.open()
 
 
 @pytest.fixture(scope="module")
@@ -166,10 +147,10 @@ def test_what_is_scheduled_can_be_cancelled(shown: Shown) -> None:
     shown.has("Resume", "#pause")
     shown.press("#notices button")
     shown.confirm("Cancel the scheduled switchover")
-    shown.has("Done: scheduled switchover deleted", "#outcome")
+    shown.has("Done: The switchover to n1 that was scheduled for 2040-01-01 00:00:00 was cancelled", "#outcome")
     shown.act("Cancel restart of", "n0")
     shown.confirm("Cancel")
-    shown.has("Done: scheduled restart deleted", "#outcome")
+    shown.has("Done: The scheduled restart of n0 was cancelled", "#outcome")
     assert [type(request).__name__ for request in shown.node.requests] == ["CancelSwitchover", "CancelRestart"]
 
 
@@ -183,7 +164,7 @@ def test_problems_are_reported(shown: Shown) -> None:
     shown.node.answer = lambda _request: Answer(503, "reinitialize already in progress")
     shown.act("Restart", "n0")
     shown.confirm("Restart")
-    shown.has("The restart of n0 did not succeed: reinitialize already in progress", "#outcome")
+    shown.has("The restart of n0 did not succeed: n0 is busy with another operation (reinitialize)", "#outcome")
     shown.node.fresh = DcsError("no endpoint answers")
     shown.has("cannot reach the DCS", "#notices")
     shown.has("n1", ".member .name")  # what was seen last stays, with its time
@@ -319,7 +300,7 @@ def test_the_forecast_is_that_of_the_chosen_member(shown: Shown) -> None:
     shown.dialog("Switch over")
     chosen = (
         "const list = document.querySelector('#dialog select');"
-        "list.value = arguments[0]; list.onchange({ target: list })"
+        "list.value = arguments[0]; list.dispatchEvent(new Event('change', { bubbles: true }))"
     )
     shown.script(chosen, "n1")
     shown.script(chosen, "n2")
@@ -381,7 +362,7 @@ def test_a_certificate_that_is_wanted_for_changes_only_is_presented(shown: Shown
     )
     shown.act("Restart", "n0")
     shown.confirm("Restart")
-    shown.has("Done: restarted successfully", "#outcome")
+    shown.has("Done: PostgreSQL on n0 was restarted", "#outcome")
 
 
 @pytest.mark.parametrize("kind", ["cookie", "basic"])
@@ -393,7 +374,7 @@ def test_behind_a_proxy_that_asks_for_a_login(shown: Shown, kind: str) -> None:
         shown.has("Updated at", "#freshness")
         shown.act("Restart", "n0")
         shown.confirm("Restart")
-        shown.has("Done: restarted successfully", "#outcome")
+        shown.has("Done: PostgreSQL on n0 was restarted", "#outcome")
 
 
 def test_the_password_is_asked_before_the_action(driver: webdriver.Chrome) -> None:
@@ -411,7 +392,7 @@ def test_the_password_is_asked_before_the_action(driver: webdriver.Chrome) -> No
         assert node.requests == [], "Enter cancels a dangerous action"
         shown.act("Restart", "n0")
         shown.confirm("Restart")
-        shown.has("Done: restarted successfully", "#outcome")
+        shown.has("Done: PostgreSQL on n0 was restarted", "#outcome")
         assert len(node.requests) == 1
         assert shown.script("return [localStorage.length, sessionStorage.length, document.cookie]") == [0, 0, ""]
 
@@ -438,7 +419,8 @@ def test_a_client_that_is_not_on_the_allowlist_is_warned_before_the_action(drive
 
 
 def test_a_failover_needs_consent_and_the_configuration_an_object(shown: Shown) -> None:
-    shown.show(view())
+    shown.node.publish(cluster=view(members=(member("n0", role="primary"), member("n1"))))
+    shown.open()
     shown.press("#failover")
     shown.has("are lost", "dialog.danger #risk")
     shown.confirm("Fail over")

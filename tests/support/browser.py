@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from selenium import webdriver
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
@@ -23,8 +27,10 @@ FLAGS = (
 
 
 @contextmanager
-def browser() -> Iterator[webdriver.Chrome]:
-    """A browser with an empty profile, which is removed with it. `get_log("browser")` tells what its console says."""
+def browser(certificate: str | None = None) -> Iterator[webdriver.Chrome]:
+    """A browser with an empty profile, which is removed with it. `get_log("browser")` tells what its console says.
+
+    It trusts the server that presents the `certificate`."""
     profile = Path(tempfile.mkdtemp(prefix="pc-browser-"))
     options = Options()
     program = shutil.which("chromium") or needed("chromium-browser")
@@ -32,6 +38,10 @@ def browser() -> Iterator[webdriver.Chrome]:
     options.binary_location = program
     for flag in (*FLAGS, f"--user-data-dir={profile}"):
         options.add_argument(flag)
+    if certificate:
+        key = x509.load_pem_x509_certificate(Path(certificate).read_bytes()).public_key()
+        digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+        options.add_argument(f"--ignore-certificate-errors-spki-list={base64.b64encode(digest).decode()}")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
     service = Service(
         driver_program,

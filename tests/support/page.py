@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
 from selenium import webdriver
 from selenium.common.exceptions import ElementNotInteractableException, StaleElementReferenceException
 from selenium.webdriver.common.by import By
@@ -15,6 +16,9 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 
 from patroni_clone.demo.members import NotInTime, wait_until
+from patroni_clone.domain.cluster import Cluster
+from patroni_clone.domain.model import Role
+from tests.support.api import GivenNode, node_status
 
 T = TypeVar("T")
 PHONE = (390, 844)
@@ -40,9 +44,9 @@ def row(name: str) -> str:
 class Page:
     """The page of the member at `port`. Elements are looked up for each use, because the page redraws them."""
 
-    def __init__(self, driver: webdriver.Chrome, port: int) -> None:
+    def __init__(self, driver: webdriver.Chrome, port: int, scheme: str = "http") -> None:
         self.driver, self.port = driver, port
-        self.origin = f"http://127.0.0.1:{port}"
+        self.origin = f"{scheme}://127.0.0.1:{port}"
 
     def open(self) -> None:
         self.driver.get(f"{self.origin}/ui")
@@ -102,6 +106,17 @@ class Page:
         self.dialog(title)
         self.press("#cancel")
 
+    def refuses(self, title: str, reason: str) -> None:
+        """Wait until the dialog states why it cannot be confirmed, and cancel it."""
+        self.has(reason, "#obstacle")
+        assert not self.element("#confirm").is_enabled()
+        self.cancel(title)
+
+    def enter(self, name: str, value: str) -> None:
+        """Set a field of the dialog. Typing a date would depend on the browser's locale."""
+        source = "arguments[0].value = arguments[1]; arguments[0].dispatchEvent(new Event('input', { bubbles: true }))"
+        self.script(source, self.element(f'dialog[open] [name="{name}"]'), value)
+
     def enter_password(self, user: str, password: str) -> None:
         for name, value in (("user", user), ("password", password)):
             field = self.element(f'dialog[open] [name="{name}"]')
@@ -148,3 +163,22 @@ class Page:
             with self.screen(size, scheme):
                 self.script("scrollTo(0, 0); document.querySelector('main :focus')?.blur()")
                 assert self.driver.save_screenshot(str(Path(directory) / f"{name}.png"))
+
+
+class Shown(Page):
+    """The page of n0, the leader; `node` is what it shows."""
+
+    def __init__(self, driver: webdriver.Chrome, node: GivenNode, port: int) -> None:
+        super().__init__(driver, port)
+        self.node = node
+
+    def show(self, cluster: Cluster, **dynamic: Any) -> None:
+        """A cluster of which only n0 has an API."""
+        here = f"http://127.0.0.1:{self.port}/patroni"
+        own = {"api_url": here, "role": "primary" if cluster.leader_name == "n0" else "replica"}
+        members = tuple(
+            replace(m, data={**m.data, **(own if m.name == "n0" else {"api_url": None})}) for m in cluster.members
+        )
+        cluster = replace(cluster, members=members)
+        self.node.current = node_status(Role.PRIMARY, lock=cluster.leader is not None, cluster=cluster, dynamic=dynamic)
+        self.open()

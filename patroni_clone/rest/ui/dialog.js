@@ -1,15 +1,32 @@
 // The confirmation dialog, the password prompt, and the message that reports the outcome of an action.
 
-import { $, el, show, symbol } from "./dom.js";
-import { sentence } from "./format.js";
+import { $, el, message, show, symbol } from "./dom.js";
+import { sentence, time } from "./format.js";
 import { send, setCredentials } from "./requests.js";
+import { listen, snapshot } from "./sources.js";
 
 const OUTCOMES = { good: "✓", bad: "✖", busy: "…", warning: "▲" };
+const SUCCESS_SECONDS = 60;
+let stopWatching = () => {};
 
-export function report(tone, text) {
-  const dismiss = el("button", { type: "button", click: () => show("outcome") }, "Dismiss");
-  show("outcome", el("div", { class: `notice ${tone}` }, el("p", {}, symbol(OUTCOMES[tone]), text), dismiss));
+function dismiss() {
+  stopWatching();
+  show("outcome");
+}
+
+// Show the outcome of an action with its time. A success disappears after a while, or as soon as a snapshot no longer
+// meets the condition `holds`.
+export function report(tone, text, holds = () => true) {
+  const at = Date.now(), held = holds(snapshot());
+  stopWatching();
+  show("outcome", el("div", { class: `notice ${tone}` },
+    el("p", {}, symbol(OUTCOMES[tone]), el("time", { class: "faint" }, time(at)), " · ", ...message(text)),
+    el("button", { type: "button", click: dismiss }, "Dismiss")));
   $("outcome").scrollIntoView({ block: "nearest" });
+  if (tone !== "good") return;
+  stopWatching = listen(() => {
+    if (Date.now() > at + SUCCESS_SECONDS * 1000 || (held && !holds(snapshot()))) dismiss();
+  });
 }
 
 export function field(label, name, attributes = {}) {
@@ -17,9 +34,15 @@ export function field(label, name, attributes = {}) {
   return attributes.type === "checkbox" ? el("label", { class: "check" }, input, label) : el("label", {}, label, input);
 }
 
+function valuesOf(dialog) {
+  const fields = [...dialog.querySelectorAll("input, select, textarea")];
+  return Object.fromEntries(fields.map((one) => [one.name, one.type === "checkbox" ? one.checked : one.value]));
+}
+
 // Show a dialog, and return the values of its fields, or null if the user cancels. `risk` says what the action can
 // cost. With `dangerous`, the dialog is red and the focus starts on Cancel, so that Enter does not confirm it.
-export function confirm({ title, button, risk, dangerous = false }, ...content) {
+// `obstacle` receives the values whenever they or the cluster change. While it returns a message, the button is disabled.
+export function confirm({ title, button, risk, dangerous = false, obstacle = () => null }, ...content) {
   const dialog = $("dialog");
   if (dialog.open) return Promise.resolve(null);  // After a double click, one confirmation must not start two actions.
   const warning = risk && el("p", { id: "risk", class: `notice ${dangerous ? "bad" : "warning"}` },
@@ -30,14 +53,22 @@ export function confirm({ title, button, risk, dangerous = false }, ...content) 
   $("confirm").className = dangerous ? "danger solid" : "solid";
   dialog.className = dangerous ? "danger" : "";
   dialog.returnValue = "cancel";
+  const review = () => {
+    const text = obstacle(valuesOf(dialog));
+    show("obstacle", text && el("p", { class: "notice bad" }, symbol("✖"), ...message(text)));
+    $("confirm").disabled = Boolean(text);
+  };
+  const stopReviewing = listen(review);
+  dialog.oninput = dialog.onchange = review;
+  review();
   dialog.showModal();
   if (dangerous) $("cancel").focus();
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
-      const fields = [...dialog.querySelectorAll("input, select, textarea")];
-      const values = fields.map((one) => [one.name, one.type === "checkbox" ? one.checked : one.value]);
+      const values = valuesOf(dialog);
+      stopReviewing();
       $("dialog-body").replaceChildren();  // This also removes a password from the document.
-      resolve(dialog.returnValue === "confirm" ? Object.fromEntries(values) : null);
+      resolve(dialog.returnValue === "confirm" ? values : null);
     }, { once: true });
   });
 }
@@ -47,10 +78,10 @@ function signOut() {
   show("user");
 }
 
-// Send a request, and ask for the password for as long as it is refused with status 401. Return the response, or null
-// if the user cancels.
-export async function sendWithPassword(method, path, body) {
-  let answer = await send(method, path, body), user = "";
+// Test the access, and ask for the password for as long as the response has status 401. Return the last response, or
+// null if the user cancels.
+async function signIn() {
+  let answer = await send("GET", "/access"), user = "";
   while (answer.status === 401) {
     signOut();
     const given = await confirm({ title: "Sign in", button: "Sign in" },
@@ -62,7 +93,7 @@ export async function sendWithPassword(method, path, body) {
     if (!given) return null;
     user = given.user;
     setCredentials(user, given.password);
-    answer = await send(method, path, body);
+    answer = await send("GET", "/access");
   }
   if (user) show("user", `Signed in as ${user} `, el("button", { type: "button", id: "sign-out", click: signOut }, "Sign out"));
   return answer;
@@ -70,7 +101,7 @@ export async function sendWithPassword(method, path, body) {
 
 // Return true if this client may change the cluster. Ask for the password first if the REST API requires one.
 export async function authorize() {
-  const answer = await sendWithPassword("GET", "/access");
+  const answer = await signIn();
   if (answer?.status === 403) {
     report("bad", `This browser may not change the cluster: ${sentence(answer.text)} `
       + "Check restapi.allowlist and restapi.verify_client.");

@@ -1,6 +1,7 @@
 // Sends requests to the member that served the page.
 
-const READ_SECONDS = 10;
+const READ_SECONDS = 10, PING_SECONDS = 4;
+let answeredAt = 0;
 let authorization = null;  // The password is kept only in memory, so it is lost when the page is closed.
 
 export function setCredentials(user, password) {
@@ -13,22 +14,35 @@ const here = (path) => location.origin + path;
 
 export const forMember = (path, name) => `${path}?member=${encodeURIComponent(name)}`;
 
-// Return the message of a response. An error page has its message in its paragraphs.
+// Return the message of a response. An error page has it in its last paragraph.
 async function messageOf(answer) {
   const text = await answer.text();
   if (!/html.*charset/.test(answer.headers.get("Content-Type") ?? "")) return text;
   const paragraphs = new DOMParser().parseFromString(text, "text/html").querySelectorAll("p");
-  return [...paragraphs].map((one) => one.textContent.trim()).join(" ");
+  return ([...paragraphs].at(-1)?.textContent ?? "").trim().replace(/^(Detail|Error code explanation): /, "");
+}
+
+async function get(path, seconds, headers = {}) {
+  try {
+    const answer = await fetch(here(path), { cache: "no-store", headers, signal: AbortSignal.timeout(seconds * 1000) });
+    answeredAt = performance.now();
+    return answer;
+  } catch (error) {
+    throw new Error(error.name === "TimeoutError" ? `no response within ${seconds} s` : "the connection failed");
+  }
+}
+
+// Throw an error if the member does not respond. Any response counts, because this request may wait behind others.
+export async function ping() {
+  const began = performance.now();
+  await get("/liveness", PING_SECONDS).catch((error) => {
+    if (answeredAt < began) throw error;
+  });
 }
 
 // Return a JSON document. The error that is thrown otherwise has a `status` only if there was a response.
 export async function read(path, seconds = READ_SECONDS, headers = {}) {
-  let answer;
-  try {
-    answer = await fetch(here(path), { cache: "no-store", headers, signal: AbortSignal.timeout(seconds * 1000) });
-  } catch (error) {
-    throw new Error(error.name === "TimeoutError" ? `no response within ${seconds} s` : "the connection failed");
-  }
+  const answer = await get(path, seconds, headers);
   if (answer.ok) return answer.json();
   throw Object.assign(new Error(`GET ${path} returned status ${answer.status}`), { status: answer.status });
 }

@@ -21,6 +21,7 @@ const STATES = new Map([
 ]);
 
 export const LOADING = { tone: "busy", mark: "…", title: "Loading", reason: "Waiting for the state of the cluster." };
+export const CHECKING = { tone: "busy", mark: "…", title: "Checking", reason: "Waiting for the members' current results." };
 
 // Return the headline for a response of GET /overview.
 export function stateHeadline({ state, reason, problems, causes = problems, advice, notes = [], unchecked = [], commits_wait: waits, writable }) {
@@ -31,7 +32,7 @@ export function stateHeadline({ state, reason, problems, causes = problems, advi
   return { ...style, ...(blocked && { tone: "bad", mark: "✖" }), state, reason, advice, notes: [...gaps, ...notes], extra: link };
 }
 
-// Return true if a response of GET /overview shows that no primary is running.
+// Return true if a snapshot or a response of GET /overview shows that no primary is running.
 export const isOutage = (overview) => overview?.state === "failing over" || overview?.state === "no primary";
 
 // Return the headline for a page whose member does not report the state. `at` is the time of its last report.
@@ -56,6 +57,13 @@ export function banner({ tone, mark, title, state, reason, advice, notes = [], e
 
 export function notice(tone, text, button) {
   return el("div", { class: `notice ${tone}` }, el("p", {}, symbol(tone === "busy" ? "◷" : "▲"), text), button);
+}
+
+// Return the notice of the scheduled switchover, which is a warning if the cluster would refuse it now.
+export function scheduleNotice({ to, at }, overview, button) {
+  const warning = overview?.problems.find(({ id }) => id === "scheduled_switchover")?.message;
+  const text = `A switchover${to ? ` to ${to}` : ""} is scheduled for ${time(at)} (${relative(at)}).`;
+  return warning ? notice("warning", `${text} At the moment, ${sentence(warning)}`, button) : notice("busy", text, button);
 }
 
 // A remedy may end with a command, which must be copied without a final period.
@@ -132,15 +140,16 @@ export function events({ events: all, incidents, unreachable = [] }, overview, s
   ];
 }
 
-function verdictOf({ able, stale, yields_to: preferred }) {
+function verdictOf({ able, stale, yields_to: preferred }, dcsDown) {
+  if (able && dcsDown) return [symbol("✖"), "not until the DCS is back"];
   if (able) return stale ? [symbol("▲"), "only with data loss"] : [symbol("✓"), "yes"];
   return preferred ? [`yields to ${preferred}`] : [symbol("✖"), "no"];
 }
 
-export function candidates({ why, leader, trouble = [], candidates: members, guarantees, awaited, sites = [], slot_warnings = [] }, overview) {
+export function candidates({ why, leader, trouble = [], candidates: members, guarantees, awaited, sites = [], slot_warnings = [], silent }, now) {
   // Only a working primary has a forecast of outages, so such a response is from before the failover.
-  if (overview?.state === "failing over" && guarantees.outages?.length) return [el("p", { class: "faint" }, "Asking the members.")];
-  const rows = members.map((one) => el("tr", {}, el("th", { scope: "row" }, one.name), el("td", {}, ...verdictOf(one)),
+  if (now.state === "failing over" && guarantees.outages?.length) return [el("p", { class: "faint" }, "Asking the members.")];
+  const rows = members.map((one) => el("tr", {}, el("th", { scope: "row" }, one.name), el("td", {}, ...verdictOf(one, silent || now.dcsDown)),
     el("td", {}, one.reasons.map((reason) => reason.text).join("; ") || "It passes every check")));
   const names = [leader, ...members.map((one) => one.name)];
   const capitalized = (text) => sentence(text).replace(/^[a-z]+(?= )/, (word) =>
