@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any
@@ -50,7 +49,7 @@ def warnings(now: Situation, wall: datetime) -> Iterator[CheckResult]:
         yield _SWITCHOVER(obstacle=obstacle)
     for member, conditions, _ in _restarts(now.cluster):
         if obstacle := _restart_obstacle(now, member, conditions):
-            yield _RESTART(member.name, obstacle=obstacle, argument=shlex.quote(member.name))
+            yield _RESTART(member.name, obstacle=obstacle)
 
 
 def _restarts(cluster: Cluster) -> Iterator[tuple[Member, Mapping[str, Any], datetime]]:

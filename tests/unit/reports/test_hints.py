@@ -90,6 +90,8 @@ def refusal(line: str) -> str:
     if isinstance(command, click.Group):
         return ""  # The sentence is about a cluster from patronictl setup.
     prose = (n for n, word in enumerate(words) if word.isalpha() and word.islower() and words[n - 1][0] != "-")
+    if command.name == "flush":
+        prose = (n + 1 for n in prose)  # Its last argument is a word.
     try:
         with suppress(click.MissingParameter):  # A sentence may name a command without its arguments.
             command.make_context("patronictl", words[: next(prose, None)])
