@@ -71,11 +71,10 @@ def test_a_pending_restart_is_explained_and_done(cluster: TestCluster, page: Pag
     page.has("max_connections 100 → 111", row(replica.name))
     page.has("111", "#configuration")
     page.has("restart", "#findings")
-    page.act("Restart", cluster.leader().name)
-    page.confirm("Restart")  # standbys must not have fewer connections than the primary, but more are welcome
-    page.has("was restarted", "#outcome")
-    page.act("Restart", replica.name)
-    page.confirm("Restart")
+    for member in (replica, cluster.leader()):
+        page.act("Restart", member.name)
+        page.confirm("Restart")
+        page.has(f"Done: PostgreSQL on {member.name} was restarted", "#outcome")
     cluster.wait(lambda: cluster.value(replica, "SHOW max_connections") == "111", 90, "a restarted replica")
     page.lacks("max_connections", row(replica.name))
 
