@@ -24,7 +24,7 @@ from patroni_clone.domain.node import NodeStatus
 from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.postgresql.server.connection import QueryError, run_once
 from patroni_clone.reports._inspector.collector import Inspector
-from patroni_clone.reports._probes import addresses, local, queries, servers, successors
+from patroni_clone.reports._probes import addresses, extensions, local, queries, servers, successors
 from patroni_clone.reports._probes.primary import NEEDS, probe, probe_from_outside
 from patroni_clone.watchdog import Watchdog
 from tests.support.api import GivenNode
@@ -226,6 +226,32 @@ def test_an_extension_without_its_library_fails(server: Member, logins: Logins) 
     with changed(server, update.format("missing"), update.format("plpgsql")):
         _, libraries = local.applications(logins)
     assert (libraries.failed, libraries.detail) == (True, "plpgsql 1.0 in postgres")
+
+
+@pytest.mark.ci
+def test_an_extension_without_its_control_file_fails(server: Member, logins: Logins) -> None:
+    update = "UPDATE pg_extension SET extname = '{}', extversion = '{}'"
+    for name, detail in {"plpgsql": "", "missing": "missing 0.9 in postgres"}.items():
+        with changed(server, update.format(name, "0.9"), update.format("plpgsql", "1.0")):
+            assert local.applications(logins)[1].detail == detail
+
+
+@pytest.mark.ci
+def test_databases_with_equal_extensions_share_one_reading_of_the_files(server: Member) -> None:
+    """Only the first session may read the files, so the later ones must reuse its result."""
+    users = iter(("postgres", "app", "postgres"))
+
+    def address(database: str) -> dict[str, Any]:
+        own = login(server) if next(users) == "app" else server.server.runtime.conn_kwargs()
+        return {**own, "dbname": database}
+
+    view, update = "SELECT ON pg_available_extension_versions", "UPDATE pg_extension SET extversion = '{}'"
+    with (
+        changed(server, f"REVOKE {view} FROM PUBLIC", f"GRANT {view} TO PUBLIC"),
+        changed(server, update.format("0.9"), update.format("1.0")),
+    ):
+        found = extensions.find_missing(["postgres", "postgres", "shop"], address)
+    assert found == [("postgres", "plpgsql", "0.9", True)] * 2
 
 
 def test_a_long_probe_reaches_the_last_database_and_then_repeats_only_that(

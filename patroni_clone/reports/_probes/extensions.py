@@ -6,7 +6,10 @@ A standby can run without them, so a missing file may go unnoticed until the sta
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,7 +17,7 @@ from msgspec.structs import replace
 from ...domain.diagnosis import CheckResult, hint
 from ...domain.inspection import Need
 from ...domain.timing import Deadline
-from ...postgresql.server.connection import Connection, QueryError, run_once
+from ...postgresql.server.connection import Connection, QueryError
 from .._findings.probed import FAILURES
 
 SECONDS = 10.0
@@ -22,6 +25,14 @@ SECONDS = 10.0
 DATABASES = (
     "SELECT datname::text FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate "
     "AND datconnlimit <> -2 ORDER BY 1"  # An interrupted DROP DATABASE leaves this limit.
+)
+_INSTALLED = (  # Since PostgreSQL 18, a database can have its own directories for the control files.
+    "SELECT extname::text, extversion, pg_catalog.current_setting('extension_control_path', true) "
+    "FROM pg_catalog.pg_extension"
+)
+_WITHOUT_CONTROL_FILE = (
+    "SELECT extname || ' ' || extversion FROM pg_catalog.pg_extension "
+    "WHERE extname NOT IN (SELECT name FROM pg_catalog.pg_available_extensions)"
 )
 _LACKING = (  # Both views read the files on the server's own machine.
     "SELECT extname::text, extversion, "
@@ -52,19 +63,24 @@ def find_missing(
     """Return the extensions whose files the server's machine lacks.
 
     `address` returns a database's connection options. The databases that cannot be queried are added to `unchecked`.
+    Reading the files of all versions takes longer than a login, so it is done once for each set of extensions.
     """
     found: list[Lacking] = []
+    known: dict[tuple[Any, ...], list[tuple[Any, ...]]] = {}
     deadline, unchecked = Deadline(SECONDS), [] if unchecked is None else unchecked
     for database in databases:
         if deadline.passed or "\N{REPLACEMENT CHARACTER}" in database:
             unchecked.append(database)
             continue
         try:
-            rows = run_once(address(database), _LACKING, timeout=deadline.remaining())
+            with closing(Connection(partial(address, database), "Patroni")) as session:
+                installed = tuple(session.query(_INSTALLED, timeout=deadline.remaining()))
+                if installed not in known:
+                    known[installed] = session.query(_LACKING, timeout=deadline.remaining())
         except QueryError:
             unchecked.append(database)
             continue
-        found += [(database, str(name), str(version), bool(another)) for name, version, another in rows]
+        found += [(database, str(name), str(version), bool(another)) for name, version, another in known[installed]]
     return found
 
 
@@ -72,7 +88,7 @@ def unusable(session: Connection) -> list[str]:
     """Return a local database's extensions and output plugins that lack a control file or library. Raises QueryError.
 
     Loading a library runs its code, so the server is only asked to load one that is not in its usual place."""
-    found = {f"{name} {version}" for name, version, another in session.query(_LACKING, timeout=SECONDS) if not another}
+    found = {name for (name,) in session.query(_WITHOUT_CONTROL_FILE, timeout=SECONDS)}
     for user, library, directory in session.query(_LIBRARIES, timeout=SECONDS):
         path = os.path.join(directory, library.removeprefix("$libdir/"))
         if not any(os.access(path + suffix, os.R_OK) for suffix in (".so", "")):
@@ -91,11 +107,12 @@ def examine(members: Mapping[str, Sequence[Lacking]]) -> Iterator[CheckResult]:
     A version that every member lacks is normal, because a package replaces the files before `ALTER EXTENSION ...
     UPDATE` is run. One that only some lack is a hint, because the packages are updated on one member at a time.
     """
+    lacked_by = Counter(key for rows in members.values() for key in {row[:3] for row in rows})
     for member, rows in members.items():
         where: dict[tuple[str, str, bool], list[str]] = {}
         for row in rows:
             database, name, version, another = row
-            if not another or any(row[:3] not in [r[:3] for r in others] for others in members.values()):
+            if not another or lacked_by[row[:3]] < len(members):
                 where.setdefault((name, version, another), []).append(database)
         for (name, version, another), databases in where.items():
             text = f"lacks the files of {name} {version}, which is used in {', '.join(databases)}"

@@ -6,7 +6,7 @@ import json
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -351,6 +351,21 @@ def test_a_member_without_the_files_of_an_extension_is_found_before_it_becomes_t
     assert [(f.member, f.text) for f in found] == [("n2", "lacks the files of vector 0.7.0, which is used in app, web")]
     only_there = [("n1", ()), ("n2", [newer])]
     assert [f.member for f in extensions.examine(dict(only_there))] == ["n2"]
+
+
+def test_the_extensions_of_many_members_are_compared_in_linear_time() -> None:
+    passes = []
+
+    class Rows(list[extensions.Lacking]):
+        def __iter__(self) -> Iterator[extensions.Lacking]:
+            passes.append(self)
+            return super().__iter__()
+
+    rows = [(f"app{number}", "postgis", "3.4.0", True) for number in range(20)]
+    members = {"n1": Rows(rows), "n2": Rows(rows), "n3": Rows(rows[1:])}
+    found = [(f.member, f.text) for f in extensions.examine(members)]
+    assert found == [(name, "lacks the files of postgis 3.4.0, which is used in app0") for name in ("n1", "n2")]
+    assert len(passes) <= 2 * len(members)
 
 
 def test_no_member_is_advised_to_drop_the_slot_of_a_member_that_is_only_down() -> None:
