@@ -96,7 +96,8 @@ def _mac(number: int) -> str:
 
 def _neighbors(device: str) -> str:
     """Return permanent ARP entries. Without them, a connection to a silent machine could fail early."""
-    return "".join(f"neigh add 10.0.0.{number} lladdr {_mac(number)} dev {device}\n" for number in (1, 2, 3, 9))
+    numbers = (1, 2, 3, 9, *range(11, 41))  # The higher ones are for further clusters and for a large one.
+    return "".join(f"neigh add 10.0.0.{number} lladdr {_mac(number)} dev {device}\n" for number in numbers)
 
 
 class Machine(Member):
@@ -238,6 +239,8 @@ class BridgedCluster(TestCluster):
     members: list[Machine]
     password = "bench"
     """The superuser's password."""
+    numbers: Sequence[int] = (1, 2, 3)
+    """The numbers in the machines' names and addresses."""
     ctl_program: Sequence[object] = (sys.executable, "-m", "patroni_clone.ctl")
 
     def __init__(self, where: Path, logs: Path, cleanup: ExitStack, *, own_disks: bool = False) -> None:
@@ -250,7 +253,7 @@ class BridgedCluster(TestCluster):
             server["data_dir"] = str(self.where / name / "disk/data")
             return {"scope": self.scope, "name": name, "restapi": rest, "postgresql": server}
 
-        return [config(f"db{number}", f"10.0.0.{number}") for number in range(1, count + 1)]
+        return [config(f"db{number}", f"10.0.0.{number}") for number in self.numbers]
 
     def _prepare(self, config: dict[str, Any], plain: bool) -> None:
         """Leave the files of the server in its data directory."""

@@ -18,13 +18,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.support.bridged import ROOT, create_switch, isolate
+from tests.support.bridged import ROOT, create_switch
 from tests.support.postgres import bin_dir, programs_in
 
 from .backups import BackupCluster
 from .cluster import MODES, OURS, PATRONI, Cluster
 from .events import EVENTS
 from .large import OUTAGES, LargeRound
+from .options import add_common, parse, run_isolated
 from .results import record, tables
 from .rounds import ALARMS, DEMOTIONS, LOST, WITHOUT_FAULT, Figures, Round
 from .setup_cluster import SetupCluster
@@ -72,13 +73,13 @@ def _add_large_options(parser: argparse.ArgumentParser) -> None:
 
 def parse_arguments() -> argparse.Namespace:
     profile = argparse.ArgumentParser(prog="scripts/bench", add_help=False)
-    profile.add_argument("--profile", choices=("small", "large"), help="also cache; each has its own --help")
+    profile.add_argument("--profile", choices=("small", "large"), help="also cache, cost, interfaces and kubernetes")
     large = profile.parse_known_args()[0].profile == "large"
     parser = argparse.ArgumentParser(prog="scripts/bench", description=__doc__, parents=[profile])
     parser.set_defaults(large=large, files=0, connections=0)
     add = parser.add_argument
-    parse, names = (_parse_large_row, _LARGE_EVENTS) if large else (parse_row, (*WITHOUT_FAULT, *STEADY, *EVENTS))
-    add("rows", nargs="*", type=parse, metavar="EVENT[:MODE,...]", help=f"{', '.join(names)}; {', '.join(MODES)}")
+    row_type, names = (_parse_large_row, _LARGE_EVENTS) if large else (parse_row, (*WITHOUT_FAULT, *STEADY, *EVENTS))
+    add("rows", nargs="*", type=row_type, metavar="EVENT[:MODE,...]", help=f"{', '.join(names)}; {', '.join(MODES)}")
     add("--rounds", type=int, default=5, help="rounds of each row (default 5)")
     add("--alternate", action="store_true", help="change the program after each round, which gets a new cluster")
     add("--database", type=some_of("idle", "busy"), default="idle,busy", help="idle, busy or both (default)")
@@ -87,7 +88,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--wal", type=int, default=0, metavar="MB", help="continue each load until it has written this much WAL")
     add("--short-load", type=float, help="seconds of load before the other events (default: as --load)")
     add("--seconds", type=float, default=60, help="duration of a harmless fault or a measurement (default 60)")
-    add("--settle", type=float, default=90, help="seconds of load before each application round (default 90)")
+    add("--settle", type=float, default=90, help="seconds of load after new settings (default 90)")
     add("--extra-databases", type=int, default=0, metavar="N", help="further databases for application (default 0)")
     add("--extra-tables", type=int, default=0, metavar="N", help="empty tables in all of them together (default 0)")
     add("--limit", type=float, default=120, help="seconds after which an outage is recorded as inf (default 120)")
@@ -98,27 +99,18 @@ def parse_arguments() -> argparse.Namespace:
     add("--backups", action="store_true", help="with --setup, enable backups, so that pgBackRest archives the WAL")
     add("--latency", type=float, default=0, metavar="MS", help="round-trip time between the machines (default 0)")
     add("--loss", type=float, default=0, metavar="PERCENT", help="packet loss between the machines (default 0)")
-    add("--patroni", type=Path, metavar="DIRECTORY", help="also measure the patroni and patronictl in this directory")
-    add("--programs", type=some_of(OURS, PATRONI), help=f"measure only {OURS} or {PATRONI}")
-    add("--directory", type=Path, default="/var/tmp", help="where the data is stored (default /var/tmp)")
-    add("--results", type=Path, default="build/bench.jsonl", help="file to append to (default build/bench.jsonl)")
     add("--tables", type=Path, nargs="+", metavar="FILE", help="only print the tables of these results files")
-    add("--work", type=Path, help=argparse.SUPPRESS)  # This option is set inside the namespaces.
-    add("--bin-dir", type=os.path.abspath, help="PostgreSQL's programs (default: the newest installed version)")
+    add_common(parser, "build/bench.jsonl")
     if large:
         _add_large_options(parser)
-    options = parser.parse_args()
+    options = parse(parser)
     if options.bin_dir and not options.tables and not Path(options.bin_dir, "pgbench").exists():
         parser.error(f"{options.bin_dir} has no pgbench; name the directory of PostgreSQL's programs with --bin-dir")
     usual = [name for name in names if options.setup or not name.startswith(("machine-settled", "port-"))]
-    options.rows = [row for rows in options.rows or map(parse, usual) for row in rows]
-    options.programs = options.programs or ([OURS, PATRONI] if options.patroni else [OURS])
+    options.rows = [row for rows in options.rows or map(row_type, usual) for row in rows]
     options.own_disks = any(EVENTS[name].own_disks for name, _ in options.rows if name in EVENTS)
-    options.results, options.patroni = options.results.resolve(), options.patroni and options.patroni.resolve()
     if missing := [str(file) for file in options.tables or () if not file.is_file()]:
         parser.error(f"there is no results file {', '.join(missing)}")
-    if PATRONI in options.programs and not (options.patroni and (options.patroni / "patronictl").exists()):
-        parser.error("--patroni must name the directory that contains Patroni's patroni and patronictl")
     if not 0 <= options.wal <= 8000:
         parser.error("--wal must be between 0 and 8000, because more WAL starts a checkpoint")
     if not (0 <= options.latency <= 1000 and 0 <= options.loss < 100):
@@ -235,15 +227,10 @@ def main() -> int:
         create_switch(options.work)
         with programs_in(str(options.bin_dir or bin_dir())):
             return sum(not run_program(options, *turn) for turn in turns(options)) and 1
-    status = 0
     if not options.tables:
-        options.results.parent.mkdir(parents=True, exist_ok=True)
-        options.results.touch()
-        status = isolate(
-            "tools.bench", options.directory, *([f"--bin-dir={options.bin_dir}"] if options.bin_dir else [])
-        )
-    print(tables(options.tables or [options.results]))
-    return status
+        return run_isolated("tools.bench", options)
+    print(tables(options.tables))
+    return 0
 
 
 if __name__ == "__main__":

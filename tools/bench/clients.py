@@ -19,7 +19,7 @@ import psycopg2
 
 from tests.support.bridged import CLIENT, TOP, Machine
 
-from .cluster import OURS, Cluster, pgbench, wait
+from .cluster import PATRONI, Cluster, pgbench, wait
 
 LOGIN = "dbname=app user=postgres password=bench"
 UPDATES = """\\set a random(1, 100000 * :scale - 200)
@@ -115,7 +115,7 @@ def _start_pgbouncer(cluster: Cluster, machine: Machine, cleanup: ExitStack) -> 
     text += "pool_mode = transaction\ndefault_pool_size = 20\nserver_idle_timeout = 600\n"  # The last value counts.
     (here / "pgbouncer.ini").write_text(re.sub("/etc/pgbouncer|/run/postgresql|/var/log/postgresql", str(here), text))
     (here / "leader.tpl").write_text(_shipped("extras/pgbouncer/leader.tpl"))
-    (here / "leader.ini").write_text("" if cluster.program == OURS else f"app = host={CLIENT} port=5000\n")
+    (here / "leader.ini").write_text("" if cluster.program != PATRONI else f"app = host={CLIENT} port=5000\n")
     (here / "userlist.txt").write_text('"postgres" "bench"\n')
     machine.launch("pgbouncer", "pgbouncer", here / "pgbouncer.ini")
     cleanup.callback(lambda: (process := machine.started.pop("pgbouncer")).terminate() or process.wait())
@@ -124,7 +124,7 @@ def _start_pgbouncer(cluster: Cluster, machine: Machine, cleanup: ExitStack) -> 
         cluster.write_config(machine, poolers={"list": list(poolers)})
         machine.send(signal.SIGHUP)
 
-    if cluster.program == OURS:
+    if cluster.program != PATRONI:
         wait((here / ".s.PGSQL.6432").exists, "PgBouncer", 30)
         target = {"template": str(here / "leader.tpl"), "file": str(here / "leader.ini")}
         configure({"name": "own", "conn": f"host={here} port=6432 user=pgbouncer", "target": target})

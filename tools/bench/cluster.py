@@ -19,7 +19,7 @@ import urllib3
 from pysyncobj.utility import TcpUtility, UtilityException
 
 from patroni_clone.demo.members import NotInTime, current_leader, wait_until
-from tests.support.bridged import BridgedCluster, Machine, own_directory, run
+from tests.support.bridged import TOP, BridgedCluster, Machine, own_directory, run
 from tests.support.cluster import foreign_launcher
 from tests.support.postgres import bin_dir
 
@@ -32,6 +32,10 @@ BOOTSTRAP_TIMERS = {**DEFAULT_TIMERS, "loop_wait": 1}
 SHORTEST_PATRONI_TIMERS = {"ttl": 20, "loop_wait": 5, "retry_timeout": 5}
 KEYS = "/service/bench"
 _UNREACHABLE = (psycopg2.Error, urllib3.exceptions.HTTPError, UtilityException, ConnectionError, json.JSONDecodeError)
+
+
+def replication(mode: str) -> dict[str, object]:
+    return {"synchronous_mode": MODES[mode], "synchronous_mode_strict": mode.endswith("strict")}
 
 
 def wait(condition: Callable[[], T | None], what: str, seconds: float = 180) -> T:
@@ -80,24 +84,36 @@ def _create_files(primary: Machine, files: int) -> None:
 
 
 class Cluster(BridgedCluster):
-    """`cleanup` removes the cluster. `own_disks` gives each member a file system that can fail."""
+    """`cleanup` removes the cluster. `own_disks` gives each member a file system that can fail.
 
-    def __init__(self, program: str, options: Namespace, cleanup: ExitStack, *, own_disks: bool) -> None:
+    `program` is OURS, PATRONI or the version of `options.release`. `first` is the number of the first machine."""
+
+    def __init__(
+        self, program: str, options: Namespace, cleanup: ExitStack, *, own_disks: bool, first: int = 1
+    ) -> None:
+        count = getattr(options, "members", 3)
+        self.numbers = range(first, first + max(3, count))
         self.program, self.options, self.has_etcd = program, options, options.dcs == "etcd3"
         where = own_directory(Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=options.work))))
         self.dcs_files = own_directory(Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/run"))))
         logs = options.results.with_suffix(".logs") / f"{time.strftime('%Y%m%d-%H%M%S')}-{program}"
         logs.mkdir(parents=True)
         super().__init__(where, logs, cleanup, own_disks=own_disks)
-        self.machines, self.members = self.members, self.members[: getattr(options, "members", 3)]
-        """A machine that is no member runs only etcd."""
-        self.daemon = [sys.executable, "-m", OURS]
-        if program != OURS:
+        self.machines, self.members = self.members[:3], self.members[:count]
+        """The machines that run etcd, one of which may be no member."""
+        tree = TOP if program in (OURS, PATRONI) else options.release
+        python = ["env", f"PYTHONPATH={tree}", sys.executable, "-m"]
+        self.daemon, self.ctl_program = [*python, OURS], [*python, f"{OURS}.ctl"]
+        for machine in self.members:
+            machine.environment["PYTHONPATH"] = str(tree)  # This also removes the tests' watch of the HA loop.
+        if program == PATRONI:
             self.daemon, self.ctl_program = [options.patroni / "patroni"], [options.patroni / "patronictl"]
             for machine in self.members:
                 machine.launcher = [*machine.launcher, *foreign_launcher(self.daemon[0])]
         self.mode, self.failover_time, self.timers = "async", 0, BOOTSTRAP_TIMERS
         self.parameters = PARAMETERS
+        self.probed = False
+        """Whether the daemons have had the time to finish the probes that follow new settings."""
 
     def bootstrap(self, scale: int, files: int = 0) -> None:
         """Start the members. The standbys are cloned after pgbench has created its tables, which is quicker."""
@@ -123,7 +139,7 @@ class Cluster(BridgedCluster):
             machine.start()
 
     def write_config(self, machine: Machine, **sections: object) -> None:
-        dcs: dict[str, Any] = {"etcd3": {"hosts": [f"{each.address}:2379" for each in self.members]}}
+        dcs: dict[str, Any] = {"etcd3": {"hosts": [f"{each.address}:2379" for each in self.members[:3]]}}
         if not self.has_etcd:
             partners = [f"{each.address}:2222" for each in self.others(machine)]
             raft = {"self_addr": f"{machine.address}:2222", "partner_addrs": partners, "password": "bench"}
@@ -198,9 +214,9 @@ class Cluster(BridgedCluster):
     def prepare(self, mode: str, failover_time: int) -> Machine:
         """Apply a round's settings, and remove the effects of earlier rounds. Return the primary."""
         primary = self.settle()
+        self.probed &= (mode, failover_time) == (self.mode, self.failover_time)
         if mode != self.mode:
-            settings = {"synchronous_mode": MODES[mode], "synchronous_mode_strict": mode.endswith("strict")}
-            rest(primary, "/config", "PATCH", settings)
+            rest(primary, "/config", "PATCH", replication(mode))
             self.mode = mode
             self.await_cycle(primary)
         if self.has_etcd and (history := rest(primary, "/history").json()):
@@ -209,7 +225,7 @@ class Cluster(BridgedCluster):
             run(*self.etcdctl(primary, "put", f"{KEYS}/history", json.dumps(aged)))
         primary = self.settle()
         if failover_time != self.failover_time:
-            if self.program == OURS:
+            if self.program != PATRONI:
                 self.ctl("failover-time", "--set", failover_time, "--force", member=primary)
             else:
                 rest(primary, "/config", "PATCH", SHORTEST_PATRONI_TIMERS if failover_time == 5 else DEFAULT_TIMERS)
@@ -249,7 +265,7 @@ class Cluster(BridgedCluster):
 
     def await_etcd_transfer(self, primary: Machine) -> None:
         """Wait until the daemon has moved etcd's leader off its machine, which it is allowed to do after 2 seconds."""
-        if self.program == OURS:
+        if self.program != PATRONI:
             rest(primary, "/config", "PATCH", {"etcd_leader_transfer_after": 2})
             wait(lambda: self.dcs_leader() is not primary, "the transfer of etcd's leadership", 60)
 

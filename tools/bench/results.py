@@ -37,13 +37,16 @@ def tables(files: Sequence[Path]) -> str:
             found[name][tuple(str(result[key]) for key in ROW)][result["program"]].append(value)
     lines = []
     for name, rows in found.items():
-        lines += [f"\n### {name}\n", f"| {' | '.join(ROW)} | Patroni | {OURS} | ratio |", "|---" * (len(ROW) + 3) + "|"]
+        releases = sorted({program for programs in rows.values() for program in programs} - {OURS, PATRONI})
+        others = [PATRONI, *releases]
+        titles = [*ROW, "Patroni", *releases, OURS, "ratio", *(f"ratio to {release}" for release in releases)]
+        lines += [f"\n### {name}\n", f"| {' | '.join(titles)} |", "|---" * len(titles) + "|"]
         for row, programs in rows.items():
-            theirs, ours = programs[PATRONI], programs[OURS]
             cells = [
                 f"{_number(median(v))} ({_number(min(v))} to {_number(max(v))}), n={len(v)}" if v else ""
-                for v in (theirs, ours)
+                for v in (programs[program] for program in (*others, OURS))
             ]
-            ratio = f"{median(ours) / median(theirs):.2f}" if ours and theirs and median(theirs) else ""
-            lines.append(f"| {' | '.join((*row, *cells, ratio))} |")
+            for ours, theirs in ((programs[OURS], programs[program]) for program in others):
+                cells.append(f"{median(ours) / median(theirs):.2f}" if ours and theirs and median(theirs) else "")
+            lines.append(f"| {' | '.join((*row, *cells))} |")
     return "\n".join(lines)

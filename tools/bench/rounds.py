@@ -18,7 +18,7 @@ from patroni_clone.demo.members import NotInTime
 from tests.support.bridged import AS_USER, Machine, run
 
 from .clients import UPDATES, Commit, Writer, background, load, routed_writers
-from .cluster import KEYS, OURS, Cluster, rest, sql, wait
+from .cluster import KEYS, PATRONI, Cluster, rest, sql, wait
 from .events import Event, no_fault, power_off
 
 Figures = dict[str, float]
@@ -108,7 +108,7 @@ class Round:
         threading.Thread(target=read, daemon=True).start()
 
     def _endure(self, repair: ExitStack) -> None:
-        if self.event.fault is no_fault and self.cluster.program == OURS:
+        if self.event.fault is no_fault and self.cluster.program != PATRONI:
             self.figures |= _count_alarms(self.cluster)
         else:
             time.sleep(self.cluster.options.seconds)

@@ -23,7 +23,7 @@ from .rounds import Figures
 _WRITES = ("-nN", "-c4")
 _RATE = "-R200"
 _MARGIN_SECONDS = 3
-_EQUAL_TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 4}  # Patroni accepts no shorter ttl.
+EQUAL_TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 4}  # Patroni accepts no shorter ttl.
 _SESSIONS = """SELECT pid FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND application_name <> 'pgbench' AND pid <> pg_backend_pid()"""
 
@@ -90,8 +90,9 @@ def _cpu_time(members: dict[str, Machine], seconds: float) -> tuple[Figures, flo
 
 def _settle(cluster: Cluster, primary: Machine) -> None:
     """Let the probes that follow a start or a change of the configuration finish under the load."""
-    if seconds := round(cluster.options.settle):
+    if not cluster.probed and (seconds := round(cluster.options.settle)):
         run(*pgbench(primary, *_WRITES, _RATE, "-T", seconds))
+    cluster.probed = True
 
 
 def _at_fixed_rate(cluster: Cluster, primary: Machine) -> Figures:
@@ -130,8 +131,9 @@ def application(cluster: Cluster, primary: Machine) -> Figures:
 def _with_equal_timers(cluster: Cluster, primary: Machine) -> Figures:
     """Give both programs the same work. The warm cache is turned off meanwhile, because Patroni has none."""
     warm_cache = rest(primary, "/config").json().get("warm_cache")
-    rest(primary, "/config", "PATCH", {**_EQUAL_TIMERS, "warm_cache": None})
-    cluster.failover_time, cluster.timers = 0, _EQUAL_TIMERS  # The next round sets its own timers again.
+    rest(primary, "/config", "PATCH", {**EQUAL_TIMERS, "warm_cache": None})
+    cluster.failover_time, cluster.timers = 0, EQUAL_TIMERS  # The next round sets its own timers again.
+    cluster.probed = False
     for _ in range(3):  # The standbys have applied the timers by then.
         cluster.await_cycle(primary)
     figures = _cpu(cluster, primary)
