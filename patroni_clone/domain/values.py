@@ -308,6 +308,11 @@ def format_version(number: int) -> str:
     return f"{major}.{number % 10000}" if major >= 10 else f"{major}.{minor}.{patch}"
 
 
+def identifier(name: str) -> str:
+    """Quote a name for an SQL statement."""
+    return '"' + name.replace('"', '""') + '"'
+
+
 def format_major(number: int) -> str:
     """Format only the major version, as it appears in paths, such as ``15`` or ``9.6``."""
     major, minor = number // 10000, number // 100 % 100

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from ...config.keys.server import ROLE_ATTRIBUTES
+from ...domain.values import identifier as identifier
 from ..server.connection import LONG_SESSION_OPTIONS, Connection
 from ..server.settings import Credentials, PgSettings
 
@@ -27,10 +28,6 @@ REWIND_FUNCTIONS = (
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 )
 _SECONDS = 60.0  # per statement; the new server may still be writing its first checkpoint
-
-
-def identifier(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
 
 
 def literal(text: str) -> str:

@@ -25,8 +25,7 @@ from ...domain.diagnosis import (
 from ...domain.inspection import Cause, Need, ProbeResult
 from ...domain.member import shortened
 from ...domain.python310 import UTC
-from ...domain.values import format_time
-from ...postgresql.configuration.roles import identifier
+from ...domain.values import format_time, identifier
 from .situation import Situation
 
 _PASSWORDS, _RULES = "passwords", "pg_hba"
