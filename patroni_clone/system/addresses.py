@@ -6,6 +6,7 @@ import ipaddress
 import socket
 import threading
 import time
+from functools import lru_cache
 from typing import Any
 
 from ._waits import LOOKUP_SECONDS, waiting
@@ -33,6 +34,7 @@ def resolve(host: str | None, port: int | None = None, *, listening: bool = Fals
         return [entry for address in known for entry in socket.getaddrinfo(address, port, type=socket.SOCK_STREAM)]
 
 
+@lru_cache(maxsize=128)
 def is_address(text: str) -> bool:
     """Return True for an IP address, as opposed to a host name."""
     try:
