@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 _INTERVAL_SECONDS = 1.5
 _LOWERED = "NOT IN ('on', 'true', 'yes', '1', 'remote_write', 'remote_apply')"
-_DO_NOT_WAIT = "SELECT set_config('lock_timeout', '20ms', true)"  # The REST API shares the session.
+_DO_NOT_WAIT = "SELECT set_config('lock_timeout', '20ms', true); "  # The REST API shares the session.
 # A setting of the daemon's own role or database hides the server's value, which must then be read from the files.
 _SERVER = f"""
 SELECT CASE WHEN file LIKE '%/postgresql.auto.conf' THEN 'system' ELSE 'server' END, '', '' FROM (
@@ -77,4 +77,4 @@ class CommitSettings:
                 logger.debug("The settings of synchronous_commit could not be read: %s", error)
 
     def _query(self, sql: str) -> list[tuple[Any, ...]]:
-        return self._runtime.restapi.query(f"{_DO_NOT_WAIT}; {sql}", timeout=self._runtime.query_seconds)
+        return self._runtime.restapi.query(sql, timeout=self._runtime.query_seconds, often=True, prefix=_DO_NOT_WAIT)

@@ -159,12 +159,13 @@ class Connection:
         timeout: float | None,
         often: bool = False,
         connect: bool = True,
+        prefix: str = "",
     ) -> list[tuple[Any, ...]]:
         """Run a statement in autocommit mode, and return its rows. Raises Unreachable or QueryError.
 
         `timeout` includes connecting; None means no limit. Without `parameters`, a `%` has no special meaning. `often`
         prepares a frequent statement without parameters once per session. With `connect=False`, no new session is
-        opened.
+        opened. `prefix` has statements that run first in the same transaction, and also precede the preparation.
         """
         deadline = None if timeout is None else Deadline(timeout)
         if not self._lock.acquire(timeout=-1 if timeout is None else timeout):
@@ -174,8 +175,8 @@ class Connection:
                 raise Unreachable("there is no session")
             self._connect(deadline)
             if often:
-                sql = self._prepare(sql, deadline)
-            return self._run(sql, parameters, deadline)
+                sql = self._prepare(sql, prefix, deadline)
+            return self._run(prefix + sql, parameters, deadline)
         except psycopg2.Error as error:
             state = error.pgcode or ""
             if not state or state.startswith(_FATAL_STATES) or self._session is None or self._session.closed:
@@ -247,12 +248,12 @@ class Connection:
             raise _LoginFailed(_one_line(message), login=self.login_error) from None
         login_errors.set_verbose(self._session, verbose=False)
 
-    def _prepare(self, sql: str, deadline: Deadline | None) -> str:
+    def _prepare(self, sql: str, prefix: str, deadline: Deadline | None) -> str:
         """Prepare the statement if necessary, and return the EXECUTE command for it."""
         name = self._prepared.get(sql)
         if name is None:
             name = f"often_{len(self._prepared)}"
-            self._run(f"PREPARE {name} AS {sql}", None, deadline)
+            self._run(f"{prefix}PREPARE {name} AS {sql}", None, deadline)
             self._prepared[sql] = name
         return f"EXECUTE {name}"
 
