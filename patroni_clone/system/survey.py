@@ -57,6 +57,7 @@ class Survey:
         self._client = ApiClient(relaxed, connections=1, authenticated=False)
         self._password_client = self._client if relaxed is config else ApiClient(config, connections=1)
         self._password = password_header(config)
+        self._has_own_password = self._password != password_header({**config, "ctl": {}})
 
     def close(self) -> None:
         self._pool.close()
@@ -79,7 +80,11 @@ class Survey:
         return list(found.values())
 
     def ask_leader(self, leader: Member, max_age: int) -> object:
-        """Return the leader's response to GET /summary, or None. The leader may have to wait for a silent member."""
+        """Return the leader's response to GET /summary, or None. The leader may have to wait for a silent member.
+
+        Its survey tests the password that each member demands. A member that sends another must test that itself."""
+        if self._has_own_password:
+            return None
         found: list[object] = [None]
         deadline = Deadline(REQUEST_SECONDS + _CHECK_SECONDS)
 

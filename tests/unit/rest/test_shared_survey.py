@@ -36,6 +36,7 @@ class Members:
         self.surveys: list[str] = []
         self.inspected: list[str] = []
         self.later = 0.0
+        self.clients: dict[str, survey.Survey] = {}
         self.ports = dict(zip(NAMES, free_ports(3), strict=True))
         self.nodes = {name: LivingNode(node_status(name=name)) for name in NAMES}
         self.nodes["n0"].current = node_status(Role.PRIMARY, lock=True)
@@ -47,7 +48,7 @@ class Members:
         return self.later
 
     def _start(self, name: str, stack: ExitStack) -> Reporter:
-        client = stack.enter_context(closing(survey.Survey({}, "batman")))
+        client = self.clients[name] = stack.enter_context(closing(survey.Survey({}, "batman")))
 
         def ask(members: Sequence[Member]) -> list[MemberFacts]:
             self.surveys.append(name)
@@ -170,6 +171,14 @@ def test_a_member_surveys_by_itself_if_the_leader_cannot_speak_for_it(
     members.nodes[name].publish(**change)
     assert members.state("n1")
     assert members.surveys[-1] == "n1"
+
+
+@pytest.mark.parametrize(("password", "surveyor"), [("current", "n0"), ("outdated", "n1")])
+def test_a_member_tests_a_password_that_the_leader_cannot_test(members: Members, password: str, surveyor: str) -> None:
+    sent, demanded = ({"authentication": {"username": "api", "password": each}} for each in (password, "current"))
+    members.clients["n1"].reload({"ctl": sent, "restapi": demanded})
+    members.scrape("n1")
+    assert members.surveys == [surveyor]
 
 
 @pytest.mark.parametrize("answer", [{"state": "running", "role": "primary", "patroni": {"scope": "batman"}}, [], None])
