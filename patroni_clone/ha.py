@@ -185,7 +185,7 @@ class HaLoop:
 
     def _cycle(self) -> str:
         """Observe once, then decide and act until a decision is final. Return that decision's message."""
-        state = self._state
+        state, self._scheduler.idle = self._state, False
         if self._action.current is None:
             state.lease.end_hand_over()
         obs = self._observer.observe()
@@ -204,6 +204,7 @@ class HaLoop:
             self._report(obs, decision)
             obs = self._executor.carry_out(decision.steps, obs)
             if decision.message is not None:
+                self._scheduler.idle = decision.idle
                 return self._finish(obs, decision.message)
         raise RuntimeError(f"the rules did not reach a final decision: {decision}")
 

@@ -36,6 +36,9 @@ class Scheduler:
         self._state, self._parts, self._action, self._alarm = state, state.parts, action, alarm
         self.next_run = self._parts.runtime.monotonic()
         """The latest time for the next cycle."""
+        self.idle = False
+        """The last cycle has ended with a routine decision."""
+        self._woken = False  # an event has caused the last cycle
         self._recheck_delay = _RECHECK_SECONDS
         self._changed_members: set[str] = set()  # the members whose keys have changed since the last cycle began
         self._joining: frozenset[str] = frozenset()  # see `sync_standbys.joining`
@@ -77,9 +80,9 @@ class Scheduler:
         if now >= self.next_run:
             self._parts.runtime.sleep(_SHORTEST_SECONDS)
             return
-        woken = self._nap(min(self.next_run - now, self._until_next_event()))
+        self._woken = self._nap(min(self.next_run - now, self._until_next_event()))
         now = self._parts.runtime.monotonic()
-        self.next_run = now if woken else min(self.next_run, now)
+        self.next_run = now if self._woken else min(self.next_run, now)
         self._changed_members, self._joining = set(), frozenset()
 
     def _nap(self, seconds: float) -> bool:
@@ -88,6 +91,8 @@ class Scheduler:
         Meanwhile the primary checks its synchronous standbys, because one that is down blocks every commit."""
         until = self._parts.runtime.monotonic() + seconds
         waiting = True
+        with log_and_continue:
+            waiting = self._woken or not self.idle or self._standbys_may_change()
         while self._state.last is not None and sync.must_check_standbys(self._state.last):
             left = until - self._parts.runtime.monotonic()
             every = sync.HURRY_SECONDS if waiting else sync.WATCH_SECONDS
@@ -104,6 +109,10 @@ class Scheduler:
             if act:
                 return True
         return self._alarm.wait(max(0.0, until - self._parts.runtime.monotonic()))
+
+    def _standbys_may_change(self) -> bool:
+        last = self._state.last
+        return last is not None and sync.may_change_soon(replace(last, memory=self._state.memory))
 
     def _check_standbys(self) -> tuple[bool, bool]:
         """Return whether synchronous replication needs a change, and whether it is waiting for something."""

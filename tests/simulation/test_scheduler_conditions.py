@@ -83,6 +83,36 @@ def test_the_loop_survives_if_its_first_cycles_observe_nothing(standby: SimNode,
     assert cycles(standby, LOOP_WAIT)
 
 
+def first_check(primary: SimNode, faults: Any, *, woken: bool = False) -> float:
+    """Return the seconds from the next cycle to the first check of the standbys after it."""
+    observe, times = primary.server.observe, []
+    faults.setattr(primary.server, "observe", lambda: times.append(primary.runtime.monotonic()) or observe())
+    before = primary.loop.last.now
+    if woken:
+        primary.loop.wake()
+    assert primary.world.run_until(lambda: primary.loop.last.now > before, 2 * LOOP_WAIT, 0.05)
+    ended = primary.runtime.monotonic()
+    primary.world.run(1.5)
+    return min(at for at in times if at > ended) - primary.loop.last.now
+
+
+@settings(synchronous_mode=True)
+def test_the_standbys_are_checked_early_after_an_event_but_not_at_rest(primary: SimNode, faults: Any) -> None:
+    primary.world.run(2 * LOOP_WAIT)
+    assert first_check(primary, faults) == pytest.approx(1.0, abs=0.1)
+    assert first_check(primary, faults, woken=True) == pytest.approx(0.15, abs=0.1)
+
+
+@settings(synchronous_mode=True)
+def test_the_standbys_are_checked_early_while_one_has_just_disconnected(primary: SimNode, faults: Any) -> None:
+    primary.world.run(2 * LOOP_WAIT)
+    renewed(primary.world, primary)
+    primary.world.run(LOOP_WAIT - 0.6)
+    observe = primary.server.observe
+    faults.setattr(primary.server, "observe", lambda: replace(observe(), walsenders=()))
+    assert first_check(primary, faults) == pytest.approx(0.15, abs=0.1)
+
+
 @settings(synchronous_mode=True)
 def test_a_failed_check_of_the_standbys_is_not_repeated_before_the_next_cycle(
     primary: SimNode, faults: Any, caplog: Any

@@ -91,6 +91,14 @@ def must_check_standbys(obs: Observation) -> bool:
     return leads and obs.action is None and obs.dynamic.synchronous_mode != "off"
 
 
+def may_change_soon(obs: Observation) -> bool:
+    """Return True if a change of the standbys is pending, or if the timeout of one of them is running."""
+    if not must_check_standbys(obs):
+        return False
+    plan = next_change(obs)
+    return plan.waiting or plan.step is not None or bool(plan.memory.absent or plan.memory.owing)
+
+
 def awaits_standby_after_restore(obs: Observation) -> bool:
     """Return True if commits wait for the first standby that rejoins after a recent restore.
 
