@@ -41,8 +41,8 @@ from .http import (
 logger = logging.getLogger(__name__)
 
 REQUEST_SECONDS = RESPONSE_SECONDS = 10.0
-IDLE_SECONDS = 15.0
-"""The time allowed for the next request on a keep-alive connection."""
+IDLE_SECONDS = 65.0
+"""The time allowed for the next request on a keep-alive connection. It outlasts a scrape interval of a minute."""
 DRAIN_SECONDS = 2.0
 QUEUE_SECONDS = 10.0
 """A request that waits longer than this for a worker is refused, because its client has probably given up."""

@@ -47,7 +47,9 @@ ADDRESSEE, CLUSTER = "x-patroni-member", "x-patroni-cluster"
 CONNECT_SECONDS = 10.0
 """The timeout for the TCP connection, even if the response may take longer. A host that is down sends no error."""
 IDLE_SECONDS = 10.0
-"""A connection is not reused after this long, because it may lead nowhere by now. A member closes it after 15 s."""
+"""A connection is not reused after this long, because it may lead nowhere by now."""
+REPORT_IDLE_SECONDS = 55.0
+"""The same limit for recurring requests on which no election depends. A member closes the connection after 65 s."""
 _MAX_POOLS = 100
 _NO_CHECK_TIME = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the module ssl has no name
 _FIRST_LOOKUP_SECONDS = 60.0

@@ -21,6 +21,7 @@ from ..domain.inspection import ProbeResult, read_inspection
 from ..domain.member_status import MemberStatus
 from ..domain.timing import Deadline
 from .httpclient import (
+    REPORT_IDLE_SECONDS,
     WRONG_PASSWORD,
     ApiClient,
     ApiUnreachable,
@@ -43,37 +44,58 @@ _TLS_ERRORS = (SSLError, FileNotFoundError, PermissionError)
 """With a certificate that does not verify, or without the CA file, the password can never be tested."""
 
 
+class _Clients:
+    """The client for requests without the password, and the one that may have to verify a member before it sends it."""
+
+    def __init__(self, config: Mapping[str, Any], idle_seconds: float | None = None) -> None:
+        relaxed, client = among_members(config), partial(ApiClient, connections=1, idle_seconds=idle_seconds)
+        self.anonymous = client(relaxed, authenticated=False)
+        self.with_password = self.anonymous if relaxed is config else client(config)
+
+    def close(self) -> None:
+        self.anonymous.close()
+        self.with_password.close()
+
+
 class Survey:
     """The client for the members of the cluster `scope`, with the TLS settings and the password of `config`."""
 
     def __init__(self, config: Mapping[str, Any], scope: str) -> None:
         self._scope = scope
         self._pool = WorkerPool("survey", _THREADS, rare=True)
+        self._reconnect = Deadline(0.0)
         self.reload(config)
 
     def reload(self, config: Mapping[str, Any]) -> None:
         """Use new credentials and TLS settings for the following requests."""
-        relaxed = among_members(config)
-        self._client = ApiClient(relaxed, connections=1, authenticated=False)
-        self._password_client = self._client if relaxed is config else ApiClient(config, connections=1)
+        self._clients, self._kept = _Clients(config), _Clients(config, REPORT_IDLE_SECONDS)
         self._password = password_header(config)
         self._has_own_password = self._password != password_header({**config, "ctl": {}})
 
     def close(self) -> None:
         self._pool.close()
-        self._client.close()
-        self._password_client.close()
+        self._clients.close()
+        self._kept.close()
+
+    def _for_metrics(self) -> _Clients:
+        """Return the clients whose connections serve several scrapes, because a TLS handshake costs more than a survey.
+
+        They connect again each minute, so that the metrics show a port that accepts no new connections."""
+        if self._reconnect.passed:
+            self._reconnect = Deadline(REPORT_IDLE_SECONDS)
+            self._kept.close()
+        return self._kept
 
     def ask(self, members: Sequence[Member], *, monitoring: bool = False, waited: float = 0.0) -> list[MemberFacts]:
         """Query the members in parallel, and return what each has answered within `ROUND_SECONDS`.
 
         `InspectionRequest` describes `monitoring` and `waited`."""
         wanted = f"?complete=true&timeout={_CHECK_SECONDS}&waited={waited:.1f}" + "&monitoring=true" * monitoring
-        deadline = Deadline(ROUND_SECONDS)
+        deadline, clients = Deadline(ROUND_SECONDS), self._for_metrics() if monitoring else self._clients
         found = {member.name: MemberFacts(member, problem="timed out") for member in members}
 
         def query(member: Member) -> None:
-            for facts in self._query(member, deadline, wanted):
+            for facts in self._query(clients, member, deadline, wanted):
                 found[member.name] = facts
 
         self._for_each(members, query, deadline)
@@ -86,12 +108,12 @@ class Survey:
         if self._has_own_password:
             return None
         found: list[object] = [None]
-        deadline = Deadline(REQUEST_SECONDS + _CHECK_SECONDS)
+        deadline, client = Deadline(REQUEST_SECONDS + _CHECK_SECONDS), self._for_metrics().anonymous
 
         def query(member: Member) -> None:
             with suppress(ApiUnreachable):
                 url = f"{endpoint_url(member.api_url or '', 'summary')}?max_age={max_age}"
-                found[0] = self._client.request("GET", url, timeout=REQUEST_SECONDS + _CHECK_SECONDS).json()
+                found[0] = client.request("GET", url, timeout=REQUEST_SECONDS + _CHECK_SECONDS).json()
 
         self._for_each([leader], query, deadline)
         return found[0]
@@ -110,7 +132,8 @@ class Survey:
         def query(member: Member) -> None:
             with suppress(ApiUnreachable):
                 url = f"{endpoint_url(member.api_url or '', 'inspection')}?{parameters}"
-                found[member.name] = read_inspection(self._client.request("GET", url, timeout=seconds).json()).probes
+                answer = self._clients.anonymous.request("GET", url, timeout=seconds)
+                found[member.name] = read_inspection(answer.json()).probes
 
         self._for_each([member for member in members if member.api_url], query, deadline)
         return dict(found)
@@ -130,14 +153,14 @@ class Survey:
             for _ in range(started):
                 finished.get(timeout=max(0.0, deadline.remaining()))
 
-    def _query(self, member: Member, deadline: Deadline, inspection_query: str) -> Iterator[MemberFacts]:
+    def _query(self, clients: _Clients, member: Member, deadline: Deadline, wanted: str) -> Iterator[MemberFacts]:
         """Yield the facts again after each response. Their inspection lists what has not arrived as unchecked."""
 
         def get(path: str, headers: Mapping[str, str] | None = None, query: str = "") -> Response:
             seconds = min(REQUEST_SECONDS + (_CHECK_SECONDS if query else 0), deadline.remaining())
             if seconds <= 0:
                 raise ApiUnreachable("timed out")
-            return (self._password_client if headers else self._client).request(
+            return (clients.with_password if headers else clients.anonymous).request(
                 "GET", endpoint_url(member.api_url or "", path) + query, timeout=seconds, headers=headers
             )
 
@@ -167,7 +190,7 @@ class Survey:
 
         yield so_far()
         with suppress(ApiUnreachable):
-            if ours and isinstance(found := get("inspection", query=inspection_query).json(), dict):
+            if ours and isinstance(found := get("inspection", query=wanted).json(), dict):
                 document, facts = found, replace(facts, inspection=read_inspection(found))
                 missing.remove(_PROBES)
                 yield so_far()

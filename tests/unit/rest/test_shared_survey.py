@@ -20,8 +20,8 @@ from patroni_clone.domain.inspection import Inspection
 from patroni_clone.domain.model import Role
 from patroni_clone.rest import overview
 from patroni_clone.rest.overview import Reporter
-from patroni_clone.system import survey
-from tests.support.api import LivingNode, call, node_status, view
+from patroni_clone.system import httpclient, survey
+from tests.support.api import LivingNode, call, member, node_status, running, view
 from tests.support.etcd import wait_until
 from tests.support.ports import free_ports
 
@@ -198,3 +198,22 @@ def test_the_summary_has_only_what_the_metrics_show(members: Members) -> None:
     assert call(members.ports["n1"], "GET", "/summary").status == 503
     assert [call(members.ports["n0"], "GET", f"/summary?max_age={age}").status for age in (-1, 31, "nan")] == [400] * 3
     assert members.surveys == ["n0"]
+
+
+@pytest.mark.parametrize("minute_passes", [False, True])
+def test_only_the_metrics_keep_a_connection_and_only_for_a_minute(
+    minute_passes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(survey, "REQUEST_SECONDS", 60)
+    monkeypatch.setattr(survey, "ROUND_SECONDS", 120)
+    monkeypatch.setattr(httpclient, "IDLE_SECONDS", 0.0)
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node) as (api, port), closing(survey.Survey({}, "batman")) as client:
+        if minute_passes:
+            monkeypatch.setattr(survey, "REPORT_IDLE_SECONDS", 0.0)
+        leader = member("n0", api_url=f"http://127.0.0.1:{port}/patroni")
+        assert client.ask([leader])[0].status
+        assert client.ask([leader], monitoring=True)[0].status
+        api._server.replace_listener(None)
+        assert "refused" in client.ask([leader])[0].problem
+        assert bool(client.ask([leader], monitoring=True)[0].status) is not minute_passes
