@@ -11,12 +11,11 @@ from typing import Any
 from ...domain.cluster import Member
 from ...domain.member_status import MemberStatus
 from ...rules.model import Observation
-from ...system.httpclient import ApiClient, ApiUnreachable, among_members, endpoint_url
+from ...system.httpclient import REPORT_IDLE_SECONDS, ApiClient, ApiUnreachable, among_members, endpoint_url
 from ...system.worker_pool import WorkerPool
 from .._events.signs_of_life import LeaderContact, may_block_commits
 
 _PAUSE_SECONDS = 2.5  # With a loop_wait of 1, every third cycle sends a request.
-_IDLE_SECONDS = 14.0  # The connection outlasts the default loop_wait. The leader closes it after 15 seconds.
 _REQUEST_SECONDS = 2.0
 
 
@@ -28,11 +27,14 @@ class LeaderWatch:
         self._pool = WorkerPool("leader watch", 1, limit=1, rare=True)
         self._leader, self._asked_at = "", -inf
         self._contact = LeaderContact()
+        self._positions: list[tuple[int, float]] = []  # the leader's WAL position in the last cycles, and when
         self.reload(config)
 
     def reload(self, config: Mapping[str, Any]) -> None:
         """Use new TLS settings for the following requests."""
-        self._client = ApiClient(among_members(config), connections=1, authenticated=False, idle_seconds=_IDLE_SECONDS)
+        self._client = ApiClient(
+            among_members(config), connections=1, authenticated=False, idle_seconds=REPORT_IDLE_SECONDS
+        )
 
     @property
     def contact(self) -> LeaderContact:
@@ -48,6 +50,7 @@ class LeaderWatch:
     def cycle_ended(self, obs: Observation) -> None:
         """Start a request if one is due, without waiting for it."""
         leader = obs.cluster.leader_member
+        self._follow_key(obs)
         if not obs.dynamic.readiness_probes:
             self._leader = ""
         elif leader is not None and leader.role in ("primary", "standby_leader"):
@@ -55,6 +58,22 @@ class LeaderWatch:
             if not obs.owner and obs.now >= self._asked_at + _PAUSE_SECONDS:
                 self._asked_at = obs.now
                 self._pool.submit(partial(self._ask, leader, blocked=may_block_commits(obs)))
+
+    def _follow_key(self, obs: Observation) -> None:
+        """Count a healthy primary as having responded if the WAL position in its key advances in each cycle.
+
+        The DCS may deliver a write late, even after the primary has failed. But the primary sends a write only after
+        the previous one, so two advances show that it has worked since the read before them."""
+        leader = obs.cluster.leader_member
+        doubtful = obs.owner or obs.dcs_error is not None or obs.dcs_outdated or may_block_commits(obs)
+        healthy = leader is not None and leader.role == "primary" and leader.running and not leader.trouble
+        if doubtful or leader is None or not healthy or leader.name != self._leader or not leader.lsn:
+            self._positions = []
+            return
+        self._positions = [*self._positions[-2:], (leader.lsn, obs.cluster_at)]
+        match self._positions:
+            case [(first, read_at), (second, _), (third, _)] if first < second < third and read_at > self._asked_at:
+                self._asked_at, self._contact = read_at, LeaderContact(leader.name, read_at, read_at)
 
     def _ask(self, leader: Member, *, blocked: bool) -> None:
         sent_at = time.monotonic()

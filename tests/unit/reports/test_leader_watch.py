@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Any
 
 import psutil
 import pytest
@@ -17,9 +18,10 @@ from patroni_clone.system._polling import wait_until
 from tests.support.api import LivingNode, node_status, running, snapshot, view
 
 
-def _cycle(watch: LeaderWatch, port: int, now: float) -> None:
-    leader = Member("n0", {"role": "primary", "state": "running", "api_url": f"http://127.0.0.1:{port}/patroni"})
-    watch.cycle_ended(Observation("n1", now, datetime.now(UTC), view(members=(leader,)), snapshot()))
+def _cycle(watch: LeaderWatch, port: int, now: float, lsn: int = 1) -> None:
+    url = f"http://127.0.0.1:{port}/patroni"
+    leader = Member("n0", {"role": "primary", "state": "running", "api_url": url, "xlog_location": lsn})
+    watch.cycle_ended(Observation("n1", now, datetime.now(UTC), view(members=(leader,)), snapshot(), cluster_at=now))
 
 
 def _cycle_with_request(watch: LeaderWatch, port: int, now: float) -> None:
@@ -39,6 +41,38 @@ def test_a_failure_is_dated_within_the_documented_error(loop_wait: int, error: i
         node.publish(server=snapshot(Role.PRIMARY, state=PgState.CRASHED))
         _cycle_with_request(watch, port, 3 * error)
         assert watch.contact.served_at == served_at
+
+
+@pytest.mark.parametrize(
+    ("positions", "key", "dcs_error", "served_at"),
+    [
+        ((1, 2, 3, 4), {}, None, 11),
+        ((1, 1, 1, 2), {}, None, None),
+        ((1, 2, 2, 3), {}, None, None),
+        ((1, 2, 3, 4), {"state": "stopping"}, None, None),
+        ((1, 2, 3, 4), {"doubtful": {"why": "the disk is full"}}, None, None),
+        ((1, 2, 3, 4), {}, "timed out", None),
+    ],
+)
+def test_only_two_advances_of_a_healthy_leaders_position_show_that_it_works(
+    positions: tuple[int, ...], key: dict[str, Any], dcs_error: str | None, served_at: int | None
+) -> None:
+    watch = LeaderWatch({"scope": "batman"})
+    for now, lsn in enumerate((1, *positions), 9):
+        leader = Member("n0", {"role": "primary", "state": "running", "xlog_location": lsn, **key})
+        cluster, wall = view(members=(leader,)), datetime.now(UTC)
+        watch.cycle_ended(Observation("n1", now, wall, cluster, snapshot(), dcs_error=dcs_error, cluster_at=now))
+    assert watch.contact.served_at == served_at
+
+
+def test_a_leader_is_asked_again_when_its_position_stands_still() -> None:
+    watch = LeaderWatch({"scope": "batman"})
+    with running(LivingNode(node_status(Role.PRIMARY, lock=True))) as (_, port):
+        _cycle_with_request(watch, port, 0)
+        for now in range(1, 10):
+            _cycle(watch, port, now, lsn=now)
+        assert watch.contact.responded_at == 7
+        _cycle_with_request(watch, port, 10)
 
 
 def test_the_connection_outlasts_those_of_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
