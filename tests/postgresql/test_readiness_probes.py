@@ -24,7 +24,8 @@ from patroni_clone.domain.node import NodeStatus
 from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.postgresql.server.connection import QueryError, run_once
 from patroni_clone.reports._inspector.collector import Inspector
-from patroni_clone.reports._probes import addresses, extensions, local, queries, servers, successors
+from patroni_clone.reports._probes import addresses, extensions, local, queries, servers, successors, tls
+from patroni_clone.reports._probes.member import ServerCertificate
 from patroni_clone.reports._probes.primary import NEEDS, probe, probe_from_outside
 from patroni_clone.watchdog import Watchdog
 from tests.support.api import GivenNode
@@ -189,6 +190,40 @@ def test_a_failed_passphrase_command_is_not_quoted(server: Member, tmp_path: Pat
     running = {"port": str(server.settings.port), "ssl": "on", "ssl_passphrase_command": "false --token=secret"}
     running |= {"ssl_key_file": str(key), "ssl_cert_file": str(certificate)}
     assert server.server.configuration.probe_start(running) == ("ssl_passphrase_command has failed", "")
+
+
+@pytest.mark.ci
+def test_the_servers_certificate_is_requested_again_only_after_a_reload(server: Member, tmp_path: Path) -> None:
+    runtime, file = server.server.runtime, tmp_path / "server.pem"
+    certificate, address = ServerCertificate(runtime.restapi), ("127.0.0.1", server.settings.port)
+    runtime.restapi.query("SELECT 1", timeout=60)
+    assert certificate.expiry_time(*address) is None
+    settings = {"ssl": "on", "ssl_cert_file": file, "ssl_key_file": file}
+    try:
+        for name, value in settings.items():
+            server.query(f"ALTER SYSTEM SET {name} = '{value}'")
+        for days in ("10", "20"):
+            request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=n1", "-days", days]
+            file.write_bytes(subprocess.run([*request, "-keyout", "-"], check=True, capture_output=True).stdout)
+            file.chmod(0o600)
+            server.query("SELECT pg_reload_conf()")
+            eventually(lambda: certificate.expiry_time(*address) == tls.file_expiry_time(str(file)))
+            eventually(lambda: certificate.expiry_time(*address) is certificate.expiry_time(*address))
+    finally:
+        for name in settings:
+            server.query(f"ALTER SYSTEM RESET {name}")
+        server.query("SELECT pg_reload_conf()")
+    eventually(lambda: certificate.expiry_time(*address) is None)
+
+
+@pytest.mark.ci
+def test_the_archive_is_not_examined_while_archiving_is_off(logins: Logins) -> None:
+    with logins.session() as session:
+        found = queries.read_server(session, {})
+        for name in queries._OF_ARCHIVE:  # They must be valid nevertheless.
+            if session.server_version >= queries._SINCE.get(name, 0):
+                session.query(queries._STATEMENTS[name], timeout=60)
+    assert (found.settings["archive_mode"], "archiver" in found.rows, found.unchecked) == ("off", False, {})
 
 
 def test_a_probe_never_has_the_name_of_a_member(server: Member) -> None:
@@ -361,7 +396,7 @@ def test_unlogged_tables_are_found_in_each_database_and_forgotten_with_it(server
 def test_a_slow_query_of_doctor_is_not_a_failed_login(server: Member) -> None:
     key, known = keys.Member("n1", {"conn_url": server.settings.conn_url}), {"superuser": server.settings.superuser}
     with closing(psycopg2.connect(**server.server.runtime.conn_kwargs())) as session:
-        session.cursor().execute("ALTER VIEW pg_stat_archiver OWNER TO app")  # This locks the view until the rollback.
+        session.cursor().execute("ALTER VIEW pg_hba_file_rules OWNER TO app")  # This locks it until the rollback.
         facts = MemberFacts(key, server=queries.query_server(key, known))
     [result] = servers.examine([facts], "n1", known, {}, Dynamic({}))
     assert (result.severity, "not checked" in result.text) == (Severity.HINT, True)

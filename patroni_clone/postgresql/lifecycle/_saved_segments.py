@@ -110,8 +110,9 @@ def gap_note(settings: PgSettings) -> Note:
 
 def gap_remark(settings: PgSettings) -> str:
     note = gap_note(settings)
-    text = f"The archive may have a gap, because unarchived WAL was given up. Take a new backup, and then delete {note}"
-    return text if note.exists() else ""
+    if not note.exists():
+        return ""
+    return f"The archive may have a gap, because unarchived WAL was given up. Take a new backup, and then delete {note}"
 
 
 def free_for_clone(settings: PgSettings, space: CloneSpace, inventory: Inventory) -> None:

@@ -163,7 +163,9 @@ class Inspector:
         }
         with self._lock:
             self._schedules = {key: each for key, each in self._schedules.items() if key[1] in targets}
-            schedules = [self._schedules.setdefault((c.topic, c.target, switchover), Schedule()) for c in checks]
+            keys = [(check.topic, check.target, switchover) for check in checks]
+            self._schedules |= {key: Schedule() for key in keys if key not in self._schedules}
+            schedules = [self._schedules[key] for key in keys]
             for check, schedule in zip(checks, schedules, strict=True):
                 schedule.start_if_due(check, basis, interval(check), self._pool.submit)
         return schedules

@@ -94,6 +94,7 @@ class Plan:
         self._keepalived = addresses.Keepalived()
         self._passed_databases: dict[str, float] = {}
         self._presented: dict[datetime | None, float] = {}
+        self._server_certificate = member.ServerCertificate(runtime.restapi)
         self._unlogged: dict[str, list[str]] = {}
 
     def checks(self, status: NodeStatus, leader_since: float) -> Iterator[Check]:
@@ -243,7 +244,8 @@ class Plan:
     def _certificates(self) -> Inspection:
         """Return when the certificates expire, and log the finding of the reports once a day."""
         status = self._node.status()
-        found = member.examine_certificates(self._config, self._cluster().member(status.name), self._presented)
+        own = self._cluster().member(status.name)
+        found = member.examine_certificates(self._config, own, self._presented, self._server_certificate)
         for due in threats.certificates(MemberFacts(Member(status.name), inspection=found), time.time()):
             if not findings.is_accepted(due, status.dynamic.accepted_findings):
                 remedy = due.remedy_for(shlex.quote(status.scope))

@@ -23,6 +23,7 @@ from ...domain.inspection import DcsServer, Finding, Inspection, ProbeResult
 from ...domain.node import NodeStatus
 from ...domain.values import lookup, mapping_at, slot_name
 from ...postgresql.server._logins import Logins
+from ...postgresql.server.connection import Connection, QueryError
 from ...system.addresses import Names
 from ...system.worker_pool import map_in_parallel
 from .._findings.situation import hosts_of, is_loopback
@@ -31,11 +32,33 @@ from .fingerprint import Fingerprinter
 
 _DCS_SECONDS = 1.3
 _PRESENTED_SECONDS = 600.0
+_LOAD_TIME, _LOAD_TIME_SECONDS = "SELECT pg_catalog.pg_conf_load_time()", 2.0
 _CA_FILES = (
     *("restapi.cafile", "ctl.cacert", *(f"{dcs}.cacert" for dcs in WITH_CERTIFICATE)),
     *("postgresql.authentication.replication.sslrootcert", "postgresql.parameters.ssl_ca_file"),
 )
 _names = Names(60.0, wait_seconds=0.1)
+
+
+class ServerCertificate:
+    """Saves TLS handshakes with the local server, whose certificate changes only with a reload or a start."""
+
+    def __init__(self, session: Connection) -> None:
+        self._session = session
+        self._found: datetime | None = None
+        self._basis: object = None
+        self._asked_at = -inf
+
+    def expiry_time(self, host: str, port: int) -> datetime | None:
+        """Return the result of `tls.server_expiry_time`. A server without TLS is always asked, which needs no SQL."""
+        basis: object = None
+        if self._found is not None:
+            with suppress(QueryError):
+                basis = host, port, self._session.query(_LOAD_TIME, timeout=_LOAD_TIME_SECONDS, connect=False)
+        if basis is None or basis != self._basis or time.monotonic() >= self._asked_at + _PRESENTED_SECONDS:
+            self._found = tls.server_expiry_time(host, port, postgresql=True)
+            self._basis, self._asked_at = basis, time.monotonic()
+        return self._found
 
 
 def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, int]:
@@ -44,7 +67,10 @@ def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, 
 
 
 def examine_certificates(
-    config: Mapping[str, Any], member: Member | None, presented: dict[datetime | None, float] | None = None
+    config: Mapping[str, Any],
+    member: Member | None,
+    presented: dict[datetime | None, float] | None = None,
+    own_server: ServerCertificate | None = None,
 ) -> Inspection:
     """Read the certificate files. The servers are asked too, because they may not have loaded a new file.
 
@@ -64,8 +90,8 @@ def examine_certificates(
                     {} if presented is None else presented,
                 )
             if server.hostname and member.running:
-                port = server.port or 5432
-                readers["PostgreSQL"] = partial(tls.server_expiry_time, server.hostname, port, postgresql=True)
+                ask = own_server.expiry_time if own_server else partial(tls.server_expiry_time, postgresql=True)
+                readers["PostgreSQL"] = partial(ask, server.hostname, server.port or 5432)
     return tls.inspect(readers)
 
 

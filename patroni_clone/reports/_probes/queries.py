@@ -62,6 +62,7 @@ _STATEMENTS: Mapping[str, str] = {
     "tablespaces": "SELECT spcname::text, pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace",
 }
 _SINCE = {"waiting": 120000, "stuck archiver": 120000, "spare WAL": 100000, "hba": 100000, "failover slots": 170000}
+_OF_ARCHIVE = ("archiver", "waiting", "stuck archiver")
 _ROLES = (
     "SELECT rolname::text, CASE WHEN rolvaliduntil < 'infinity' THEN greatest(0, extract(epoch FROM rolvaliduntil))"
     "::bigint END FROM pg_catalog.pg_roles WHERE rolname = ANY(%s)"
@@ -131,10 +132,10 @@ def read_server(connection: Connection, known: Mapping[str, Credentials]) -> Ser
     rows = {
         "roles": connection.query(_ROLES, [[login.username or "" for login in known.values()]], timeout=SQL_SECONDS)
     }
-    unchecked = {}
+    unchecked, needless = {}, _OF_ARCHIVE if settings.get("archive_mode") == "off" else ()
     for name, sql in _STATEMENTS.items():
         try:
-            if connection.server_version >= _SINCE.get(name, 0):
+            if connection.server_version >= _SINCE.get(name, 0) and name not in needless:
                 rows[name] = connection.query(sql, timeout=SQL_SECONDS)
         except Unreachable:
             raise
