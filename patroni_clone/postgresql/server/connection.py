@@ -166,6 +166,7 @@ class Connection:
         `timeout` includes connecting; None means no limit. Without `parameters`, a `%` has no special meaning. `often`
         prepares a frequent statement without parameters once per session. With `connect=False`, no new session is
         opened. `prefix` has statements that run first in the same transaction, and also precede the preparation.
+        An empty `sql` only opens the session.
         """
         deadline = None if timeout is None else Deadline(timeout)
         if not self._lock.acquire(timeout=-1 if timeout is None else timeout):
@@ -176,7 +177,7 @@ class Connection:
             self._connect(deadline)
             if often:
                 sql = self._prepare(sql, prefix, deadline)
-            return self._run(prefix + sql, parameters, deadline)
+            return self._run(prefix + sql, parameters, deadline) if sql else []
         except psycopg2.Error as error:
             state = error.pgcode or ""
             if not state or state.startswith(_FATAL_STATES) or self._session is None or self._session.closed:

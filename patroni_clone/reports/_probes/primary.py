@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -27,10 +27,11 @@ SELECT datname::text, setrole <> 0, setdatabase <> 0, split_part(entry, '=', 2)
    AND setrole NOT IN (SELECT oid FROM pg_catalog.pg_roles WHERE rolsuper)
  WHERE datallowconn AND NOT datistemplate ORDER BY 2, 3, 1
 """
-_AGES = """
-SELECT max(age(datfrozenxid)), current_setting('autovacuum_freeze_max_age')::int,
-       max(mxid_age(datminmxid)), current_setting('autovacuum_multixact_freeze_max_age')::int
-  FROM pg_catalog.pg_database WHERE datconnlimit <> -2
+_LIMITS = f"""
+SELECT * FROM ({CONNECTIONS_QUERY} AND application_name <> current_setting('application_name')) AS connections, (
+       SELECT max(age(datfrozenxid)), current_setting('autovacuum_freeze_max_age')::int,
+              max(mxid_age(datminmxid)), current_setting('autovacuum_multixact_freeze_max_age')::int
+         FROM pg_catalog.pg_database WHERE datconnlimit <> -2) AS ages
 """
 _WRAPAROUND, _WARNING_AGE, _VACUUM_ALLOWANCE = 2**31 - 1, 1_500_000_000, 50_000_000
 _TOO_MANY_CONNECTIONS = "53300"
@@ -59,10 +60,11 @@ def probe(logins: Logins, conn: Mapping[str, Any] | None = None) -> Inspection:
     found: list[Inspection] = []
     try:
         with logins.session(conn) as session:
-            session.query("SELECT 1", timeout=SECONDS)
+            session.query("", timeout=SECONDS)
             found.append(Inspection(probes=(login.conclude(),)))
-            for check in (_writable, _connections, _transaction_ids):
-                found.append(check(session))
+            found.append(_writable(session))
+            [(used, limit, *ages)] = session.query(_LIMITS, timeout=SECONDS)
+            found += _connections(used, limit), _transaction_ids(ages, session.server_version)
     except QueryError as error:
         reason = str(error) if found else "the login failed"
         rest = {need: ProbeResult(need).skip(reason, permanent=not found) for need in NEEDS[len(found) :]}
@@ -105,18 +107,16 @@ def _writable(session: Connection) -> Inspection:
     return Inspection(probes=(result.conclude(),), findings=(encode_finding(found),))
 
 
-def _connections(session: Connection) -> Inspection:
-    without_probes = f"{CONNECTIONS_QUERY} AND application_name <> current_setting('application_name')"
-    [(used, limit)] = session.query(without_probes, timeout=SECONDS)
+def _connections(used: int, limit: int) -> Inspection:
     return Inspection(
         probes=(ProbeResult(Need.CONNECTIONS).conclude(f"all {limit} are in use" if used >= limit else ""),)
     )
 
 
-def _transaction_ids(session: Connection) -> Inspection:
+def _transaction_ids(ages: Sequence[int], server_version: int) -> Inspection:
     """Compare the oldest IDs with the ages at which PostgreSQL refuses to assign new ones."""
-    [(xid_age, xid_freeze, multi_age, multi_freeze)] = session.query(_AGES, timeout=SECONDS)
-    xid_reserve, multi_reserve = (3_000_000, 3_000_000) if session.server_version >= 140000 else (1_000_000, 100)
+    xid_age, xid_freeze, multi_age, multi_freeze = ages
+    xid_reserve, multi_reserve = (3_000_000, 3_000_000) if server_version >= 140000 else (1_000_000, 100)
     result, warnings = ProbeResult(Need.TRANSACTION_IDS), []
     for kind, age, freeze_age, limit in (
         ("transaction", xid_age, xid_freeze, _WRAPAROUND - xid_reserve),

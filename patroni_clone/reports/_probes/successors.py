@@ -71,7 +71,7 @@ def probe(
         return (api,)
     port = reach(Need.REPLICATION, successor, runtime.known_major, connect_seconds)
 
-    def log_in(need: Need, conn: Mapping[str, Any], statement: str, obstacle: str = "") -> ProbeResult:
+    def log_in(need: Need, conn: Mapping[str, Any], statement: str = "", obstacle: str = "") -> ProbeResult:
         result = replace(port, need=need, user=conn.get("user", ""))
         if status and status.state not in ("running", "unknown"):
             return result.skip(f"{successor.name} is not running")
@@ -95,7 +95,7 @@ def probe(
     conn = as_wal_receiver(runtime.settings, conn)
     results = [api, log_in(Need.REPLICATION, conn, "IDENTIFY_SYSTEM", _sender_shortage(runtime, status, probers))]
     if Need.REWIND in wanted:
-        results.append(log_in(Need.REWIND, rewind_login(runtime, successor), "SELECT 1"))
+        results.append(log_in(Need.REWIND, rewind_login(runtime, successor)))
     return tuple(results)
 
 
