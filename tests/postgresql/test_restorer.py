@@ -148,6 +148,7 @@ def test_a_standby_that_could_not_archive_or_fetch_wal_is_reported(
     def findings() -> str:
         return "".join(map(str, readiness.inspect(settings, lambda: 0, view, "n2", str(restoring.data)).findings))
 
+    monkeypatch.setenv("PGBACKREST_ARCHIVE_PUSH_QUEUE_MAX", "1GB")
     assert findings() == ""
     (archive,) = restoring.repository.glob("archive/demo/*-1")
     archive.chmod(0o500)

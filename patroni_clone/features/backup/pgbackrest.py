@@ -140,7 +140,9 @@ class PgBackRest:
         """Archive an empty file with this name, which must not look like that of a WAL file. Raises OSError too."""
         with tempfile.TemporaryDirectory(prefix="patroni-wal-") as directory:
             Path(directory, name).touch()
-            self.run("archive-push", f"--pg1-path={data_dir}", "--no-archive-async", os.path.join(directory, name))
+            # With a limit on the queue, pgBackRest fails for any file outside of pg_wal.
+            options = "--no-archive-async", "--reset-archive-push-queue-max"
+            self.run("archive-push", f"--pg1-path={data_dir}", *options, os.path.join(directory, name))
 
     def read_file(self, path: str) -> str:
         """Return a text file of the repository, such as a timeline history. It is decrypted, but not decompressed."""
