@@ -42,7 +42,8 @@ def follow_preparation(dcs: Store, key: Restore) -> Restore:
 
 def follow_commit(dcs: Store, key: Restore) -> None:
     """Wait until a primary runs on the restored data. Raises ClickException if the commit fails."""
-    progress, promotion = Progress(texts.say), None
+    said: set[str] = set()
+    promotion = None
     with notice_on_interrupt(_CONTINUES):
         for cluster, current in _states(dcs, key):
             if current.phase == RestorePhase.DONE:
@@ -57,7 +58,10 @@ def follow_commit(dcs: Store, key: Restore) -> None:
                         f"see why. {texts.undo(current)}"
                     )
             elif current.phase in COMMITTING:
-                progress.report(texts.commit_step(current), interval=0)
+                step = texts.commit_step(current, cluster.member(current.member))
+                if step not in said:  # Two steps alternate while the server fails to start.
+                    said.add(step)
+                    texts.say(step)
 
 
 def _states(dcs: Store, key: Restore) -> Iterator[tuple[Cluster, Restore]]:

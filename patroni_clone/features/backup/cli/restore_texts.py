@@ -10,6 +10,7 @@ import click
 
 from ....cli.wrapping import escaped
 from ....domain.cluster import Cluster, Member
+from ....domain.model import PgState
 from ....domain.restoring import Restore, RestorePhase
 from ....domain.values import format_lsn, mapping_at
 from ..choice import Choice
@@ -214,11 +215,16 @@ def configuration(key: Restore, preview: Preview) -> str:
     return "\n".join([*lines, *(f"Warning: {warning}" for warning in preview.warnings)])
 
 
-def commit_step(key: Restore) -> str:
+def commit_step(key: Restore, member: Member | None = None) -> str:
     if key.phase == RestorePhase.FINISHING:
         return f"{key.member} is ending recovery on a new timeline."
     if key.phase == RestorePhase.READY:
         return "The primary, if there is one, is stopping and archiving its remaining WAL."
+    if member is not None and member.state == PgState.START_FAILED:
+        return (
+            f"The restore is committed, but PostgreSQL does not start on {key.member}. Its daemon keeps trying. To "
+            "see the error, run patronictl status. To correct a restored setting, use patronictl edit-config."
+        )
     return f"The restore is committed, and {key.member} is being promoted."
 
 

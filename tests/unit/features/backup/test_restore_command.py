@@ -107,6 +107,12 @@ def test_a_copy_is_told_how_it_is_refreshed_and_that_it_takes_no_backups() -> No
     assert "full backup" not in text
 
 
+def test_a_commit_says_that_the_restored_server_does_not_start() -> None:
+    key = replace(KEY, phase="committed")
+    assert "being promoted" in texts.commit_step(key, member("db3"))
+    assert "patronictl status" in texts.commit_step(key, member("db3", state="start failed"))
+
+
 def test_the_discarded_time_counts_from_the_target() -> None:
     text = texts.discarded(KEY, member("db1"), TARGET.time + 2 * 3600 + 5 * 60 + 7)
     assert "after 2026-03-01 13:30:00+00, which is the last 2 h 5 min" in text
