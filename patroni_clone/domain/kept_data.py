@@ -30,6 +30,8 @@ class Disposal(Struct, frozen=True):
 PROTECTED = Disposal()
 UNCOMPARED = "its WAL was too old to be compared with the primary's"
 """Why the old data of a rebuilt standby are kept. The primary may have been reset, or returned to a snapshot."""
+GOOD_PAGE = "it may have the only good copy of a page"
+"""Why data are protected while the source of their clone has a checksum failure."""
 FOR_ROLLBACK = "a rollback of the major upgrade needs it"
 """Why the data from before a major upgrade are kept."""
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ..domain.kept_data import PROTECTED, Disposal
+from ..domain.kept_data import GOOD_PAGE, PROTECTED, Disposal
 from ..domain.model import DataDir, PgState, Role, Unfinished, Upstream
 from ..domain.ports import CriticalTask
 from ..system.remarks import Remarks
@@ -22,7 +22,7 @@ from .copies.rewind import Rewinder
 from .directory import links, other_files, reuse, unfinished
 from .directory.directories import invalidate, linked_directories, move_aside
 from .directory.disk_usage import CloneSpace
-from .directory.kept_copies import Keeper, kept_directories
+from .directory.kept_copies import Keeper, keeps_good_page, kept_directories
 from .lifecycle import _saved_segments as saved
 from .monitor import Monitor
 from .server import controldata, orphans
@@ -173,9 +173,9 @@ class Provisioner:
         decided = disposal.discard or (keep and not disposal.expendable)
         if decided or source is None or not source.conn_kwargs.get("host"):
             return keep, disposal
-        if not has_damaged_page(Logins(self.runtime, tuple), source):
+        if keeps_good_page(self.settings.data_dir) or not has_damaged_page(Logins(self.runtime, tuple), source):
             return keep, disposal
-        why = f"it may have the only good copy of a page, for which {source.name} has recorded a checksum failure"
+        why = f"{GOOD_PAGE}, for which {source.name} has recorded a checksum failure"
         return f"{keep}, and {why}" if keep else why, replace(disposal, expendable=False)
 
     def _clone_size(self, keep: str, source: Upstream | None) -> int:

@@ -60,6 +60,10 @@ def test_a_checksum_failure_is_reported_and_protects_the_standbys_data() -> None
             assert not kept.expendable
             assert Path(kept.path, relative).exists()
 
+            shutil.copytree(kept.path, second.settings.data_dir)  # A later clone must not displace the good copy.
+            assert second.server.clear_data_directory(source=first.upstream, disposal=Disposal())
+            assert [each.path for each in Keeper(second.settings).listing()] == [kept.path]
+
         file.write_bytes(good)
         assert first.query("TABLE t") == [(1,)]
         first.query("SELECT pg_stat_reset()")

@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from ...config.section import Section
-from ...domain.kept_data import PROTECTED, UNCOMPARED, Disposal, KeptDirectory
+from ...domain.kept_data import GOOD_PAGE, PROTECTED, UNCOMPARED, Disposal, KeptDirectory
 from ...domain.model import RemotePosition, Unfinished
 from ..server.controldata import read_head
 from ..server.inventory import Inventory
@@ -103,6 +103,15 @@ def _copies_and_wal(data_dir: str) -> list[str]:
 def _is_from_rebuild(path: str) -> bool:
     """The primary almost certainly has all commits of a standby that was only behind, so its data yield to others."""
     return _read_label(path).reason == UNCOMPARED
+
+
+def _is_for_page(path: str) -> bool:
+    return GOOD_PAGE in _read_label(path).reason
+
+
+def keeps_good_page(data_dir: str) -> bool:
+    """Return True if data were kept for a damaged page in the past week. The present data were cloned afterwards."""
+    return any(_is_for_page(path) and time.time() < _kept_at(path) + 7 * _DAY for path in kept_directories(data_dir))
 
 
 def _is_from_rewind(path: str) -> bool:
@@ -468,7 +477,8 @@ class Keeper:
             paths = _stamped(self._data_dir, kind)
             # A copy never displaces one that is more likely to have the only copy of some data.
             worth = {
-                path: (path not in expendable, not _is_from_rebuild(path), _is_from_rewind(path)) for path in paths
+                p: (p not in expendable, not _is_for_page(p), not _is_from_rebuild(p), _is_from_rewind(p))
+                for p in paths
             }
             for index, path in enumerate(paths):
                 newer = {other for other in paths[:index] if worth[other] >= worth[path]}

@@ -259,6 +259,12 @@ def test_an_interim_copy_is_expendable_once_the_primary_has_passed_it(disk: Disk
     assert expendable == {protected: False, interim: superseded}
 
 
+def test_the_copy_of_a_damaged_page_does_not_displace_acknowledged_commits(disk: Disk) -> None:
+    commits = disk.keep(PROTECTED)
+    page = disk.keep(PROTECTED, "it may have the only good copy of a page, for which n2 has recorded a failure")
+    assert kept_directories(str(disk.data)) == [str(page), str(commits)]
+
+
 def test_the_data_of_a_rebuilt_standby_displace_only_those_of_an_earlier_rebuild(disk: Disk) -> None:
     diverged = disk.keep(EXPENDABLE)
     for _ in range(2):
