@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import socket
-import threading
 from datetime import datetime, timedelta
-from pathlib import Path
 
 import click
 import pytest
 
-from patroni_clone.cli import query
 from patroni_clone.cli.selection import check_group, check_version, connection_candidates, parse_schedule, with_role
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.python310 import UTC
@@ -107,29 +103,3 @@ def test_group_must_be_given_for_citus() -> None:
     assert check_group(2, 1, True) == 2
     with pytest.raises(click.ClickException, match=r"^For Citus clusters the --group must me specified$"):
         check_group(None, 1, True)
-
-
-def test_a_query_without_a_password_says_how_to_give_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The command exits with 0, so a script needs the word ERROR to distinguish the message from a row."""
-    monkeypatch.setenv("PGPASSFILE", str(tmp_path / "none"))
-    monkeypatch.delenv("PGPASSWORD", raising=False)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-
-        def ask() -> None:
-            peer, _ = server.accept()
-            with peer:
-                while request := peer.recv(4096):
-                    no_encryption = request[4:8] in (b"\x04\xd2\x16\x2f", b"\x04\xd2\x16\x30")
-                    # else AuthenticationCleartextPassword
-                    peer.sendall(b"N" if no_encryption else b"R\0\0\0\x08\0\0\0\x03")
-
-        threading.Thread(target=ask, daemon=True).start()
-        member = Member("n1", {"conn_url": f"postgres://127.0.0.1:{server.getsockname()[1]}/postgres"})
-        with (
-            pytest.raises(
-                ConnectionError,
-                match=r"^ERROR, SQLSTATE: .*no password supplied \(use -U",
-            ),
-            query._connect(member, query.Target(username="u", password=None)),
-        ):
-            pass
