@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.book import TOP, sections_with_shell_blocks, unusual_commands
+from tests.support.book import TOP, sections_with_shell_blocks, shell_blocks, unusual_commands
 
 RUNBOOKS = "run by acceptance/systemd/test_runbooks.py"
 COMMANDS = {
@@ -61,3 +61,11 @@ def test_each_shell_block_has_a_test() -> None:
     assert untested == [], "Run the sh blocks of these sections in a test that names the page and the heading."
     for page, test in WHOLE_PAGES.items():
         assert page in (TOP / "tests" / test).read_text(encoding="utf-8")
+
+
+def test_a_dump_that_was_cut_off_is_not_loaded(tmp_path: Path) -> None:
+    """The copy can be removed during the dump, and psql would commit the rows up to that point."""
+    programs = "pg_dump() { echo part; false; }; psql() { echo loaded; }; patronictl() { :; }\n"
+    step = shell_blocks("backup.md", "Copy one lost table")[1][1]
+    done = subprocess.run(["bash", "-c", programs + step], cwd=tmp_path, capture_output=True, text=True)
+    assert (done.returncode, done.stdout, done.stderr) == (1, "", "")
