@@ -58,12 +58,17 @@ def inspect(
                 _close(dcs, cluster, holder, copy)
             archive_current_wal(dcs, cluster, target)
         body = {"to": target, "timeline": timeline or 0, "backup": backup or "", "seconds": seconds}
-        _follow(dcs, cluster, *_begin(dcs, same or holders or ranked_standbys(cluster), body))
+        _follow(dcs, cluster, *_begin(dcs, same or holders or _standbys(cluster), body))
     elif copies:
         for holder, copy in copies:
             (_close if close else _follow)(dcs, cluster, holder, copy)
     else:
         _show_last(cluster, named)
+
+
+def _standbys(cluster: Cluster) -> list[Member]:
+    """Those with `nofailover` come last, because a delayed standby would refuse after a minute."""
+    return sorted(ranked_standbys(cluster), key=lambda member: member.tags.nofailover)
 
 
 def _parse_lifetime(text: str) -> int:

@@ -18,6 +18,7 @@ from patroni_clone import Config
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader
 from patroni_clone.domain.model import PgState
+from patroni_clone.features.backup.cli.open_copy import _standbys
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.report import LastBackup, Report
 from patroni_clone.features.backup.restore.port import RestoreError
@@ -75,6 +76,11 @@ def test_only_a_repeated_request_reuses_the_copy(copy: Copy, wanted: tuple[str, 
 def test_a_scheduled_verification_avoids_the_copy(db2: State, db3: State, due: list[str]) -> None:
     cluster = cluster_with(db2=db2, db3=db3)
     assert [m.name for m in cluster.members if is_due(cluster, m.name, state_of(m), DAY, NOW)] == due
+
+
+def test_a_delayed_standby_is_the_last_choice() -> None:
+    cluster = with_report(Report(stanza="demo"), db2={"tags": {"nofailover": True, "nosync": True}})
+    assert [member.name for member in _standbys(cluster)] == ["db3", "db2"]
 
 
 @pytest.mark.parametrize(
