@@ -326,7 +326,7 @@ class RaftNode:
     def _idle_seconds(self, store: KVStoreTTL, tick: float) -> float:
         """Return how long the thread may sleep unless something wakes it.
 
-        No timeout can end within three periods of a node's last message, because `min_timeout` is longer."""
+        No election is due within three ticks of a node's last message, because `min_timeout` is longer."""
         leader, overdue = self._tick_state.leader, 3 * tick
         if leader is None or not store.is_settled():
             return tick
