@@ -9,17 +9,19 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.domain.cluster import Failover
 from patroni_clone.domain.events import Selection
 from patroni_clone.domain.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, Incident, combine
 from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import CancelSwitchover, ChangeConfig, Restart, ScheduleRestart, WriteFailover
-from patroni_clone.reports._events import incident_reports
+from patroni_clone.reports._events import incident_reports, missed
 from patroni_clone.reports._events.decision_log import account
 from patroni_clone.reports._events.story import Story
 from patroni_clone.reports._recording.recorder import Recorder
 from patroni_clone.rules.model import Answers, Observation, RunningAction
-from patroni_clone.rules.steps import done
+from patroni_clone.rules.steps import ClearFailover, ask, done
 from patroni_clone.simulate.machine import SimNode
+from tests.support import rules
 from tests.support.rules import PRIMARY, observation
 from tests.support.simulation.cluster import others, settled, submit, until_led
 
@@ -313,6 +315,14 @@ def test_a_scheduled_operation_that_does_not_run_is_an_incident(
         step(cluster, at)
         cluster.world.run(12.0)
     cluster.world.run(150.0)
-    missed = [one for one in cluster.incidents() if one.what.endswith("did not run.")]
-    assert [(one.kind, one.status) for one in missed] == ([expected[:2]] if expected else [])
-    assert expected is None or expected[2] in missed[0].why
+    found = [one for one in cluster.incidents() if one.what.endswith("did not run.")]
+    assert [(one.kind, one.status) for one in found] == ([expected[:2]] if expected else [])
+    assert expected is None or expected[2] in found[0].why
+
+
+@pytest.mark.parametrize(("seconds", "former", "ran"), [(-2, "n2", True), (60, "n2", False), (-2, "gone", False)])
+def test_patroni_hands_over_while_its_request_is_still_scheduled(seconds: int, former: str, ran: bool) -> None:
+    request = Failover(former, rules.ME, rules.NOON + timedelta(seconds=seconds))
+    obs = observation(rules.STANDBY, rules.cluster(None, failover=request))
+    _, found = missed.advance(missed.Watch(), obs, ask(ClearFailover(after_acquire=True)))
+    assert [one.status for one in found] == ([] if ran else [CANCELLED])

@@ -76,7 +76,8 @@ def _discarded(
     if commits_restore(obs):
         yield _switchover(known, CANCELLED, "A restore has replaced the primary.")
     elif clear.after_acquire or not obs.owner:
-        if at is not None:
+        # Patroni leaves the time in the request when it hands over, and stays registered.
+        if at is not None and (obs.wall < at or obs.cluster.member(known.leader) is None):
             yield _switchover(known, CANCELLED, f"{known.leader} lost the leader lock before it could hand over.")
     elif known.leader != obs.name:
         yield _switchover(known, FAILED, f"The leader was {obs.name}, not {known.leader}.")
