@@ -88,7 +88,7 @@ def successor(rows: Iterable[Mapping[str, Any]], staying: Sequence[str]) -> str:
         for name in staying
         if (row := listed.get(name, {})).get("state") == "streaming"
         and (name in synchronous or not synchronous)
-        and (parse_int(row.get("lag")) or 0) <= _MAX_LAG_BYTES
+        and all((parse_int(row.get(lag)) or 0) <= _MAX_LAG_BYTES for lag in ("lag", "replay_lag"))
     }
     return max(filter(priorities.get, priorities), key=priorities.__getitem__, default="")
 

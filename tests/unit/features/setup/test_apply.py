@@ -87,6 +87,7 @@ def test_a_former_member_may_be_unreachable_unless_it_still_runs() -> None:
         ({}, {"tags": {"failover_priority": 2}}, "db4"),
         ({"state": "stopped"}, {}, "db4"),
         ({"lag": 1 << 30}, {}, "db4"),
+        ({"replay_lag": 1 << 30}, {}, "db4"),
         ({"lag": 1 << 30}, {"tags": {"failover_priority": 0}}, ""),
     ],
 )
