@@ -51,7 +51,7 @@ OTHERS = {
     # Notes, markers, signal files and the archive status
     "features/backup/_repositories.py": "refresh_markers",
     "features/backup/ownership.py": "permit_archiving",
-    "features/backup/restore/copying.py": "_remove",
+    "features/backup/restore/copying.py": "_remove copy_backup",
     "features/backup/restore/record.py": "_remove_copy",
     "features/setup/installing/trust.py": "restart_etcd",
     "postgresql/configuration/recovery.py": "write_signal remove_stale_signal remove_signals",

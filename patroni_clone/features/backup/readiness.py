@@ -32,10 +32,10 @@ _START_REMEDY = (
     "could not archive WAL after a promotion"
 )
 _WRITE_REMEDY = (
-    "Let the daemon's OS user write to the repository from there. Until then, it could not archive WAL after a "
-    "promotion"
+    "It could not archive WAL after a promotion. Let the daemon's OS user write to the repository from there, and run: "
+    "patronictl reload CLUSTER"
 )
-_TIMEOUT_REMEDY = "Put the timeout of GNU coreutils into the daemon's PATH there"
+_TIMEOUT_REMEDY = "Put the timeout of GNU coreutils into the daemon's PATH there, and run: patronictl reload CLUSTER"
 _UNUSABLE = Topic(BACKUP).warning(
     "standby_repository", Effect.BACKUPS, "it cannot use the repository: {error}", _REMEDY, "backup", degrades=True
 )
