@@ -9,6 +9,7 @@ import pytest
 from patroni_clone.postgresql.directory import note_names
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from tests.support.cluster import running_cluster
+from tests.support.etcd import etcdctl
 
 
 @pytest.mark.ci
@@ -23,6 +24,7 @@ def test_a_stopped_member_is_asked_until_the_operator_declares_it_removed() -> N
         note = Note(str(leader.data_dir), note_names.MEMBERS)
         cluster.wait(lambda: standby.name in (note.read() or ""), 60, "the saved address")
         cluster.stop_daemon(standby)
+        etcdctl(cluster.etcd, "del", f"/service/{cluster.scope}/members/{standby.name}")  # This saves the wait for ttl.
         cluster.wait(lambda: not cluster.published(standby), 60, "the end of the member key")
         assert events()["unreachable"] == [standby.name]
         cluster.ctl("edit-config", "--force", "-s", f"postgresql.removed_members=[{standby.name}]")
