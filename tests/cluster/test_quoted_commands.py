@@ -24,6 +24,8 @@ ELSEWHERE = {
     "demote-cluster": "takes a second cluster: test_standby_cluster.py",
     "promote-cluster": "the same",
     "edit-config -s standby_cluster.": "the same",
+    "edit-config --force -s standby_cluster.": "the same",
+    "query --role": "needs the password file of setup: tests/acceptance/systemd/test_start.py",
     "edit-config --force -p archive_mode": "needs an archive: tests/acceptance/systemd/test_runbooks.py",
     "backup": "needs a repository: tests/acceptance/backup, tests/acceptance/systemd/test_backup.py",
     "restore": "the same",
