@@ -334,7 +334,7 @@ def _successor(request: Request, record: Record) -> str:
 
 
 def _switch_over(request: Request, record: Record) -> None:
-    """Switch over to the preferred successor, or to any member if that one is refused. Raises SetupError."""
+    """Switch over to the preferred successor, or to any member if the successor is refused. Raises SetupError."""
     command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(record.layout.config_file), "switchover", "--force"]
     for candidate in dict.fromkeys((_successor(request, record), "")):
         words = [*command, f"--candidate={candidate}"] if candidate else command

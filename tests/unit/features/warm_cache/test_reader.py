@@ -84,8 +84,8 @@ def test_a_removed_relation_does_not_count_as_cached(data, table, remove):
 
 @pytest.mark.parametrize("change", ["nothing", "eviction", "list", "full memory", "a minute", "incomplete"])
 def test_a_round_is_skipped_only_while_nothing_has_changed(data, table, monkeypatch, change):
-    if _budget.is_full(*_reader._memory()):
-        pytest.skip("the machine has no free memory")
+    # The machine's own page cache may be full, so the test supplies the amount of free memory.
+    monkeypatch.setattr(_reader, "cache_memory", lambda: (8 << 30, 4 << 30))
     for name in ("_ROUND_SECONDS", "IDLE_FACTOR", *["_SKIP_SECONDS"] * (change == "a minute")):
         monkeypatch.setattr(_reader, name, 0)
     small = {TABLE._replace(filenode=n): 1 for n in range(1, 20) if create(data, f"base/5/{n}", 1)}
