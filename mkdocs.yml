@@ -11,12 +11,7 @@ validation:
   nav: {omitted_files: warn}
 # The contributor guide is linked from CONTRIBUTING.md.
 not_in_nav: |
-  /adding.md
-  /architecture.md
-  /benchmarks.md
-  /dependencies.md
-  /histories.md
-  /testing.md
+  /development/
 nav:
   - Home: index.md
   - Start here: start.md

@@ -1,1 +1,4 @@
-"""Measurements and long searches that are run by hand. They build on `tests.support`; see docs/testing.md."""
+"""Measurements and long searches that are run by hand. They build on `tests.support`.
+
+See docs/development/testing.md.
+"""

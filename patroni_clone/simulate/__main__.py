@@ -74,7 +74,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--trace", action="store_true", help="print all events of each history")
     parser.add_argument("--digests", action="store_true", help="print checksums of each history's steps and DCS writes")
     parser.add_argument(
-        "--stories", type=Path, metavar="DIR", help="write the scripted histories of docs/histories to DIR, and exit"
+        "--stories", type=Path, metavar="DIR", help="write the scripted histories of the manual to DIR, and exit"
     )
     return parser
 

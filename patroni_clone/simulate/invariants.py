@@ -1,4 +1,4 @@
-"""The invariants that must hold in every history; docs/architecture.md lists the main ones.
+"""The invariants that must hold in every history; docs/development/architecture.md lists the main ones.
 
 Each function checks the world at one kind of event, and reports a violation through `world.fail`. `excuses` lists the
 situations in which a check is skipped.

@@ -1,7 +1,8 @@
 """Short scripted histories that show what each member observes, decides and does.
 
-Their output is kept in docs/histories/, and a test compares it with the current behaviour. To write it again, run
-`python -m patroni_clone.simulate --stories docs/histories`. A script's docstring is its title and its introduction.
+Their output is kept in docs/development/histories/, and a test compares it with the current behaviour.
+To write it again, run `python -m patroni_clone.simulate --stories docs/development/histories`.
+A script's docstring is its title and its introduction.
 """
 
 from __future__ import annotations

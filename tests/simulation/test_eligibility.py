@@ -1,4 +1,4 @@
-"""A condition that is added to `BARS` as docs/adding.md describes holds in the election and for every successor."""
+"""A condition added to `BARS` (see docs/development/adding.md) holds in the election and for every successor."""
 
 import pytest
 

@@ -58,11 +58,12 @@ def test_links_from_outside_the_manual_work() -> None:
 
 
 def test_the_table_of_layers_has_every_top_level_module() -> None:
-    section = (TOP / "docs/architecture.md").read_text("utf-8").partition("\n## Layers\n")[2].partition("\n## ")[0]
+    page = (TOP / "docs/development/architecture.md").read_text("utf-8")
+    section = page.partition("\n## Layers\n")[2].partition("\n## ")[0]
     listed = re.findall(r"`(\w+)`", " ".join(re.findall(r"(?m)^\| (.*?) \|", section)))
     package = TOP / "patroni_clone"
     existing = {p.stem for p in package.glob("*.py")} | {p.parent.name for p in package.glob("*/*.py")}
-    assert set(listed) == existing, "Update the table of layers in docs/architecture.md."
+    assert set(listed) == existing, "Update the table of layers in docs/development/architecture.md."
 
 
 @pytest.mark.parametrize("section", FOREIGN_SECTIONS)

@@ -1,4 +1,4 @@
-"""The histories in docs/histories show what the program does today."""
+"""The histories in docs/development/histories show what the program does today."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from patroni_clone.simulate.__main__ import main
 from patroni_clone.simulate.stories import STORIES, told
 
-KEPT = Path(__file__).resolve().parents[2] / "docs" / "histories"
-REWRITE = "python -m patroni_clone.simulate --stories docs/histories"
+KEPT = Path(__file__).resolve().parents[2] / "docs" / "development" / "histories"
+REWRITE = "python -m patroni_clone.simulate --stories docs/development/histories"
 
 
 @pytest.mark.parametrize("name", STORIES)
@@ -31,5 +31,5 @@ def test_the_command_writes_them(tmp_path: Path, capsys: pytest.CaptureFixture[s
 def test_the_manual_links_each_history() -> None:
     page = (KEPT.parent / "histories.md").read_text(encoding="utf-8")
     assert [name for name in STORIES if f"(histories/{name}.txt)" not in page] == [], (
-        "Link to these histories from docs/histories.md."
+        "Link to these histories from docs/development/histories.md."
     )

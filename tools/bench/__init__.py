@@ -1,1 +1,1 @@
-"""The benchmarks. `scripts/bench` runs this package, and docs/benchmarks.md describes the method."""
+"""The benchmarks. `scripts/bench` runs this package, and docs/development/benchmarks.md describes the method."""

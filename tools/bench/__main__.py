@@ -2,7 +2,7 @@
 
 Each round is printed and appended to the results file. The exit status is 1 if a round has failed, or if patroni_clone
 has lost a commit in a synchronous mode, was demoted by a harmless fault or has raised a false alarm.
-docs/benchmarks.md describes the method.
+docs/development/benchmarks.md describes the method.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Measures the CPU time and the memory of idle members, at rest and while they are monitored.
 
-The clusters of all programs run at the same time. docs/benchmarks.md describes the method.
+The clusters of all programs run at the same time. docs/development/benchmarks.md describes the method.
 """
 
 from __future__ import annotations

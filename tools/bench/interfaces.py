@@ -1,6 +1,6 @@
 """Times every reading command of patronictl and every GET route, with few and with many members and databases.
 
-docs/benchmarks.md describes the method.
+docs/development/benchmarks.md describes the method.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Single HTTP requests to one etcd server with API version 2, and the meaning of their answers.
 
 This module uses urllib3 directly. python-etcd would report any 404 page of a proxy as a missing key, and it repeats a
-write that timed out without telling the caller. docs/dependencies.md has the details.
+write that timed out without telling the caller. docs/development/dependencies.md has the details.
 """
 
 from __future__ import annotations

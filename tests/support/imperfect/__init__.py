@@ -1,1 +1,1 @@
-"""Runs Patroni or patroni_clone on imperfect configurations. docs/testing.md describes the table."""
+"""Runs Patroni or patroni_clone on imperfect configurations. docs/development/testing.md describes the table."""

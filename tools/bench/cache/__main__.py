@@ -1,6 +1,6 @@
 """Measures the throughput after a promotion, and the cost of warm_cache. It needs root, and cgroup version 1.
 
-docs/benchmarks.md describes the method.
+docs/development/benchmarks.md describes the method.
 """
 
 from __future__ import annotations
