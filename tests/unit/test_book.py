@@ -57,6 +57,18 @@ def test_links_from_outside_the_manual_work() -> None:
     assert dead == [], "Correct these links, or keep the former anchor with <a id=...>."
 
 
+def test_the_installed_manual_omits_the_contributors_pages_and_has_no_dead_link(tmp_path: Path) -> None:
+    subprocess.run([TOP / "scripts/lib/install-manual", TOP, tmp_path], check=True, timeout=60)
+    assert not (tmp_path / "docs/development").exists()
+    links = [
+        (page, target)
+        for page in tmp_path.rglob("*.md")
+        for target in re.findall(r"]\((?!https?:)([^)#]+)", page.read_text("utf-8"))
+    ]
+    assert (tmp_path / "README.md", "docs/start.md") in links
+    assert [f"{page.name}: {target}" for page, target in links if not (page.parent / target).exists()] == []
+
+
 def test_the_table_of_layers_has_every_top_level_module() -> None:
     page = (TOP / "docs/development/architecture.md").read_text("utf-8")
     section = page.partition("\n## Layers\n")[2].partition("\n## ")[0]
