@@ -39,7 +39,6 @@ nav:
       - Maintenance: maintenance.md
       - Backup and restore: backup.md
       - Major upgrades: major-upgrade.md
-      - patronictl and the REST API: tools.md
       - Clusters without setup: manual-maintenance.md
       - Move back to the former server: move-back.md
       - Uninstalling: uninstall.md
@@ -61,11 +60,11 @@ nav:
           - Reading and validating the configuration: reference/validation.md
       - Interfaces:
           - Commands: reference/commands.md
-          - Details of patronictl: reference/patronictl.md
+          - Using patronictl: reference/patronictl.md
           - Status, events and the web page: reference/reports.md
           - Findings: reference/findings.md
           - REST endpoints: reference/rest.md
-          - Details of the REST API: reference/rest-details.md
+          - Using the REST API: reference/rest-details.md
           - Metrics: reference/metrics.md
           - Connection poolers: reference/poolers.md
           - Barman and WAL-E: reference/backup-programs.md

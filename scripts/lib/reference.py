@@ -207,9 +207,9 @@ def rest() -> Iterator[str]:
     yield from ("# REST API", "", NOTE, "")
     yield "Each member serves this API at `restapi.listen`, usually on port 8008. `GET /openapi.json` describes every"
     yield "request and response. Only the first segment of a path selects the endpoint. A *guarded* endpoint applies"
-    yield "the configured [access checks](../tools.md#authentication). If an endpoint is *forwardable*, `?member=NAME`"
-    yield "passes the request on to that member. Success has the status 200 unless another is listed, and an invalid"
-    yield "request gets 400. `HEAD` and `OPTIONS` return the status that `GET` would return."
+    yield "the configured [access checks](rest-details.md#authentication). If an endpoint is *forwardable*,"
+    yield "`?member=NAME` passes the request on to that member. Success has the status 200 unless another is listed,"
+    yield "and an invalid request gets 400. `HEAD` and `OPTIONS` return the status that `GET` would return."
     yield ""
     groups = [list(same) for _, same in groupby(ENDPOINTS, key=lambda e: (e.method, e.handler, e.summary))]
     yield from health_checks(list(filter(is_health_check, groups)))
