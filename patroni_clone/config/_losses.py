@@ -7,10 +7,10 @@ they quote no command.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from ..domain.conf_syntax import parse_settings
 from ..domain.dynamic import Dynamic
 from ..domain.timing import Timing
 from ..domain.values import is_true, lookup, mapping_at, parse_amount, parse_int, similar
@@ -256,9 +256,9 @@ def with_written_delay(local: Settings, server: Settings) -> dict[str, Any]:
     file = os.path.join(data_dir, "recovery.conf")
     if os.path.exists(os.path.join(data_dir, "standby.signal")):
         file = os.path.join(str(server.get("config_dir") or data_dir), name)
-    if not (written := re.search(rf"^{_DELAY_NAME} = '(.+)'$", read_or_empty(file), re.MULTILINE)):
+    if not (written := parse_settings(read_or_empty(file)).get(_DELAY_NAME)):
         return dict(local)
     result = dict(local)
     for steps in (steps for place in _places(DELAY) for steps in _spellings(local, place)):
         result = schema.without(result, steps)
-    return schema.with_value(result, [*_PARAMETERS.split("."), _DELAY_NAME], written[1])
+    return schema.with_value(result, [*_PARAMETERS.split("."), _DELAY_NAME], written)

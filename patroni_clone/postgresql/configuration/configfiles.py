@@ -9,15 +9,14 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import re
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
+from ...domain.conf_syntax import assigned_name, format_settings, parse_line, quoted
 from ...system.addresses import resolve
 from ..server.controldata import major_version
 from ..server.permissions import file_mode, write_atomically, write_even_if_full
 from ..server.settings import PgSettings
-from .guc import quoted
 from .recovery import RECOVERY_PARAMETERS
 
 logger = logging.getLogger(__name__)
@@ -28,8 +27,7 @@ _LOCAL_HBA = "".join(
     for database in ("all", "replication")
     for kind, address in (("local", ""), ("host", "127.0.0.1/32 "), ("host", "::1/128 "))
 )
-_ASSIGNMENT = re.compile(rb"^\s*([A-Za-z_][A-Za-z0-9_$]*)\s*(?:=|\s)")
-_REQUIRED_PATH = re.compile(rb"^\s*(?:include|include_dir|stats_temp_directory)\s*=?\s*'([^']+)'", re.IGNORECASE)
+_REQUIRED_PATHS = ("include", "include_dir", "stats_temp_directory")
 _SERVER_SPECIFIC = ("data_directory", "external_pid_file")
 _HOSTS_SINCE = 190000
 HBA_QUERY = "SELECT type IS NOT NULL, line_number, error FROM pg_catalog.pg_hba_file_rules"
@@ -110,8 +108,7 @@ class ConfigFiles:
         * `own_hba` ignores the user's hba_file, while a custom bootstrap runs with `write_trusting_hba`.
         """
         self.prepare()
-        lines = [HEADER, *(f"{name} = {quoted(value)}\n" for name, value in (defaults or {}).items())]
-        lines.append(f"{self._include(included)}\n\n")
+        text = f"{HEADER}{format_settings((defaults or {}).items())}{self._include(included)}\n\n"
         files = self._access_files(major)
         everything = {name: value for name, value in parameters.items() if name.lower() not in files}
         given = {name.lower(): value for name, value in parameters.items() if name.lower() in files}
@@ -120,12 +117,12 @@ class ConfigFiles:
             everything[name] = os.path.join(self._settings.config_dir, users) if users else path
         if self._may_set_data_directory(included):
             everything["data_directory"] = os.path.abspath(self._settings.data_dir)
-        lines += [f"{name} = {quoted(everything[name])}\n" for name in sorted(everything)]
+        text += format_settings(sorted(everything.items()))
         if recovery and major >= 120000:
             kept = {name: value for name, value in recovery.items() if name not in NEVER_CONF}
-            lines += ["\n# recovery.conf\n", *(f"{name} = {quoted(kept[name])}\n" for name in sorted(kept))]
+            text += "\n# recovery.conf\n" + format_settings(sorted(kept.items()))
         secret = "sslpassword=" in (recovery or {}).get("primary_conninfo", "")
-        self._write(self.conf, "".join(lines), most=0o600 if secret else 0o777)
+        self._write(self.conf, text, most=0o600 if secret else 0o777)
         if strip_auto and major >= 120000:
             self.strip_auto_conf()
 
@@ -387,13 +384,14 @@ class ConfigFiles:
         def fits(line: bytes) -> bool:
             if _assigns(line, _SERVER_SPECIFIC):
                 return False
-            required = _REQUIRED_PATH.match(line)
-            if required is None or os.path.exists(os.path.join(self._settings.config_dir, os.fsdecode(required[1]))):
+            found = parse_line(os.fsdecode(line))
+            required = found.value if found and found.name in _REQUIRED_PATHS else ""
+            if not required or os.path.exists(os.path.join(self._settings.config_dir, required)):
                 return True
             logger.warning(
                 "The copied configuration omits the line %s, because that path does not exist here. "
                 "Add any settings that this server needs to postgresql.parameters",
-                required[0].decode(errors="replace").strip(),
+                line.decode(errors="replace").strip(),
             )
             return False
 
@@ -495,8 +493,7 @@ def _without(content: bytes, names: Collection[str]) -> bytes:
 
 
 def _assigns(line: bytes, names: Collection[str]) -> bool:
-    match = _ASSIGNMENT.match(line)
-    return match is not None and match[1].decode().lower() in names
+    return assigned_name(os.fsdecode(line)) in names
 
 
 def _hba_name(name: str) -> str:

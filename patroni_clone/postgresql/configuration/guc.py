@@ -32,6 +32,7 @@ from ...config.checks.parameters import TOO_MANY, surplus
 from ...config.finding import MOST_NAMED
 from ...config.redact import concealed
 from ...config.schema import Suggestions
+from ...domain.conf_syntax import format_settings, parse_line
 from ...domain.values import parse_bool, parse_int
 from ..server._scratch import scratch_options
 from ..server.commands import Completed
@@ -50,7 +51,6 @@ _MOST_LEFT_OUT = 20  # refused parameters that the error does not name; each tak
 _WORD = r"[A-Za-z_\u0080-\U0010ffff][A-Za-z0-9_$\u0080-\U0010ffff]*"
 _NAME = re.compile(rf"{_WORD}(?:\.{_WORD})?")
 _REFUSAL = re.compile(r"^.*?\b(?:LOG|FATAL|ERROR):  (?!configuration file |skipping missing)(.*)$", re.MULTILINE)
-_ASSIGNMENT = re.compile(r"\s*([\w.]+)\s*=?\s*'?([^'#\s]*)")
 _LIBRARIES = "shared_preload_libraries"
 _LIBRARY_PATH = "dynamic_library_path"
 _LOGIN_MS = 100
@@ -123,11 +123,6 @@ class _Unchecked(Exception):
 
 def _log_correction(correction: Correction) -> None:
     logger.warning("%s", correction.text)
-
-
-def quoted(value: str) -> str:
-    """Quote a value for a configuration file."""
-    return "'" + value.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n") + "'"
 
 
 def _run_program(program: str, timeout: float, *arguments: str) -> Completed:
@@ -498,7 +493,7 @@ class GucCheck:
         failure to run."""
         socket_only = ("-c", "listen_addresses=", "-c", f"unix_socket_directories={_NO_SOCKET}")
         asking = ("-C", question) if question else socket_only
-        text = "".join(f"{name} = {quoted(value)}\n" for name, value in parameters.items())
+        text = format_settings(parameters.items())
         try:
             with secret_file(text) as path:
                 return _run_program(
@@ -516,11 +511,11 @@ class GucCheck:
 
 def _corrected(line: str, wrong: Collection[str]) -> str:
     """Comment out a line if it sets one of the `wrong` parameters, or replace its obsolete time zone name."""
-    found = _ASSIGNMENT.match(line)
-    if found is None or found[1].lower() not in wrong:
+    found = parse_line(line)
+    if found is None or found.name not in wrong:
         return line
-    zone = time_zones.present(found[2]) if found[1].lower() in time_zones.SETTINGS else None
-    return f"{found[1]} = {quoted(zone)}\n" if zone else f"# not usable here: {line}"
+    zone = time_zones.present(found.value) if found.name in time_zones.SETTINGS else None
+    return format_settings([(found.name, zone)]) if zone else f"# not usable here: {line}"
 
 
 def _culprit(

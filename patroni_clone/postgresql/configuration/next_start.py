@@ -7,12 +7,12 @@ therefore checks them before it stops the server for a restart.
 from __future__ import annotations
 
 import os
-import re
 import shlex
 import socket
 import time
 from collections.abc import Mapping
 
+from ...domain.conf_syntax import assigned_name
 from ...domain.values import parse_bool
 from ...system.files import read_or_empty
 from ..server.settings import PgSettings
@@ -55,7 +55,7 @@ def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str
 def altered_parameters(settings: PgSettings) -> set[str]:
     """Return the lower-case names that `ALTER SYSTEM` has set. The server ignores their configured values."""
     content = read_or_empty(os.path.join(settings.data_dir, "postgresql.auto.conf"))
-    return set(re.findall(r"^\s*([\w.]+)", content.lower(), re.MULTILINE))
+    return {name for line in content.split("\n") if (name := assigned_name(line))}
 
 
 def _unusable_file(written: Mapping[str, str], running: Mapping[str, str], settings: PgSettings) -> str:

@@ -17,15 +17,15 @@ from msgspec import Struct
 
 from ...config._recovery import RECOVERY_PARAMETERS as RECOVERY_PARAMETERS
 from ...config._recovery import RECOVERY_TARGETS
+from ...domain.conf_syntax import format_settings, parse_settings, quoted
 from ...domain.model import RecoveryChange, Upstream
 from ...domain.syncnames import standby_name
 from ...domain.values import is_true, parse_int, slot_name
-from ...system.files import read_or_empty
 from ..server import commands
 from ..server.permissions import file_mode, write_atomically
 from ..server.settings import PgSettings
 from .conninfo import PRIMARY_CONNINFO_KEYS, conninfo, parse_conninfo, primary_conninfo, same_conninfo
-from .guc import SettingRow, quoted
+from .guc import SettingRow
 from .pgpass import pgpass_lines, same_pgpass, write_pgpass
 
 logger = logging.getLogger(__name__)
@@ -52,8 +52,6 @@ _OPENED, _CLOSED = "( ", " ) || exit 1"
 _AT_EXIT = "trap '[ $? = 0 ] || exit 1' 0; "
 """The prefix for a command that contains a comment, which would hide anything appended to it."""
 _COMMENT = re.compile(r"(?:^|[\s;&|()])#|\n")
-_UNQUOTED_LINE = re.compile(r"^\s*(\w+)\s*=\s*([^\s'#]+)")
-_CONF_LINE = re.compile(r"^\s*(\w+)\s*=?\s*'((?:[^']|'')*)'")
 
 
 class Receiver(Struct, frozen=True):
@@ -200,9 +198,8 @@ def forgotten_target(settings: PgSettings, wanted: Mapping[str, str]) -> str:
         return ""
     if not os.path.exists(os.path.join(settings.data_dir, RECOVERY_SIGNAL)):
         return ""
-    lines = read_or_empty(os.path.join(settings.data_dir, "postgresql.auto.conf")).split("\n")
-    found = {match[1]: match[2] for match in map(_CONF_LINE.match, lines) if match}
-    target = next((f"{name} = '{found[name]}'" for name in RECOVERY_TARGETS if found.get(name)), "")
+    found = _read_settings(os.path.join(settings.data_dir, "postgresql.auto.conf")) or {}
+    target = next((f"{name} = {quoted(found[name])}" for name in RECOVERY_TARGETS if found.get(name)), "")
     if not target:
         return ""
     return (
@@ -238,9 +235,8 @@ def write_signal(settings: PgSettings, recovery: Mapping[str, str], major: int) 
         return os.path.join(settings.data_dir, name)
 
     if major < 120000:
-        lines = [f"{name} = {quoted(value)}\n" for name, value in sorted(recovery.items())]
         target = path(RECOVERY_CONF)
-        write_atomically(target, "".join(lines), mode=file_mode(target, settings.data_dir))
+        write_atomically(target, format_settings(sorted(recovery.items())), mode=file_mode(target, settings.data_dir))
         return
     standby = is_true(recovery.get("standby_mode"))
     wanted, other = (STANDBY_SIGNAL, RECOVERY_SIGNAL) if standby else (RECOVERY_SIGNAL, STANDBY_SIGNAL)
@@ -300,12 +296,9 @@ def _read_settings(path: str) -> dict[str, str] | None:
     """Return the settings of a configuration file, or None if it cannot be read."""
     try:
         with open(path, encoding="utf-8", errors="replace") as stream:
-            found = [
-                match.groups() for line in stream if (match := _CONF_LINE.match(line) or _UNQUOTED_LINE.match(line))
-            ]
+            return parse_settings(stream.read())
     except OSError:
         return None
-    return {name.lower(): value.replace("''", "'").replace("\\\\", "\\") for name, value in found}
 
 
 def remove_signals(settings: PgSettings) -> None:

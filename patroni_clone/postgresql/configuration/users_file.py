@@ -10,18 +10,15 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from ...domain.conf_syntax import assigned_name, parse_line, quoted
 from ..server.permissions import file_mode, write_atomically
 from ..server.settings import PgSettings
 from .guc import GucCheck
 
 logger = logging.getLogger(__name__)
-
-_INCLUDES = re.compile(rb"^\s*include", re.IGNORECASE | re.MULTILINE)
-_RELATIVE = re.compile(rb"^(\s*include\w*\s*=?\s*')(?!/)", re.IGNORECASE | re.MULTILINE)
 
 
 class UsersFile:
@@ -90,7 +87,8 @@ class UsersFile:
             content = Path(self.path).read_bytes()
         except OSError:
             return None
-        return None if _INCLUDES.search(content) else content
+        names = (assigned_name(os.fsdecode(line)) for line in content.split(b"\n"))
+        return None if any(name.startswith("include") for name in names) else content
 
     def _substitutes(self, parameters: Mapping[str, str]) -> Iterator[str]:
         """Yield the possible substitutes. A running server must accept reloads even if `custom_conf` is mistyped."""
@@ -135,8 +133,11 @@ class UsersFile:
 
     def _absolute(self, content: bytes) -> bytes:
         """Return the content with absolute include paths, so that it works from another directory."""
-        here = os.fsencode(os.path.dirname(self.path).replace("'", "''") + "/")
-        return _RELATIVE.sub(lambda found: found[1] + here, content)
+        lines = os.fsdecode(content).split("\n")
+        for number, found in enumerate(map(parse_line, lines)):
+            if found and found.complete and found.name.startswith("include") and not os.path.isabs(found.value):
+                lines[number] = f"{found.name} {quoted(os.path.join(os.path.dirname(self.path), found.value))}"
+        return os.fsencode("\n".join(lines))
 
     def _unreadable(self, path: str, parameters: Mapping[str, str]) -> str:
         return self._check.unreadable(path, parameters, self._settings.data_dir)

@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 
 from patroni_clone.config import Config
 from patroni_clone.configtool import machine
+from patroni_clone.domain.conf_syntax import quoted
 from patroni_clone.postgresql.configuration import Configuration, guc, shared_memory
-from patroni_clone.postgresql.configuration.guc import GucCheck, quoted
+from patroni_clone.postgresql.configuration.guc import GucCheck
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.postgresql.server.settings import PgSettings
 from patroni_clone.postgresql.server.time_limits import TimeLimits

@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from ....domain.conf_syntax import parse_settings
 from ....system.files import read_or_empty
 from ..plan import SetupError
 from .service import UNITS, systemctl
@@ -33,8 +34,7 @@ def check_servers(port: int, servers: Iterable[_Server]) -> None:
     """Raise SetupError if one of these servers is configured for this port."""
     for unit, directory, default_port in servers:
         text = "\n".join(read_or_empty(directory / name) for name in ("postgresql.conf", "postgresql.auto.conf"))
-        ports = [default_port, *re.findall(r"^\s*port\b[ \t=']*(\d+)", text, re.MULTILINE)]
-        if text.strip() and ports[-1] == str(port):
+        if text.strip() and parse_settings(text).get("port", default_port).strip() == str(port):
             raise SetupError(
                 f"The server of {directory} uses port {port}, and systemd starts it at boot. {KEEP_DATA}. If it is "
                 f"unused, run: systemctl disable --now {unit}. To keep it apart from the cluster, choose another --port"

@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ....config import versions
+from ....domain.conf_syntax import quoted
 from ....domain.hba_fields import fields
 from ....domain.values import mapping_at, parse_bool
-from ....postgresql.configuration.guc import GucCheck, quoted
+from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.configuration.parameters import text
 from ....postgresql.configuration.roles import identifier
 from ....postgresql.copies.source_inventory import Login

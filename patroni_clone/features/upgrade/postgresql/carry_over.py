@@ -17,8 +17,9 @@ from typing import Any
 
 from msgspec import Struct
 
+from ....domain.conf_syntax import assigned_name, format_settings, parse_line, parse_settings
 from ....domain.values import parse_int
-from ....postgresql.configuration.guc import GucCheck, quoted
+from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.configuration.parameters import COMMAND_LINE, server_parameters
 from ....postgresql.server.permissions import directory_mode
 from ....postgresql.server.settings import PgSettings
@@ -39,8 +40,6 @@ _CONNECTIONS = 100  # the default max_connections; the lock table has this many 
 _AUTO = "postgresql.auto.conf"
 _SMALL, _LARGE = 256 << 10, 16 << 20
 _SHOWN = 500  # characters; one error may list every file of a directory
-_SETTING = re.compile(r"\s*([\w.]+)(?:\s*=\s*|\s+)(?:'((?:[^'\\]|''|\\.)*)'|([^\s'#=]+))\s*(?:#.*\s*)?")
-_ESCAPE = re.compile(r"'(')|\\(.)")
 _IN_FILES = """
 SELECT DISTINCT ON (pg_catalog.lower(name)) pg_catalog.lower(name), setting, sourcefile
   FROM pg_catalog.pg_file_settings WHERE name IS NOT NULL ORDER BY pg_catalog.lower(name), seqno DESC
@@ -83,19 +82,15 @@ def base_settings(query: Query, settings: PgSettings) -> dict[str, str]:
 
 def altered_settings(data_dir: str) -> dict[str, str]:
     """Return the settings in postgresql.auto.conf, by lower-case name. Raises OSError."""
-    return {match[1].lower(): _value(match) for match in _altered_lines(data_dir)}
+    return parse_settings("".join(_altered_lines(data_dir)))
 
 
-def _altered_lines(data_dir: str) -> list[re.Match[str]]:
+def _altered_lines(data_dir: str) -> list[str]:
     try:
         with open(os.path.join(data_dir, _AUTO), encoding="utf-8", errors="surrogateescape") as file:
-            return [match for line in file if (match := _SETTING.fullmatch(line))]
+            return [line for line in file if (found := parse_line(line)) and found.complete]
     except FileNotFoundError:
         return []
-
-
-def _value(setting: re.Match[str]) -> str:
-    return setting[3] or _ESCAPE.sub(lambda escape: escape[1] or escape[2], setting[2])
 
 
 def effective(settings: PgSettings, target: Target, base: Mapping[str, str], role: str = "primary") -> dict[str, str]:
@@ -274,8 +269,8 @@ def _write_base(old: Places, directory: str, new: Places, postgres: str, base: M
     accepted = GucCheck(postgres).accepted(base) if base else {}
     if refused := sorted(base.keys() - accepted.keys()):
         logger.warning("The new version does not accept these settings of the old one: %s", ", ".join(refused))
-    lines = [f"{name} = {quoted(old.moved(value, new))}\n" for name, value in sorted(accepted.items())]
-    text += "\n# from the configuration of the former major version\n" + "".join(lines)
+    lines = format_settings((name, old.moved(value, new)) for name, value in sorted(accepted.items()))
+    text += "\n# from the configuration of the former major version\n" + lines
     path = os.path.join(directory, f"{old.base_name}.base.conf")
     mode = directory_mode(old.data_dir) & 0o660
 
@@ -293,4 +288,4 @@ def _carry_settings(old: Places, made: str, new: Places, postgres: str) -> None:
     if refused := sorted(given.keys() - accepted.keys()):
         logger.warning("The new version does not accept these ALTER SYSTEM settings: %s", ", ".join(refused))
     with open(os.path.join(made, _AUTO), "a", encoding="utf-8", errors="surrogateescape") as file:
-        file.writelines(f"{old.moved(line[0].rstrip(), new)}\n" for line in lines if line[1].lower() in accepted)
+        file.writelines(f"{old.moved(line.rstrip(), new)}\n" for line in lines if assigned_name(line) in accepted)

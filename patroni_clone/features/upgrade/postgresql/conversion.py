@@ -24,8 +24,8 @@ import psutil
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ....domain.conf_syntax import format_settings
 from ....domain.values import format_major
-from ....postgresql.configuration.guc import quoted
 from ....postgresql.directory import _replaced_version, directories, note_names
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.protection import ProtectedError
@@ -171,8 +171,7 @@ class Conversion(Struct, frozen=True):
         with open(hba, "w", encoding="utf-8") as file:
             file.write(_TRUST)
         with open(conf, "w", encoding="utf-8") as file:
-            given = {**settings, **_quiet(target.major)}
-            file.writelines(f"{name} = {quoted(value)}\n" for name, value in given.items())
+            file.write(format_settings({**settings, **_quiet(target.major)}.items()))
         locks = 100 * int(settings.get("max_locks_per_transaction", 64)) // int(old.get("locks") or 64)
         others = _for_old_server(major_version(self.data_dir), locks)
         old_options = scratch_options({"config_file": old["config_file"], "hba_file": hba, **others})

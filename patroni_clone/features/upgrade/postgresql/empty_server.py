@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ....postgresql.configuration.guc import quoted
+from ....domain.conf_syntax import format_settings, quoted
 from ....postgresql.server._scratch import REPORTING
 from ....postgresql.server.commands import Completed
 from ....postgresql.server.connection import QueryError, run_once
@@ -100,7 +100,7 @@ class EmptyServer(ScratchServer):
         with open(path, "w", encoding="utf-8", errors="surrogateescape") as file:
             if include:
                 file.write(f"include {quoted(os.path.expanduser(include))}\n")
-            file.writelines(f"{name} = {quoted(value)}\n" for name, value in {**kept, **fixed}.items())
+            file.write(format_settings({**kept, **fixed}.items()))
         self._launch([self.target.program("postgres"), "-D", self.data_dir, f"--config-file={path}"])
         try:
             self.query("SELECT 1")
