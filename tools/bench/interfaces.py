@@ -1,6 +1,7 @@
 """Times every reading command of patronictl and every GET route, with few and with many members and databases.
 
-docs/development/benchmarks.md describes the method.
+Beside the elapsed time, it reports the CPU time of patronictl, of all daemons and of all servers. All members share the
+machine's CPUs, so commands that ask many members take longer than on separate machines.
 """
 
 from __future__ import annotations

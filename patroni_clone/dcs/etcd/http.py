@@ -1,6 +1,6 @@
 """Single HTTP requests to one etcd server with API version 2, and the meaning of their answers.
 
-This module uses urllib3 directly. python-etcd would report any 404 page of a proxy as a missing key, and it repeats a
+This module uses urllib3 directly. python-etcd would report a proxy's 404 in JSON as a missing key, and it repeats a
 write that timed out without telling the caller. docs/development/dependencies.md has the details.
 """
 
