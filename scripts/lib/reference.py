@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from patroni_clone import __main__ as daemon
 from patroni_clone import ctl, replay
 from patroni_clone.config import schema
+from patroni_clone.domain.diagnosis import Definition
 from patroni_clone.features.backup import rest as backup_rest
 from patroni_clone.features.backup.restore import rest as restore_rest
 from patroni_clone.features.backup.verify import attachments as verify_rest
@@ -95,8 +96,13 @@ SAME_KEYS = {
 """The sections whose keys are described under another section."""
 _ROLE = "_(primary|replica|standby_leader)"
 _WHILE = "while this member has the role in the key's name."
+_LIBPQ = (
+    "The libpq connection parameter in the key's name. `gssencmode` needs PostgreSQL 12, `channel_binding` 13,"
+    " `sslcrldir` 14 and `sslnegotiation` 17."
+)
 SHARED_ROWS = {
     r"postgresql\.bin_name\.\w+": "File name of the program in the key's name, which is also the default.",
+    r"postgresql\.authentication\.superuser\.(ssl(?!password)\w+|gssencmode|channel_binding)": _LIBPQ,
     r"postgresql\.callbacks\.\w+": "Command that runs on the event in the key's name.",
     rf"postgresql\.parameters{_ROLE}": f"PostgreSQL parameters that apply only {_WHILE}",
     rf"postgresql\.pg_(hba|ident){_ROLE}": f"Lines that replace `postgresql.pg_hba` or `pg_ident` {_WHILE}",
@@ -128,19 +134,14 @@ def configuration() -> Iterator[str]:
     yield "A *local* key is set in a member's file or environment. A *dynamic* key is shared by all members, and is"
     yield "changed with `patronictl edit-config`. In a key, `*` is a name of your choice. The tables show the built-in"
     yield "defaults, some of which `patronictl setup` overrides. A reload applies a new value, unless the key is"
-    yield "marked *restart*, *server* or *once*."
+    yield "marked *restart* (it needs a restart of the daemon), *server* (a restart of PostgreSQL) or *once* (it is"
+    yield "used only when the cluster is created). The value of a *secret* is never shown, and can come"
+    yield "[from a file or command](../configuration.md#secrets)."
     yield ""
-    yield from table(
-        ("mark", "meaning"),
-        ("*restart*", "A change needs a restart of the daemon."),
-        ("*server*", "A change needs a restart of PostgreSQL."),
-        ("*once*", "The key is used only when the cluster is created."),
-        ("*secret*", "The value is never shown, and can come [from a file or command](../configuration.md#secrets)."),
-    )
     entries = list(filterfalse(is_repetition, schema.documented()))
     for section, keys in grouped(filterfalse(is_old, entries), section_of).items():
         yield from (f"## {section}", "")
-        if section in ENTRIES:
+        if section in ENTRIES and meaning_of(ENTRIES[section]) != f"Use {section} as the DCS.":
             yield from (meaning_of(ENTRIES[section]), "")
         for layer, same in grouped((key for key in keys if key.path != section), lambda key: key.layer).items():
             yield from table((f"{LAYERS[layer]} key", "type", "default", "meaning"), *key_rows(same))
@@ -199,7 +200,11 @@ def environment() -> Iterator[str]:
 
 # ------------------------------------------------------------------------------------------------ REST
 
-INTERNAL = ("GET /inspection", "POST /failsafe", "POST /vote", "POST /hold", "POST /repository", "POST /source")
+INTERNAL = (
+    *("GET /inspection", "GET /summary", "GET /cache"),
+    *("POST /failsafe", "POST /vote", "POST /wal", "POST /hold", "POST /repository", "POST /source"),
+    "POST /citus, /mpp",
+)
 """The requests that only the daemons and `patronictl` send."""
 
 
@@ -280,11 +285,11 @@ def kind_of(part: object) -> str:
 
 
 def commands() -> Iterator[str]:
-    yield from ("# Commands", "", NOTE, "", "Every command shows its options with `-h` or `--help`.", "")
+    yield from ("# Commands", "", NOTE, "", "Every command explains its options with `-h` or `--help`.", "")
     yield from ("## patroni", "", *parsed(daemon.argument_parser()))
     yield from ("## patroni_raft_controller", "", *parsed(raft_controller.argument_parser()))
-    yield from ("## patroni_barman", "", *parsed(barman.argument_parser()))
-    yield from ("## patroni_wale_restore", "", *parsed(wale_restore.argument_parser()))
+    yield from ("## patroni_barman", "", *summarized(barman.argument_parser()))
+    yield from ("## patroni_wale_restore", "", *summarized(wale_restore.argument_parser()))
     yield from ("## python -m patroni_clone.replay", "", *parsed(replay.argument_parser()))
     yield from ("## patronictl", "", "Inspect and control a PostgreSQL cluster.", "", *parameters(options(ctl.ctl)))
     found = dict(subcommands("patronictl", ctl.ctl))
@@ -325,19 +330,31 @@ def family(heading: str, members: dict[str, click.Command]) -> Iterator[str]:
 
 def parsed(parser: argparse.ArgumentParser) -> Iterator[str]:
     yield from (cell(parser.description or ""), "")
-    rows = [("argument", "meaning")]
-    below: list[argparse.ArgumentParser] = []
+    rows = (
+        (code(usage_of(action)), cell((action.help or "") % {**vars(action), "prog": parser.prog}))
+        for action in arguments(parser)
+    )
+    yield from table(("argument", "meaning"), *rows)
+
+
+def summarized(parser: argparse.ArgumentParser) -> Iterator[str]:
+    """Name the arguments of a program that has Patroni's options, and leave their meanings to its help."""
+    yield from (cell(parser.description or ""), "")
+    yield from (f"Arguments: {', '.join(code(usage_of(action)) for action in arguments(parser))}.", "")
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            below += action.choices.values()
-        if action.help == argparse.SUPPRESS or "--help" in action.option_strings:
-            continue
-        names = ", ".join(action.option_strings) or str(action.metavar or action.dest).upper()
-        value = "" if action.nargs == 0 or not action.option_strings else f" {action.metavar or action.dest.upper()}"
-        rows.append((code(names + value), cell((action.help or "") % {**vars(action), "prog": parser.prog})))
-    yield from table(*rows)
-    for subcommand in below:
-        yield from (f"### {subcommand.prog}", "", *parsed(subcommand))
+            for subcommand in action.choices.values():
+                yield from (f"### {subcommand.prog}", "", *summarized(subcommand))
+
+
+def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
+    return [each for each in parser._actions if each.help != argparse.SUPPRESS and "--help" not in each.option_strings]
+
+
+def usage_of(action: argparse.Action) -> str:
+    names = ", ".join(action.option_strings) or str(action.metavar or action.dest).upper()
+    value = "" if action.nargs == 0 or not action.option_strings else f" {action.metavar or action.dest.upper()}"
+    return names + value
 
 
 def parameters(listed: list[click.Option]) -> Iterator[str]:
@@ -368,23 +385,31 @@ def choices(option: click.Option) -> str:
 
 def findings() -> Iterator[str]:
     yield from ("# Findings", "", NOTE, "")
-    yield "These are the warnings and errors of `patronictl status` and `patronictl doctor`, sorted by their *effect*"
-    yield "on writes and backups. Errors and *degrading warnings* make `status` report the cluster as degraded, and"
-    yield "other warnings do not. To silence a finding, add its ID or its group (shown in parentheses) to"
-    yield "[`accepted_findings`](../monitoring.md#accepted-findings). An ID with an asterisk cannot be silenced. Words"
-    yield "in angle brackets stand for values, and a message follows the name of the affected member, if any. Findings"
-    yield "with the effect *none* do not by themselves stop writes or backups, but can still be serious."
+    yield "These warnings and errors of `patronictl status` and `patronictl doctor` have an ID, and are sorted by their"
+    yield "*effect* on writes and backups. To silence one, add its ID or its group (shown in parentheses) to"
+    yield "[`accepted_findings`](../monitoring.md#accepted-findings). Errors that interrupt something have no ID, and"
+    yield "cannot be silenced. All errors and *degrading warnings* make `status` report the cluster as degraded. Other"
+    yield "warnings do not, and are listed without their messages, which `status -v` shows beside each ID. Words in"
+    yield "angle brackets stand for values. Findings with the effect *none* do not by themselves stop writes or"
+    yield "backups, but can still be serious."
     yield ""
-    effects = grouped(definitions(), lambda each: each.effect + (" (possibly)" if each.uncertain else ""))
+    acceptable = (each for each in definitions() if each.acceptable)
+    effects = grouped(acceptable, lambda each: each.effect + (" (possibly)" if each.uncertain else ""))
     for effect, found in sorted(effects.items(), key=lambda item: (not item[0].startswith("writes"), item[0])):
         yield from (f"## Effect: {effect}", "")
         severities = grouped(found, lambda each: "degrading " * each.is_degrading_warning + each.severity.name.lower())
+        warnings = severities.pop("warning", [])
         for severity, same in sorted(severities.items()):
-            rows = [(severity, "message")]
-            for each in same:
-                name = code(each.id) + ("" if each.acceptable else r"\*") + (f" (`{each.group}`)" if each.group else "")
-                rows.append((name, code(re.sub(r"{(\w+)[^}]*}", r"<\1>", each.text))))
-            yield from table(*rows)
+            rows = ((finding_name(each), code(re.sub(r"{(\w+)[^}]*}", r"<\1>", each.text))) for each in same)
+            yield from table((severity, "message"), *rows)
+        if warnings:
+            groups = sorted(grouped(warnings, lambda each: each.group).items())
+            ids = ((", ".join(code(each.id) for each in same), code(group)) for group, same in groups)
+            yield from table(("other warnings", "group"), *ids)
+
+
+def finding_name(definition: Definition) -> str:
+    return code(definition.id) + (f" ({code(definition.group)})" if definition.group else "")
 
 
 PAGES = {
