@@ -1,0 +1,216 @@
+"""When the daemon archives WAL in the server's place, and when it removes WAL from a full disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from patroni_clone.domain.model import PgState, Role
+from patroni_clone.postgresql.lifecycle._saved_segments import gap_note
+from patroni_clone.postgresql.lifecycle._wal_backlog import WalBacklog, keep_before_following
+from tests.support.data_files import write
+from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, awaiting_threads, segment
+from tests.support.postgres import eventually
+
+FULL, PLENTY = 7 * SEGMENT_BYTES, 1 << 39
+Change = Callable[[ImitatedServer], object]
+
+
+@pytest.fixture
+def standby(server: ImitatedServer) -> ImitatedServer:
+    """A running standby whose last restartpoint is in segment 3."""
+    server.set_control("in archive recovery", {"Latest checkpoint's REDO location": "0/300028"})
+    server.runtime.set_role(Role.REPLICA)
+    server.runtime.set_state(PgState.RUNNING)
+    server.add_segment(3, "done")
+    return server
+
+
+def check(backlog: WalBacklog) -> None:
+    with awaiting_threads("WAL backlog"):
+        backlog.check()
+
+
+def test_a_full_disk_is_freed_of_the_segments_that_the_archive_has_accepted(
+    standby: ImitatedServer, set_free_space: Callable[[int], None]
+) -> None:
+    standby.add_segment(1, "ready")
+    standby.add_segment(2, "ready")
+    standby.set_parameters(archive_command=f"test %f = {segment(1)} && cp %p ../archive/%f")
+    set_free_space(FULL)
+    check(WalBacklog(standby.runtime))
+    assert standby.wal_files(standby.archive) == [segment(1)]
+    assert standby.wal_files() == [segment(2), segment(3)]
+    assert (standby.marked("ready"), standby.marked("done")) == ([segment(2)], [segment(3)])
+
+
+def test_nothing_is_removed_from_a_disk_with_space_for_eight_segments(
+    standby: ImitatedServer, set_free_space: Callable[[int], None]
+) -> None:
+    archived = standby.add_segment(1, "done")
+    set_free_space(8 * SEGMENT_BYTES)
+    WalBacklog(standby.runtime).attempt()
+    assert archived.exists()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param(lambda server: server.configure({"pause": True}), id="paused"),
+        pytest.param(lambda server: server.runtime.set_converting(True), id="an upgrade"),
+        pytest.param(lambda server: server.runtime.set_state(PgState.STOPPED), id="a rewind may be running"),
+        pytest.param(lambda server: server.silence_disk(), id="the disk hangs"),
+        pytest.param(lambda server: server.set_parameters(archive_mode="off"), id="archiving is off"),
+    ],
+)
+def test_a_full_disk_is_left_alone(
+    standby: ImitatedServer, set_free_space: Callable[[int], None], change: Change
+) -> None:
+    standby.add_segment(1, "done")
+    standby.add_segment(2, "ready")
+    set_free_space(FULL)
+    change(standby)
+    WalBacklog(standby.runtime).attempt()
+    assert standby.wal_files() == [segment(1), segment(2), segment(3)]
+    assert standby.wal_files(standby.archive) == []
+
+
+def test_nothing_is_removed_if_a_parameter_cannot_be_read(
+    standby: ImitatedServer, set_free_space: Callable[[int], None], caplog: pytest.LogCaptureFixture
+) -> None:
+    archived = standby.add_segment(1, "done")
+    (standby.top / "bin/postgres").unlink()
+    set_free_space(FULL)
+    WalBacklog(standby.runtime).attempt()
+    assert archived.exists()
+    assert "Old WAL cannot be archived or removed" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("role", "state", "mode", "archived"),
+    [
+        (Role.PRIMARY, PgState.RUNNING, "on", False),
+        (Role.PROMOTED, PgState.RUNNING, "on", False),
+        (Role.PRIMARY, PgState.START_FAILED, "on", True),
+        (Role.REPLICA, PgState.RUNNING, "always", False),
+    ],
+)
+def test_the_daemon_archives_only_if_the_server_runs_no_archiver(
+    server: ImitatedServer, role: Role, state: PgState, mode: str, archived: bool
+) -> None:
+    server.runtime.set_role(role)
+    server.runtime.set_state(state)
+    server.set_parameters(archive_mode=mode)
+    server.add_segment(1, "ready")
+    WalBacklog(server.runtime).attempt()
+    assert server.wal_files(server.archive) == server.marked("done") == [segment(1)] * archived
+
+
+def test_archiving_stops_at_a_failure_but_tries_the_saved_files_from_both_ends(standby: ImitatedServer) -> None:
+    for number in (4, 5, 6):
+        standby.add_segment(number, directory=standby.saved)
+    for number in (7, 8):
+        standby.add_segment(number, "ready")
+    standby.set_parameters(archive_command="echo %f >>../tried; false")
+    WalBacklog(standby.runtime).attempt()
+    assert standby.lines("tried") == [segment(4), segment(6), segment(7)]
+    assert standby.wal_files(standby.saved) == [segment(4), segment(5), segment(6)]
+    assert standby.marked("ready") == [segment(7), segment(8)]
+
+
+def test_a_saved_segment_is_deleted_once_it_is_archived(standby: ImitatedServer) -> None:
+    content = standby.add_segment(1, directory=standby.saved).read_bytes()
+    check(WalBacklog(standby.runtime))
+    assert (standby.archive / segment(1)).read_bytes() == content
+    assert list(standby.saved.iterdir()) == []
+
+
+@pytest.mark.parametrize("evidence", ["the archive", "a receipt"])
+def test_a_saved_segment_is_not_archived_twice(standby: ImitatedServer, evidence: str) -> None:
+    standby.add_segment(1, directory=standby.saved)
+    if evidence == "the archive":
+        standby.add_segment(1, directory=standby.archive)
+    else:
+        write(standby.saved / f"{segment(1)}.done")
+    standby.set_parameters(archive_command="echo %f >>../tried")
+    WalBacklog(standby.runtime).attempt()
+    assert standby.lines("tried") == standby.wal_files(standby.saved) == []
+
+
+def test_a_saved_segment_stays_if_the_command_is_removed_meanwhile(
+    standby: ImitatedServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    for number in (1, 2):
+        standby.add_segment(number, directory=standby.saved)
+    standby.set_parameters(archive_command="rm ../parameters/archive_command")
+    WalBacklog(standby.runtime).attempt()
+    assert standby.wal_files(standby.saved) == [segment(2)]
+    assert "archive_command failed" not in caplog.text
+
+
+def test_a_moved_segment_replaces_its_link_once_it_is_archived(standby: ImitatedServer) -> None:
+    (link := standby.wal_dir / segment(1)).symlink_to(standby.add_segment(1, "done", directory=standby.saved))
+    WalBacklog(standby.runtime).attempt()
+    assert link.is_file()
+    assert not link.is_symlink()
+    assert standby.wal_files(standby.archive) == [segment(1)]
+
+
+def test_attempts_neither_overlap_nor_follow_each_other_at_once(standby: ImitatedServer) -> None:
+    standby.add_segment(1, directory=standby.saved)
+    standby.set_parameters(archive_command="echo %f >>../tried; until test -e ../go; do sleep 0.01; done; false")
+    backlog = WalBacklog(standby.runtime)
+    with awaiting_threads("WAL backlog"):
+        backlog.check()
+        eventually(lambda: standby.lines("tried"))
+        backlog.check()
+        write(standby.top / "go")
+    check(backlog)
+    assert standby.lines("tried") == [segment(1)]
+
+
+def test_a_check_while_paused_does_not_postpone_the_first_attempt(standby: ImitatedServer) -> None:
+    standby.add_segment(1, directory=standby.saved)
+    backlog = WalBacklog(standby.runtime)
+    for paused in (True, False):
+        standby.configure({"pause": paused})
+        check(backlog)
+        assert standby.wal_files(standby.archive) == ([] if paused else [segment(1)])
+
+
+@pytest.mark.parametrize(
+    ("state", "free", "terminated", "may_copy", "outcome"),
+    [
+        pytest.param("shut down", PLENTY, False, True, "", id="the archiver has had its chance"),
+        pytest.param("in production", PLENTY, False, True, "saved", id="a crash"),
+        pytest.param("shut down", PLENTY, True, True, "saved", id="a terminated archiver"),
+        pytest.param("shut down", FULL, False, True, "gap", id="a full disk"),
+        pytest.param("in archive recovery", PLENTY, True, False, "gap", id="no time to copy"),
+        pytest.param("in archive recovery", PLENTY, False, False, "", id="a running standby has not crashed"),
+    ],
+)
+def test_unarchived_wal_that_is_at_risk_is_saved_or_reported(
+    server: ImitatedServer,
+    set_free_space: Callable[[int], None],
+    state: str,
+    free: int,
+    terminated: bool,
+    may_copy: bool,
+    outcome: str,
+) -> None:
+    server.add_segment(1, "ready")
+    server.set_control(state)
+    set_free_space(free)
+    server.runtime.set_archiver_terminated(terminated)
+    keep_before_following(server.runtime, may_copy=may_copy)
+    assert (server.saved / segment(1)).exists() is (outcome == "saved")
+    assert gap_note(server.settings).exists() is (outcome == "gap")
+
+
+def test_wal_that_is_saved_already_is_no_gap(server: ImitatedServer) -> None:
+    server.add_segment(1, "ready")
+    server.add_segment(1, directory=server.saved)
+    server.runtime.set_archiver_terminated(True)
+    keep_before_following(server.runtime, may_copy=False)
+    assert not gap_note(server.settings).exists()
