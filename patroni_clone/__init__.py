@@ -6,8 +6,6 @@ on first use, because every command imports this module and `patroni --version` 
 
 from importlib import import_module
 
-from ._compat import install
-
 TYPE_CHECKING = False  # importing `typing` for this constant would slow down every command
 if TYPE_CHECKING:
     from .config import Config, ConfigError
@@ -54,6 +52,3 @@ if not TYPE_CHECKING:  # mypy would accept any attribute of a module that has `_
         if name not in _DEFINED_IN:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(_DEFINED_IN[name], __name__), name)
-
-
-install()

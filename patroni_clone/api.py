@@ -15,7 +15,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from .dcs import DcsError
-from .domain import _released
 from .domain.cluster import Cluster, Member
 from .domain.model import Role
 from .domain.node import Node
@@ -85,7 +84,7 @@ class RestApi:
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         session_lost: Callable[[], bool] = lambda: False,
         *,
-        features: Iterable[RestFeature] = _released.REST,
+        features: Iterable[RestFeature],
         events: EventSource = NO_EVENTS,
         reporter: Reporter | None = None,
         reload_losses: Callable[[], Sequence[str]] = tuple,

@@ -13,7 +13,6 @@ from concurrent.futures import Future
 from msgspec.structs import replace
 
 from .dcs import ChangeKind
-from .domain import _released
 from .domain._wal_tail import WalPiece, WalReceipt
 from .domain.cluster import HISTORY, MEMBERS, STATUS, Cluster, Member
 from .domain.dynamic import Dynamic
@@ -77,13 +76,13 @@ class HaLoop:
         self,
         parts: Parts,
         *,
-        features: Iterable[Feature] = _released.LOOP,
+        features: Iterable[Feature],
         on_reload: Callable[[bool], None],
         on_cycle: Callable[[], None],
         on_decision: Callable[[Observation, Decision], None] = lambda obs, decision: None,
         on_event: Callable[[Decision], None] = lambda decision: None,
         on_silence: Callable[[], None] = lambda: None,
-        reports: Callable[[], Reports] = _released.loop_reports,
+        reports: Callable[[], Reports],
     ) -> None:
         """`on_reload(local)` passes a changed configuration to the other parts; `local` is True if the files were read
         again. `on_cycle` is called after each cycle. `on_decision` records the decisions of cycles, and `on_event`,
@@ -91,8 +90,6 @@ class HaLoop:
         answering other members. `reports` creates the observer that keeps the reports.
 
         An exception from `on_decision`, `on_event` or the reports is logged, and does not affect the cycle."""
-        if reports is _released.loop_reports:  # Only a program that was written for an earlier release omits it.
-            parts = _released.adapt_ports(parts)
         self._parts, self._features = parts, tuple(features)
         self._rules = tuple(feature.rules for feature in self._features)
         self._queries = {name: query for feature in self._features for name, query in feature.queries.items()}

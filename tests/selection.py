@@ -28,7 +28,7 @@ _LAST_RELEASE = (Path(__file__).parent / "released/commits.txt").read_text().spl
 GATE_SUBJECTS = {
     "the oldest PostgreSQL": r"test_core_set.py::test_the_primary_moves.*FETCH=9\.6\b",
     "the newest PostgreSQL": r"test_core_set.py::test_the_primary_moves.*FETCH=[ .\d]* 18 19\b",
-    "the released interfaces": r"unit/test_released.py::",
+    "the documented interfaces": r"unit/test_documented_names.py::",
     "the files that releases have stored": r"unit/test_released_files.py::",
     "the upgrade from the last release": rf"test_last_release.py::\w+_in_turn\[{_LAST_RELEASE}]",
     "a major upgrade of a cluster": r"test_upgrade_major.py::",

@@ -12,7 +12,7 @@ from ..dcs.location import find_reading
 from ..postgresql.directory import note_names
 from ..postgresql.directory.sidecar_notes import Note
 
-logger = logging.getLogger("patroni_clone.dcs_reading")
+logger = logging.getLogger(__name__)
 
 
 def choose(config: Config) -> bool:

@@ -30,7 +30,7 @@ from ..system.addresses import is_address
 from ..system.peers import address_reused, name_taken
 from ..system.prerequisites import Fatal
 
-logger = logging.getLogger("patroni_clone.name_check")
+logger = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.25
 _MARK = "name_check"

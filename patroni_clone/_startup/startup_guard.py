@@ -35,7 +35,7 @@ from ..system.peers import daemon_answers
 from ..system.threads import Thread
 from ..watchdog.guardian_client import Guard
 
-logger = logging.getLogger("patroni_clone.startup_guard")
+logger = logging.getLogger(__name__)
 
 _CONSENT_SECONDS = 1.0  # the DCS usually responds sooner, and the real REST API then needs the address
 

@@ -26,7 +26,7 @@ from ..postgresql.server import controldata
 from ..postgresql.server.connection import QueryError
 from ..system.log_once import LogOnce
 
-logger = logging.getLogger("patroni_clone.upstream_check")
+logger = logging.getLogger(__name__)
 
 _POLL_SECONDS, _LOGIN_SECONDS, _REMINDER_SECONDS = 0.5, 3, 60
 _MESSAGE = (

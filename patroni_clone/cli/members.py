@@ -10,7 +10,6 @@ from typing import Any, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ..domain import _released
 from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
 from ..domain.values import format_lsn, format_version, join_host_port, mapping_at, parse_int
@@ -248,7 +247,7 @@ def footers(cluster: Cluster) -> list[str]:
     return lines
 
 
-def remarks(cluster: Cluster, *, features: Iterable[CliFeature] = _released.CLI) -> list[str]:
+def remarks(cluster: Cluster, *, features: Iterable[CliFeature]) -> list[str]:
     """Return the features' notes, and notes about a demotion, unhealthy members and settings that were not applied.
 
     `list` prints them to standard error, because scripts find a member's row by searching for its name.

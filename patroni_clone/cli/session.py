@@ -21,7 +21,6 @@ from ..config.schema import FOREIGN_SECTIONS, STORES
 from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
 from ..dcs.groups import configured_group
 from ..dcs.location import find_reading
-from ..domain import _released
 from ..domain.cluster import Cluster, Member
 from ..domain.diagnosis import UNLESS_SETUP_IS_PENDING
 from ..domain.member_status import MemberStatus
@@ -130,7 +129,7 @@ class Session:
     dcs_url: str | None = None
     insecure: bool = False
     _stores: dict[tuple[str, int | None], Store] = field(default_factory=dict)
-    features: Iterable[CliFeature] = field(default=_released.CLI, kw_only=True)
+    features: Iterable[CliFeature] = field(kw_only=True)
     timing: Timing | None = field(default=None, kw_only=True)
     """The timeouts for the DCS, or None for the defaults."""
     refuses_unknown: bool = field(default=False, kw_only=True)

@@ -7,16 +7,14 @@ from __future__ import annotations
 
 import logging
 import time
-from abc import ABC
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from math import inf
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from ..domain import _released
 from ..domain import cluster as keys
 from ..domain.cluster import (
     Cluster,
@@ -49,21 +47,6 @@ _SHORTEST_TIMEOUT = 0.5
 """Seconds. Even a call that starts after the deadline gets enough time for one request."""
 
 
-class Diagnosis(Struct, frozen=True):
-    """The form in which `Dcs.diagnose` returns a `CheckResult`. `member` is None if it concerns the whole cluster."""
-
-    severity: Literal["ok", "hint", "warning", "error"]
-    text: str
-    remedy: str = ""
-    member: str | None = None
-    result: CheckResult | None = None
-    """The result itself. Only a subclass that was written for an earlier release omits it."""
-
-    @classmethod
-    def of(cls, result: CheckResult) -> Diagnosis:
-        return cls(cast(Any, result.severity.name.lower()), result.text, result.remedy, result.member, result)
-
-
 class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys, ABC):
     """The DCS, as used by one member of one cluster. Thread-safe.
 
@@ -93,12 +76,9 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         self.base = self.backend.base
         self._groups = GroupConnections(settings, lambda other: type(self)(other).backend)
 
+    @abstractmethod
     def _create_backend(self) -> Backend:
-        """Return the back end for `self.settings`, without connecting it. Raises DcsConfigError.
-
-        Each kind of DCS overrides this. The default serves a subclass that was written for an earlier release."""
-        backend: Backend = _released.subclass_backend(self)
-        return backend
+        """Return the back end for `self.settings`, without connecting it. Raises DcsConfigError."""
 
     # ---------------------------------------------------------------- life cycle
 
@@ -153,7 +133,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     def report_decision(self, decision: Decision) -> None:
         """Show an entry of the decision log to the operators of the DCS. This must not block."""
 
-    def diagnose(self, cluster: Cluster) -> Iterable[Diagnosis]:
+    def diagnose(self, cluster: Cluster) -> Iterable[CheckResult]:
         """Return further results for `patronictl doctor`, given the view that was just read. Raises DcsError."""
         return ()
 
@@ -378,8 +358,6 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
 
     def write_failover(self, request: keys.Failover) -> bool:
         """Write a request with all its options. If it has a revision, the key must still have it. Best effort."""
-        # A subclass may override `manual_failover` with the parameters of an earlier release.
-        options = {} if request.replay_wait is None else {"replay_wait": request.replay_wait}
         return self.manual_failover(
             request.leader,
             request.candidate,
@@ -387,7 +365,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
             request.revision,
             request.site,
             request.hold,
-            **options,
+            request.replay_wait,
         )
 
     def write_sync_state(

@@ -146,9 +146,9 @@ class Topic(Struct, frozen=True):
 class CheckResult(Struct, frozen=True):
     """The result of a check, and the one type of a finding from its probe to its output.
 
-    `check` names the topic. `member` is None if it concerns the cluster or this machine. Three released forms carry a
-    result across an interface: `Finding` in `GET /inspection`, `Problem` in `GET /overview`, and the `Diagnosis` of a
-    DCS. One function creates each of them, and no check examines them."""
+    `check` names the topic. `member` is None if it concerns the cluster or this machine. Two other forms carry a result
+    over the REST API: `Finding` in `GET /inspection` and `Problem` in `GET /overview`. One function creates each of
+    them, and no check examines them."""
 
     severity: Severity
     check: str

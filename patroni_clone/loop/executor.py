@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ..domain import _released
 from ..rules.model import Observation
 from ..rules.steps import Step
 from .feature import Feature
@@ -22,7 +21,7 @@ HANDLERS = {
 
 
 class Executor:
-    def __init__(self, state: LoopState, action: LongAction, *, features: Iterable[Feature] = _released.LOOP) -> None:
+    def __init__(self, state: LoopState, action: LongAction, *, features: Iterable[Feature]) -> None:
         self._context = Context(state, action, features)
         self._handlers = HANDLERS | {step: one for feature in features for step, one in feature.steps.items()}
 

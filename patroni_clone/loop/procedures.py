@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from ..dcs import DcsError
-from ..domain import _released
 from ..domain._waiver import Waiver
 from ..domain.cluster import Member, primary_role
 from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
@@ -113,9 +112,7 @@ def begin(
     )
 
 
-def run(
-    procedure: Procedure, state: LoopState, task: CriticalTask, *, features: Iterable[Feature] = _released.LOOP
-) -> bool:
+def run(procedure: Procedure, state: LoopState, task: CriticalTask, *, features: Iterable[Feature]) -> bool:
     """Carry out a procedure, and return True if the loop should run a cycle at once."""
     known = _PROCEDURES | {kind: work for feature in features for kind, work in feature.procedures.items()}
     memory = state.memory.promotion

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..dcs import DcsError, TooLarge
-from ..domain import _released, node
+from ..domain import node
 from ..domain.cluster import Cluster, Failover
 from ..domain.model import Role, StartResult, Upstream
 from ..domain.node import Answer, Request, ScheduledRestart
@@ -64,7 +64,7 @@ class RequestQueue:
         action: LongAction,
         wake: Callable[[], None],
         *,
-        features: Iterable[Feature] = _released.LOOP,
+        features: Iterable[Feature],
     ) -> None:
         self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
         self._queue: deque[_Pending] = deque()

@@ -18,7 +18,6 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import astuple, fields
 
 from ..config.redact import without_secrets
-from ..domain import _released
 from ..domain.cluster import ClusterConfig
 from ..domain.dynamic import Dynamic
 from ..rules.reason_codes import Code
@@ -131,9 +130,7 @@ def _encode_mapping(value: Mapping[Any, Any], known: dict[int, Any]) -> Any:
     return {"$m": [[encode(k, known), encode(v, known)] for k, v in value.items()]}
 
 
-def decode(
-    value: Any, unknown: Callable[[str], None] | None = None, *, features: Iterable[RecordedTypes] = _released.TYPES
-) -> Any:
+def decode(value: Any, unknown: Callable[[str], None] | None = None, *, features: Iterable[RecordedTypes]) -> Any:
     """Return the value that was passed to `encode`, without its secrets. Raises WireError.
 
     A later version may have recorded fields that this one lacks. They are skipped, and `unknown` is called with the

@@ -10,7 +10,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..config.versions import archive_hook
-from ..domain import _released
 from ..domain._waiver import Waiver
 from ..domain.diagnosis import SUPERUSER_REFUSED, RefusedLogin
 from ..domain.kept_data import PROTECTED, Disposal
@@ -99,7 +98,7 @@ class Postgresql:
         on_change: Callable[[], None],
         on_stream: Callable[[], None] = lambda: None,
         place_of: Callable[[str], str] = lambda _: "",
-        features: Iterable[ServerFeature | Cleanup] = _released.CLEANUPS,
+        features: Iterable[ServerFeature | Cleanup],
     ) -> None:
         """Raises ValueError if the path of the password file exists but is not a regular file."""
         if os.path.exists(settings.pgpass) and not os.path.isfile(settings.pgpass):

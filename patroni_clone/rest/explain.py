@@ -9,7 +9,6 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from ..dcs import DcsError
-from ..domain import _released
 from ..domain._hints import without_commands
 from ..domain.cluster import Cluster, Failover
 from ..domain.diagnosis import MemberFacts
@@ -54,7 +53,7 @@ def explain(
     query: Mapping[str, str],
     node: Node,
     *,
-    features: Iterable[AwaitedLines] = _released.AWAITED,
+    features: Iterable[AwaitedLines],
     inspect: Callable[[], Inspection] = Inspection,
     survey: Ask = lambda members: (),
     expectations: Iterable[Callable[[MemberFacts], Iterable[str]]] = (),
@@ -117,7 +116,7 @@ def explain_view(
     *,
     age: float = 0.0,
     silent: bool = False,
-    features: Iterable[AwaitedLines] = _released.AWAITED,
+    features: Iterable[AwaitedLines],
     inspect: Callable[[], Inspection] = Inspection,
     survey: Ask = lambda members: (),
     expectations: Iterable[Callable[[MemberFacts], Iterable[str]]] = (),

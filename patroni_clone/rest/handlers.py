@@ -19,7 +19,6 @@ from msgspec import Struct, ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
 from ..config.redact import concealed, mask_for
-from ..domain import _released
 from ..domain.cluster import Cluster
 from ..domain.diagnosis import MemberFacts
 from ..domain.inspection import InspectionRequest, inspection_document
@@ -72,7 +71,7 @@ class Handlers:
         logs: LogLoad | None,
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         *,
-        features: Iterable[FeatureReports] = _released.REST,
+        features: Iterable[FeatureReports],
         reporter: Reporter | None = None,
         event_source: events.EventSource = events.NO_EVENTS,
         client_for: Callable[[HttpRequest], ApiClient] | None = None,

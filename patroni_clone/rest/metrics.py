@@ -10,7 +10,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from .. import RELEASE, __version__
-from ..domain import _released
 from ..domain.cluster import Member
 from ..domain.diagnosis import MemberFacts
 from ..domain.inspection import Inspection
@@ -31,7 +30,7 @@ MetricSource = Callable[[Facts], Iterable[Metric]]
 def metrics(
     facts: Facts,
     *,
-    features: Iterable[MetricSource] = _released.METRICS,
+    features: Iterable[MetricSource],
     inspection: Inspection | None = None,
     overview: Overview | Summary | None = None,
 ) -> str:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ..domain import _released
 from ..domain.cluster import valid_system_identifier
 from ..domain.model import DataDir, PgState, Role
 from . import in_progress, leading, upkeep
@@ -64,7 +63,7 @@ class FeatureRules(Struct, frozen=True):
 
 
 @asks
-def decide(obs: Observation, *, features: Iterable[FeatureRules] = _released.RULES) -> Decision:
+def decide(obs: Observation, *, features: Iterable[FeatureRules]) -> Decision:
     """Return the decision of the first row that applies."""
     attached = []
     for feature in features:

@@ -1,33 +1,44 @@
-"""Translate the names in `log.loggers`, which may be those of Patroni or of an earlier release."""
+"""Translate Patroni's logger names in `log.loggers` to the loggers of this package."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from .._compat.modules import MODULES
-
 _PACKAGE = "patroni_clone"
-_DIFFERENT = {
-    "__main__": ("daemon", "startup_guard"),
-    "api": ("api", "rest"),
-    "ha": ("ha", "loop"),
-    "request": ("system.peers",),
-    "dcs.etcd": ("dcs.etcd", "dcs.etcd_common"),
-    "postmaster": ("postgresql.server.postmaster",),
-    "postgresql.callback_executor": ("postgresql.server.callbacks",),
-    "postgresql.cancellable": ("postgresql.server.commands",),
-    "postgresql.bootstrap": ("postgresql.copies.bootstrap", "postgresql.copies.replica"),
-    "postgresql.config": ("postgresql.configuration",),
-    "postgresql.validator": ("postgresql.configuration.guc",),
-    "watchdog.base": ("watchdog",),
-    "watchdog.linux": ("watchdog",),
-}
-"""Patroni's loggers whose messages come from modules with other names here."""
+_DAEMON = ("patroni_clone.daemon", "patroni_clone.features.upgrade.versions", "patroni_clone.system.prerequisites")
 
-_KEPT = "dcs_reading inspector.plan inspector.schedule loop.recorder name_check startup_guard upstream_check"
-_LOGGER_OF = {MODULES[f"{_PACKAGE}.{name}"]: f"{_PACKAGE}.{name}" for name in _KEPT.split()}
-"""The modules that have moved to a private path, and whose loggers keep the released names."""
+PATRONI_LOGGERS = {
+    "patroni.__main__": (*_DAEMON, "patroni_clone._startup.startup_guard"),
+    "patroni.api": ("patroni_clone.api", "patroni_clone.rest", "patroni_clone.system.worker_pool"),
+    "patroni.daemon": _DAEMON,
+    "patroni.dcs.etcd": ("patroni_clone.dcs.etcd", "patroni_clone.dcs.etcd_common"),
+    "patroni.ha": (
+        "patroni_clone.ha",
+        "patroni_clone.loop",
+        "patroni_clone.reports._recording.event_reader",
+        "patroni_clone.reports._recording.recorder",
+    ),
+    "patroni.log": ("patroni_clone.system.log",),
+    "patroni.postgresql": ("patroni_clone.postgresql", "patroni_clone.features.upgrade.postgresql"),
+    "patroni.postgresql.bootstrap": (
+        "patroni_clone.postgresql.copies.bootstrap",
+        "patroni_clone.postgresql.copies.replica",
+    ),
+    "patroni.postgresql.callback_executor": ("patroni_clone.postgresql.server.callbacks",),
+    "patroni.postgresql.cancellable": ("patroni_clone.postgresql.server.commands",),
+    "patroni.postgresql.config": ("patroni_clone.postgresql.configuration",),
+    "patroni.postgresql.connection": ("patroni_clone.postgresql.server.connection",),
+    "patroni.postgresql.postmaster": ("patroni_clone.postgresql.server.postmaster",),
+    "patroni.postgresql.rewind": ("patroni_clone.postgresql.copies.rewind",),
+    "patroni.postgresql.validator": ("patroni_clone.postgresql.configuration.guc",),
+    "patroni.postmaster": ("patroni_clone.postgresql.server.postmaster",),
+    "patroni.request": ("patroni_clone.system.peers",),
+    "patroni.tags": ("patroni_clone.domain.tags",),
+    "patroni.watchdog.base": ("patroni_clone.watchdog",),
+    "patroni.watchdog.linux": ("patroni_clone.watchdog",),
+}
+"""Patroni's loggers whose messages come from other modules or packages here. Any other one has the same path."""
 
 
 def levels_by_logger(configured: Mapping[Any, object]) -> dict[str, object]:
@@ -42,18 +53,7 @@ def levels_by_logger(configured: Mapping[Any, object]) -> dict[str, object]:
 
 def logger_names(name: str) -> tuple[str, ...]:
     """Return the loggers to which the level that is configured for `name` applies."""
-    package, _, module = name.partition(".")
+    package, dot, module = name.partition(".")
     if package != "patroni":
-        return _current_names(name)
-    names = (f"{_PACKAGE}.{each}".rstrip(".") for each in _DIFFERENT.get(module, (module,)))
-    return tuple(current for each in names for current in _current_names(each))
-
-
-def _current_names(name: str) -> tuple[str, ...]:
-    """Return the current path of a module, and those of the modules that have moved out of it if it is a package.
-
-    A logger that inherits its level from another one in the result is left out, so that a level configured for a
-    package between the two still reaches it."""
-    found = {MODULES.get(name, name), *(new for old, new in MODULES.items() if old.startswith(f"{name}."))}
-    found |= {_LOGGER_OF[each] for each in found if each in _LOGGER_OF}
-    return tuple(sorted(each for each in found if not any(each.startswith(f"{other}.") for other in found)))
+        return (name,)
+    return PATRONI_LOGGERS.get(name, (_PACKAGE + dot + module,))

@@ -10,7 +10,7 @@ import threading
 
 from ..domain.values import parse_int
 
-logger = logging.getLogger("patroni_clone.daemon")  # `log.loggers` may name it for these messages
+logger = logging.getLogger(__name__)
 
 STACK_BYTES, STACK_STEP = 524288, 65536
 _M_ARENA_MAX = -8  # a parameter of glibc's mallopt

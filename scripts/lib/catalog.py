@@ -13,7 +13,7 @@ from patroni_clone.domain.diagnosis import Definition
 def sources() -> dict[str, str]:
     """Return the source of each module that uses the types of the findings, by the module's name."""
     package = Path(patroni_clone.__file__).parent
-    paths = (path for path in sorted(package.rglob("*.py")) if "_compat" not in path.parts)
+    paths = sorted(package.rglob("*.py"))
     found = {".".join(p.relative_to(package.parent).with_suffix("").parts): p.read_text("utf-8") for p in paths}
     return {name: text for name, text in found.items() if re.search(r"\.(diagnosis|results|inspection) import", text)}
 

@@ -32,7 +32,7 @@ def test_the_error_has_each_address_the_cause_and_the_remedy_once(
     addresses = [f"127.0.0.1:{port}" for port in free_ports(servers)]
     config = tmp_path / "patronictl.yaml"
     config.write_text(yaml.safe_dump({section: {key: addresses[0] if key == "host" else addresses}}))
-    session = Session(str(config), timing=Timing(retry_timeout=2))
+    session = Session(str(config), timing=Timing(retry_timeout=2), features=())
     with closing(session), pytest.raises(StoreUnreachable) as failure:
         session.store("batman").read()
     message = failure.value.message

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import json
 
-import click
 import pytest
 import yaml
 
-from patroni_clone.cli import options
 from tests.support.batman import Cluster3
 from tests.support.patronictl import run
 from tests.support.ports import free_ports
@@ -39,9 +37,3 @@ def test_formats_agree(batman: Cluster3, command: str) -> None:
     assert not as_yaml.startswith("{")
     assert yaml.safe_load(as_yaml).keys() == json.loads(printed("-f", "json")).keys()
     assert printed("-f", "text").partition("\n")[0] == printed().partition("\n")[0]
-
-
-@pytest.mark.ci
-def test_the_released_option_still_yields_text() -> None:
-    command = click.command()(options.option_text_or_json(lambda output: output))
-    assert [command.main(words, standalone_mode=False) for words in ([], ["-f", "text"])] == ["text", "text"]

@@ -15,7 +15,7 @@ def switching(batman: Cluster3) -> Cluster3:
     def switch() -> tuple[int, str]:
         batman.publish("n0", role="demoted", state="stopped", timeline=None, xlog_location=None)
         assert batman.leader.delete_leader()
-        assert batman.members["n1"].attempt_to_acquire_leader()
+        assert batman.members["n1"].acquire_lock()
         batman.publish("n1", role="primary", replication_state=None, timeline=3)
         return 200, 'Successfully switched over to "n1"'
 

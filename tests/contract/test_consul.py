@@ -43,7 +43,7 @@ def consul(tmp_path: Path) -> Iterator[ConsulFixture]:
 def leader_of(dcs_fixture: ConsulFixture, name: str = "n1", **more: Any) -> Consul:
     dcs = dcs_fixture.client(name, on_change=more.pop("on_change", Changes()), **more)
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     return dcs
 
 
@@ -69,8 +69,9 @@ def test_a_new_lock_counts_from_the_last_renewal_of_the_session(consul: ConsulFi
     """It may have been renewed for the member key a moment before, and ends that much sooner than ttl from now on."""
     dcs = consul.client("n1")
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
-    assert dcs.counts_from == dcs.backend._renewed_at
+    grant = dcs.acquire_lock()
+    assert grant
+    assert grant.counts_from == dcs.backend._renewed_at
 
 
 def test_a_lost_session_is_replaced_and_its_keys_come_back(consul: ConsulFixture) -> None:
@@ -79,10 +80,10 @@ def test_a_lost_session_is_replaced_and_its_keys_come_back(consul: ConsulFixture
     end_session(consul, dcs)
     changes.wait("leader", "deleted")
     with pytest.raises(Vacant):
-        dcs.update_leader(dcs.get_cluster().leader)
-    assert dcs.attempt_to_acquire_leader()
+        dcs.renew_lock(dcs.get_cluster().leader)
+    assert dcs.acquire_lock()
     assert dcs.touch_member({"state": "running"})
-    assert not other.attempt_to_acquire_leader()
+    assert not other.acquire_lock()
     assert other.get_cluster().member("n1") is not None
 
 
@@ -92,7 +93,7 @@ def test_a_session_that_ended_unnoticed_does_not_lose_the_race(
     dcs = consul.client("n1")
     assert dcs.touch_member({"state": "running"})
     end_session(consul, dcs)
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     assert "Our session disappeared from Consul" in caplog.text
     assert leads(dcs, "n1")
 
@@ -101,8 +102,8 @@ def test_a_session_that_ended_unnoticed_does_not_lose_the_race(
 def test_a_lock_lost_with_the_session_is_not_taken_back(consul: ConsulFixture) -> None:
     dcs, other = leader_of(consul), consul.client("n2")
     end_session(consul, dcs)
-    assert wait_until(other.attempt_to_acquire_leader)
-    assert not dcs.update_leader(None)
+    assert wait_until(other.acquire_lock)
+    assert not dcs.renew_lock(None)
     assert leads(other, "n2")
 
 
@@ -113,12 +114,12 @@ def test_a_restarted_daemon_keeps_its_own_lock_without_releasing_it(consul: Cons
     changes.wait("leader", "created")
     former.close()
     again = consul.client("n1", on_change=Changes())
-    assert again.update_leader(again.get_cluster().leader)
+    assert again.renew_lock(again.get_cluster().leader)
     assert again.touch_member({"state": "running"})
     found = again.backend.load(again.timeout)
     assert found["leader"].session == found["members/n1"].session == again.backend._session != former.backend._session
     changes.wait("leader", "changed")
-    assert not observer.attempt_to_acquire_leader()
+    assert not observer.acquire_lock()
     assert ("leader", "deleted") not in changes.seen
 
 
@@ -132,7 +133,7 @@ def test_a_ttl_below_the_servers_limit_is_raised_to_it_whatever_the_agent_says(t
         agent.wait_ready()
         assert agent.get("agent/self")["DebugConfig"]["SessionTTLMin"] == "1s"
         dcs = dcs_fixture.client("n1", server=1, timing=Timing(20, 10, 20))
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         assert dcs_fixture.server.get(f"session/info/{dcs.backend._session}")[0]["TTL"] == "30.0s"
     finally:
         dcs_fixture.close()
@@ -159,7 +160,7 @@ def test_a_quiet_cycle_costs_few_requests(consul: ConsulFixture) -> None:
         leader.close()  # its watch would be counted
         leader = consul.client("n1", host=proxy.address)
         replica = consul.client("n2", host=proxy.address)
-        assert leader.update_leader(None)
+        assert leader.renew_lock(None)
         for dcs in (leader, replica):
             assert dcs.touch_member({"state": "running"})
 
@@ -167,7 +168,7 @@ def test_a_quiet_cycle_costs_few_requests(consul: ConsulFixture) -> None:
             before = proxy.turns
             for _ in range(10):
                 cluster = dcs.get_cluster()
-                assert not leading or dcs.update_leader(cluster.leader)
+                assert not leading or dcs.renew_lock(cluster.leader)
                 assert dcs.touch_member({"state": "running"})
             return (proxy.turns - before) / 10
 
@@ -376,7 +377,8 @@ def test_a_token_with_the_documented_rights_is_enough(guarded: ConsulFixture, ca
     section = {"token": token["SecretID"], "register_service": True}
     dcs = leader_of(guarded, **section)
     assert dcs.touch_member(MEMBER)
-    assert dcs.update_leader(dcs.get_cluster().leader, Status(5))
+    assert dcs.renew_lock(dcs.get_cluster().leader)
+    dcs.publish_leader_state(Status(5), None)
     state = dcs.write_sync_state("n1", [], 0, None)
     assert state is not None
     assert dcs.delete_sync_state(state.revision)
@@ -395,7 +397,7 @@ def test_a_token_with_the_documented_rights_is_enough(guarded: ConsulFixture, ca
     assert dcs.touch_member({"state": "running"}) is False
     dcs.reload({"host": guarded.server.address, **section, "token": again["SecretID"]})
     wait_until(lambda: _readable(dcs))
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     assert dcs.touch_member(MEMBER)
     for secret in (token["SecretID"], again["SecretID"]):
         assert secret not in caplog.text
@@ -511,7 +513,7 @@ def test_a_wrong_token_or_none_ends_the_start(guarded: ConsulFixture) -> None:
 def test_a_token_that_may_only_read_is_refused_not_unavailable(guarded: ConsulFixture) -> None:
     rules = 'key_prefix "service/batman" {policy="read"} session_prefix "" {policy="write"}'
     dcs = guarded.client("n2", token=new_token(guarded.server, "reader", rules)["SecretID"])
-    assert dcs.attempt_to_acquire_leader() is False
+    assert dcs.acquire_lock() is None
     assert dcs.set_config_value({"ttl": 30}) is False
     assert dcs.backend.create("initialize", "", dcs.timeout) is None
     assert dcs.touch_member({"state": "running"}) is False
@@ -520,7 +522,7 @@ def test_a_token_that_may_only_read_is_refused_not_unavailable(guarded: ConsulFi
 def test_a_renewal_that_is_denied_is_no_loss_of_the_lock(guarded: ConsulFixture) -> None:
     token = new_token(guarded.server, "passing", RULES)
     dcs = guarded.client("n3", token=token["SecretID"], scope="batman-denied")
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     guarded.server._http.request(
         "DELETE",
         f"http://{guarded.server.address}/v1/acl/token/{token['AccessorID']}",
@@ -529,12 +531,12 @@ def test_a_renewal_that_is_denied_is_no_loss_of_the_lock(guarded: ConsulFixture)
     wait_until(lambda: not _readable(dcs), 120, "end of the token")
     dcs.set_timing(Timing(LONG_TIMEOUTS.ttl, 10, 2))
     with pytest.raises(DcsError):
-        dcs.update_leader(None)
+        dcs.renew_lock(None)
     dcs.set_timing(LONG_TIMEOUTS)
     anew = new_token(guarded.server, "anew", RULES)["SecretID"]
     fix = threading.Timer(1.0, dcs.reload, ({"host": guarded.server.address, "token": anew},))
     fix.start()
-    assert dcs.update_leader(None)
+    assert dcs.renew_lock(None)
     fix.join()
 
 
@@ -548,9 +550,9 @@ def test_a_wrong_token_rolled_out_everywhere_costs_no_lock(
     for token in ("00000000-0000-0000-0000-000000000bad", new_token(guarded.server, "only-reads", reader)["SecretID"]):
         caplog.clear()
         dcs.reload({"host": guarded.server.address, "token": token})
-        assert dcs.update_leader(dcs.get_cluster().leader)
+        assert dcs.renew_lock(dcs.get_cluster().leader)
         wait_until(lambda: "check consul.token" in caplog.text)
-        assert dcs.update_leader(dcs.get_cluster().leader)
+        assert dcs.renew_lock(dcs.get_cluster().leader)
         assert token not in caplog.text
         wait_until(lambda: lasting_errors(dcs) == ["unusable_settings"])
     dcs.reload({"host": guarded.server.address, "token": good})
@@ -562,7 +564,7 @@ def test_a_leader_does_not_follow_a_reload_into_another_data_centre(
 ) -> None:
     dcs = leader_of(consul)
     dcs.reload({"host": consul.server.address, "dc": "elsewhere"})
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     assert "consul.dc stays the agent's datacenter until the daemon is restarted" in caplog.text
 
 

@@ -18,11 +18,11 @@ def test_the_lock_stays_when_consul_removes_the_node_of_a_silent_server(tmp_path
     try:
         leader, other = dcs_fixture.client("n1"), dcs_fixture.client("n2")
         assert leader.touch_member({"state": "running"})
-        assert leader.attempt_to_acquire_leader()
+        assert leader.acquire_lock()
         dcs_fixture.server.put("catalog/deregister", {"Node": dcs_fixture.server.name})
-        assert not other.attempt_to_acquire_leader()
+        assert not other.acquire_lock()
         assert other.get_cluster().leader_name == "n1"
-        assert leader.update_leader(leader.get_cluster().leader)
+        assert leader.renew_lock(leader.get_cluster().leader)
     finally:
         dcs_fixture.close()
 
@@ -53,7 +53,7 @@ def test_the_lock_can_be_in_another_data_centre_than_the_agent(tmp_path: Path) -
             server.wait_ready()
         wait_until(lambda: servers[0].get("catalog/nodes?dc=dc1"), what="the other data centre")
         dcs.start(Changes())
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         assert servers[1].get("kv/service/batman/leader")
     finally:
         dcs.close()

@@ -32,7 +32,7 @@ def test_of_four_that_race_one_wins_two_hundred_times(dcs_fixture: DcsFixture) -
 
     def race(dcs: Dcs) -> None:
         for number in range(2 * rounds):
-            call = dcs.attempt_to_acquire_leader if number % 2 else partial(dcs.initialize, create=True)
+            call = dcs.acquire_lock if number % 2 else partial(dcs.initialize, create=True)
             barrier.wait(60)
             if call():
                 won[number].append(dcs.name)
@@ -47,8 +47,8 @@ def test_of_four_that_race_one_wins_two_hundred_times(dcs_fixture: DcsFixture) -
 @pytest.mark.ci
 def test_the_lock_is_not_given_to_a_second_member_nor_to_the_owner_again(dcs_fixture: DcsFixture) -> None:
     first, second = dcs_fixture.client("n1"), dcs_fixture.client("n2")
-    assert first.attempt_to_acquire_leader()
-    assert not second.attempt_to_acquire_leader()
+    assert first.acquire_lock()
+    assert not second.acquire_lock()
     assert leads(first, "n1")
 
 
@@ -66,11 +66,11 @@ def test_a_member_that_wins_the_lock_sees_all_that_was_written_before(dcs_fixtur
     other, winner = dcs_fixture.client("n1"), dcs_fixture.client("n2", on_change=late)
     try:
         assert winner.get_cluster().leader is None
-        assert other.attempt_to_acquire_leader()
+        assert other.acquire_lock()
         assert stuck.wait(30)
         assert other.set_history_value([[1, 4711, "no recovery target specified"]])
         assert other.delete_leader(Status(optime=4711))
-        assert wait_until(winner.attempt_to_acquire_leader)
+        assert wait_until(winner.acquire_lock)
         seen = winner.get_cluster()
         assert (seen.leader_name, seen.status.optime) == ("n2", 4711)
         assert seen.history is not None
@@ -82,57 +82,57 @@ def test_a_member_that_wins_the_lock_sees_all_that_was_written_before(dcs_fixtur
 @pytest.mark.ci
 def test_a_stranger_can_not_renew_the_lock(dcs_fixture: DcsFixture) -> None:
     owner, stranger = dcs_fixture.client("n1"), dcs_fixture.client("n2")
-    assert owner.attempt_to_acquire_leader()
+    assert owner.acquire_lock()
     wait_until(lambda: leads(stranger, "n1"))
-    assert not stranger.update_leader(stranger.get_cluster().leader)
-    assert not stranger.update_leader(None)
-    assert owner.update_leader(owner.get_cluster().leader)
+    assert not stranger.renew_lock(stranger.get_cluster().leader)
+    assert not stranger.renew_lock(None)
+    assert owner.renew_lock(owner.get_cluster().leader)
     assert leads(owner, "n1")
 
 
 @pytest.mark.ci
 def test_renewal_reports_a_vanished_lock_and_the_member_must_race_for_it(dcs_fixture: DcsFixture) -> None:
     owner, other = dcs_fixture.client("n1"), dcs_fixture.client("n2")
-    assert owner.attempt_to_acquire_leader()
+    assert owner.acquire_lock()
     known = owner.get_cluster().leader
     assert other.backend.delete("leader", None, other.timeout)
 
     with pytest.raises(Vacant):
-        wait_until(lambda: not owner.update_leader(known))  # a copy may not have caught up yet
+        wait_until(lambda: not owner.renew_lock(known))  # a copy may not have caught up yet
     assert owner.get_cluster().unlocked
-    assert wait_until(owner.attempt_to_acquire_leader)
+    assert wait_until(owner.acquire_lock)
     wait_until(lambda: leads(other, "n1"))
-    assert not other.attempt_to_acquire_leader()
+    assert not other.acquire_lock()
 
 
 @pytest.mark.ci
 def test_renewal_fails_if_another_member_has_taken_the_lock_meanwhile(dcs_fixture: DcsFixture) -> None:
     old, new = dcs_fixture.client("n1", on_change=Changes()), dcs_fixture.client("n2")
-    assert old.attempt_to_acquire_leader()
+    assert old.acquire_lock()
     known = old.get_cluster().leader
     assert new.backend.delete("leader", None, new.timeout)
-    assert new.attempt_to_acquire_leader()
+    assert new.acquire_lock()
     wait_until(lambda: leads(old, "n2"))
-    assert not old.update_leader(known)
+    assert not old.renew_lock(known)
     assert leads(new, "n2")
 
 
 @pytest.mark.ci
 def test_only_the_owner_releases_the_lock(dcs_fixture: DcsFixture) -> None:
     owner, stranger = dcs_fixture.client("n1"), dcs_fixture.client("n2")
-    assert owner.attempt_to_acquire_leader()
+    assert owner.acquire_lock()
     assert not stranger.delete_leader()
     assert leads(owner, "n1")
     assert owner.delete_leader(Status(optime=4711))
     cluster = owner.get_cluster()
     assert cluster.unlocked
     assert cluster.status.optime == 4711
-    assert wait_until(stranger.attempt_to_acquire_leader)
+    assert wait_until(stranger.acquire_lock)
 
 
 def successor(dcs: Dcs) -> float:
     """When another client got the lock. With the default ttl it would have to wait for longer."""
-    wait_until(dcs.attempt_to_acquire_leader, Timing().ttl - 5, "the end of the lock")
+    wait_until(dcs.acquire_lock, Timing().ttl - 5, "the end of the lock")
     return time.monotonic()
 
 
@@ -140,7 +140,7 @@ def successor(dcs: Dcs) -> float:
 def test_an_abandoned_lock_expires_and_never_early(dcs_fixture: DcsFixture) -> None:
     changes = Changes()
     owner, observer = dcs_fixture.client("n1", timing=BRIEF), dcs_fixture.client("n2", on_change=changes)
-    assert owner.attempt_to_acquire_leader()
+    assert owner.acquire_lock()
     changes.wait("leader", "created")
     wait_until(lambda: owner.touch_member({"state": "running"}))
     time.sleep(0.5)
@@ -159,11 +159,11 @@ def test_a_lock_ends_although_its_owner_still_reads(dcs_fixture: DcsFixture) -> 
     owner, other = dcs_fixture.client("n1", timing=timing, on_change=Changes()), dcs_fixture.client("n2")
     wait_until(lambda: answered(lambda: owner.touch_member({"state": "running"})))
     renewed = time.monotonic()
-    wait_until(lambda: answered(owner.attempt_to_acquire_leader))
+    wait_until(lambda: answered(owner.acquire_lock))
 
     def taken() -> bool:
         answered(owner.get_cluster)
-        return other.attempt_to_acquire_leader()
+        return other.acquire_lock()
 
     wait_until(taken, what="the end of the lock")
     assert time.monotonic() - renewed >= timing.ttl - 0.05
@@ -175,16 +175,16 @@ def test_a_renewed_lock_outlives_its_ttl(dcs_fixture: DcsFixture) -> None:
     def outlived() -> bool:
         """False if this process stood still for longer than the lock lives."""
         begun = renewed = time.monotonic()
-        assert wait_until(owner.attempt_to_acquire_leader)
+        assert wait_until(owner.acquire_lock)
         while time.monotonic() < begun + BRIEF.ttl * 1.2:
             asked = time.monotonic()
             try:
-                assert owner.update_leader(owner.get_cluster().leader)
+                assert owner.renew_lock(owner.get_cluster().leader)
             except Vacant:
                 assert time.monotonic() - renewed >= BRIEF.ttl - 0.05
                 return False
             renewed = asked
-            if other.attempt_to_acquire_leader():
+            if other.acquire_lock():
                 assert time.monotonic() - renewed >= BRIEF.ttl - 0.05
                 assert other.delete_leader()
                 return False
@@ -197,7 +197,7 @@ def test_a_renewed_lock_outlives_its_ttl(dcs_fixture: DcsFixture) -> None:
 def test_a_changed_ttl_does_not_lose_the_lock(dcs_fixture: DcsFixture) -> None:
     owner, other = dcs_fixture.client("n1"), dcs_fixture.client("n2")
     assert owner.touch_member({"state": "running"})
-    assert owner.attempt_to_acquire_leader()
+    assert owner.acquire_lock()
     owner.set_timing(BRIEF)
     renewed = renewal(owner)
     wait_until(lambda: owner.touch_member({"state": "running"}))
@@ -216,7 +216,7 @@ def test_a_released_lock_wakes_the_others_at_once(dcs_fixture: DcsFixture) -> No
     owner, _ = dcs_fixture.client("n1"), dcs_fixture.client("n2", timing=slow, on_change=changes)
     for _ in range(3):
         changes.seen.clear()
-        assert wait_until(owner.attempt_to_acquire_leader)
+        assert wait_until(owner.acquire_lock)
         changes.wait("leader", "created", slow.loop_wait / 2)
         assert owner.delete_leader()
         changes.wait("leader", "deleted", slow.loop_wait / 2)
@@ -265,7 +265,7 @@ def test_my_own_writes_are_no_news_to_me(dcs_fixture: DcsFixture) -> None:
     dcs.get_cluster()
     for number in range(30):
         assert dcs.write_status(Status(optime=number + 1))
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     assert dcs.touch_member({"state": "running"})
     assert other.set_config_value({"ttl": 30})
     changes.wait("config", "created")
@@ -285,7 +285,7 @@ def test_my_own_writes_are_in_my_next_view(dcs_fixture: DcsFixture, watching: bo
         member = cluster.member("n1")
         assert member is not None
         assert (member.lsn, cluster.status.optime) == (number, number)
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     assert leads(dcs, "n1")
     assert dcs.delete_leader()
     assert leads(dcs, None)
@@ -334,11 +334,11 @@ def test_nobody_announces_a_timeline_that_somebody_else_has_announced(dcs_fixtur
     late, successor = dcs_fixture.client("n1"), dcs_fixture.client("n2")
     assert late.write_status(Status(100, {"n2": 90}))
     assert late.get_cluster().status.announced is None
-    assert wait_until(lambda: successor.announce(2, None, 95))
-    assert not late.announce(2, None, 100)
+    assert wait_until(lambda: successor.announce_timeline(2, None, 95))
+    assert not late.announce_timeline(2, None, 100)
     assert wait_until(lambda: late.get_cluster().status == Status(95, {"n2": 90}, announced=2, announced_by="n2"))
-    assert not late.announce(2, None, 100)
-    assert late.announce(3, 2, 100)
+    assert not late.announce_timeline(2, None, 100)
+    assert late.announce_timeline(3, 2, 100)
     assert late.get_cluster().status == Status(95, {"n2": 90}, announced=3, announced_by="n1")
 
 
@@ -352,8 +352,9 @@ def test_history_and_failsafe_are_stored(dcs_fixture: DcsFixture) -> None:
     dcs = dcs_fixture.client("n1")
     rows = [[1, 50332080, "no recovery target specified", "2026-11-20T15:56:42.900552+00:00", "n2"]]
     assert dcs.set_history_value(rows)
-    assert dcs.attempt_to_acquire_leader()
-    assert dcs.update_leader(dcs.get_cluster().leader, Status(5), {"n1": "http://127.0.0.1:8008/patroni"})
+    assert dcs.acquire_lock()
+    assert dcs.renew_lock(dcs.get_cluster().leader)
+    dcs.publish_leader_state(Status(5), {"n1": "http://127.0.0.1:8008/patroni"})
     cluster = dcs.get_cluster()
     assert cluster.history is not None
     assert [list(row) for row in cluster.history.rows] == rows
@@ -481,7 +482,7 @@ def test_clusters_do_not_see_each_other_and_are_removed_alone(dcs_fixture: DcsFi
     for dcs in (here, there):
         assert dcs.initialize("1234567890123", create=True)
         assert dcs.touch_member({"state": "running"})
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
     assert here.delete_cluster()
     assert here.get_cluster().initialize is None
     if isinstance(dcs_fixture, KubernetesFixture):  # As with Patroni, the pods and their annotations stay.
@@ -494,12 +495,12 @@ def test_clusters_do_not_see_each_other_and_are_removed_alone(dcs_fixture: DcsFi
 def test_a_leader_writes_everything_again_after_a_wipe(dcs_fixture: DcsFixture) -> None:
     dcs, tool = dcs_fixture.client("n1", on_change=Changes()), dcs_fixture.client("", ctl=True)
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     assert tool.delete_cluster()
     wait_until(lambda: leads(dcs, None))
     with pytest.raises(Vacant):
-        dcs.update_leader(None)
-    assert dcs.attempt_to_acquire_leader()
+        dcs.renew_lock(None)
+    assert dcs.acquire_lock()
     assert dcs.touch_member({"state": "running"})
     wait_until(lambda: leads(tool, "n1") and tool.get_cluster().member("n1") is not None)
 
@@ -507,7 +508,7 @@ def test_a_leader_writes_everything_again_after_a_wipe(dcs_fixture: DcsFixture) 
 def test_the_command_line_tool_reads_and_requests(dcs_fixture: DcsFixture) -> None:
     dcs = dcs_fixture.client("n1", on_change=Changes())
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     tool = dcs_fixture.client("", ctl=True)
     wait_until(lambda: leads(tool, "n1"))
     assert tool.manual_failover("n1", "n2")
@@ -517,7 +518,7 @@ def test_the_command_line_tool_reads_and_requests(dcs_fixture: DcsFixture) -> No
 def test_a_value_that_the_dcs_does_not_take_is_refused_at_once_and_harms_nothing(dcs_fixture: DcsFixture) -> None:
     """ZooKeeper would end the connection that keeps the lock, and the others would be asked until the time is over."""
     dcs = dcs_fixture.client("n1")
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     assert dcs.set_config_value({"ttl": 30})
     with pytest.raises(TooLarge, match=r"bytes, but the (DCS accepts|limit is)"):
         dcs.set_config_value({"note": "x" * 1_100_000})
@@ -525,7 +526,7 @@ def test_a_value_that_the_dcs_does_not_take_is_refused_at_once_and_harms_nothing
     assert dcs.touch_member({"state": "running"})  # a failed write is no sign of an outage
     large = 250_000 if isinstance(dcs_fixture, KubernetesFixture) else 300_000
     assert dcs.set_config_value({"note": "x" * large})
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     view = dcs.get_cluster()
     assert view.config is not None
     assert len(view.config.data["note"]) == large

@@ -569,7 +569,7 @@ def test_demote_cluster_waits_for_the_former_leader_too(batman: Cluster3) -> Non
         batman.leader.delete_leader()
         terminal.expect("cluster is unlocked: True, leader role: None, leader state: None\r\n")
         batman.publish("n1", role="standby_leader")
-        assert batman.members["n1"].attempt_to_acquire_leader()
+        assert batman.members["n1"].acquire_lock()
         terminal.expect("leader role: standby_leader, leader state: running, previous leader state: 'stopped'\r\n")
         batman.publish("n0", role="replica")
         terminal.expect("cluster is successfully demoted")
@@ -685,7 +685,7 @@ def test_citus_groups(batman: Cluster3) -> None:
         assert node.touch_member(
             {"conn_url": f"postgres://10.0.1.{group + 1}/c", "state": "running", "role": "primary"}
         )
-        assert node.attempt_to_acquire_leader()
+        assert node.acquire_lock()
         assert node.set_config_value({"ttl": 30, "pause": group == 1})
     out = batman.run("list")
     assert out.startswith(f"+ Citus cluster: {batman.name} -")
@@ -718,7 +718,7 @@ def test_a_members_own_file_serves_on_raft(tmp_path: Path) -> None:
     try:
         member = raft.client("n0")
         assert member.touch_member({"conn_url": "postgres://10.0.0.1/x", "state": "running"})
-        assert member.attempt_to_acquire_leader()
+        assert member.acquire_lock()
         # the member itself puts a new file in the place of .meta now and then; what it has mapped stays the same
         files = {p: p.stat().st_ino for p in tmp_path.glob("raft*/*.journal")}
         assert len(files) == 3

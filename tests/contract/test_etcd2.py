@@ -84,7 +84,7 @@ def test_a_quiet_cycle_costs_two_requests_of_a_leader_and_one_of_a_replica(etcd2
         leader = etcd2.client("n1", timing=timing, on_change=Changes())
         assert leader.touch_member({"state": "running"})
         assert replica.touch_member({"state": "running"})
-        assert leader.attempt_to_acquire_leader()
+        assert leader.acquire_lock()
         assert leader.get_cluster().leader_name == "n1"  # the winner reads everything once
         wait_until(lambda: replica.get_cluster().leader_name == "n1")
 
@@ -96,7 +96,7 @@ def test_a_quiet_cycle_costs_two_requests_of_a_leader_and_one_of_a_replica(etcd2
                 cluster = dcs.get_cluster()
                 assert cluster.leader_name == "n1"
                 if due:
-                    assert not renews or dcs.update_leader(cluster.leader)
+                    assert not renews or dcs.renew_lock(cluster.leader)
                     assert dcs.touch_member({"state": state})
                 counts.append(proxy.turns)
             in_time = time.monotonic() - begun < timing.loop_wait / 5
@@ -105,7 +105,7 @@ def test_a_quiet_cycle_costs_two_requests_of_a_leader_and_one_of_a_replica(etcd2
         for _ in range(2):
             assert wait_until(lambda: requests(replica, "running", renews=False)) == [1, 0]
         leader.reload(where)
-        assert leader.update_leader(None)
+        assert leader.renew_lock(None)
         assert leader.touch_member({"state": "moved"})
         for _ in range(2):
             assert wait_until(lambda: requests(leader, "moved", renews=True)) == [2, 0]
@@ -124,11 +124,11 @@ def test_every_key_that_must_expire_is_prolonged_in_every_cycle(etcd2: Etcd2Fixt
             assert begun + ttl - 0.1 <= end <= time.time() + ttl + 0.1
 
     def cycle() -> None:
-        assert dcs.update_leader(dcs.get_cluster().leader)
+        assert dcs.renew_lock(dcs.get_cluster().leader)
         assert dcs.touch_member({"state": "running"})
 
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     time.sleep(1)
     written(cycle, 60)
     dcs.set_timing(Timing(90, 1, 20))
@@ -222,7 +222,7 @@ def test_removing_a_directory_above_the_cluster_removes_all_keys(etcd2: Etcd2Fix
     changes = Changes()
     dcs = etcd2.client("n1", on_change=changes)
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     api(etcd2.server, "DELETE", "keys/service?recursive=true")
     changes.wait("leader", "deleted")
     changes.wait("members/n1", "deleted")
@@ -258,11 +258,11 @@ def test_a_server_that_was_set_up_as_a_cluster_of_its_own_is_not_believed(
     flags = Etcd2Fixture.flags
     with EtcdCluster(tmp_path / "right", 1, flags) as right, EtcdCluster(tmp_path / "wrong", 1, flags) as wrong:
         dcs = link({"hosts": [*right.hosts, *wrong.hosts, dead], "use_proxies": True}, on_change=Changes())
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         known = dcs.get_cluster().leader
         dcs.set_timing(Timing(LONG_TIMEOUTS.ttl, 10, 2))
         right.servers[0].kill()
-        for call in (lambda: dcs.update_leader(known), dcs.get_cluster):
+        for call in (lambda: dcs.renew_lock(known), dcs.get_cluster):
             with pytest.raises(DcsError):
                 call()
 
@@ -298,7 +298,7 @@ def test_a_user_and_a_password_open_the_door(guarded: EtcdServer, link: Callable
     section = {"host": guarded.address, "username": "batman", "password": "röbin"}
     dcs, other = link(section, on_change=changes), link(section, "n2")
     wait_until(lambda: dcs.touch_member({"state": "running"}))  # each login costs etcd much of its CPU
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     assert other.set_config_value({"ttl": 30})
     changes.wait("config", "created")
     assert link({"url": f"http://batman:r%C3%B6bin@{guarded.address}"}, "n3").get_cluster().leader_name == "n1"
@@ -317,20 +317,20 @@ def test_a_password_that_was_changed_is_unknown_and_a_reload_fixes_it(
     section = {"host": guarded.address, "username": "batman", "password": "röbin"}
     dcs = link(section, on_change=Changes())
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     api(guarded, "PUT", "auth/users/batman", {"user": "batman", "password": "new"}, "root:secret")
     dcs.set_timing(Timing(LONG_TIMEOUTS.ttl, 10, 3))
 
     def refused() -> bool:
         """etcd hashes the password anew for each request: on a busy machine it may give no answer in time."""
         with pytest.raises(DcsError) as failure:
-            dcs.update_leader(None)
+            dcs.renew_lock(None)
         return "rejects the login" in str(failure.value)
 
     wait_until(refused)
     dcs.set_timing(LONG_TIMEOUTS)
     dcs.reload({**section, "password": "new"})
-    assert dcs.update_leader(None)
+    assert dcs.renew_lock(None)
     assert dcs.get_cluster().leader_name == "n1"
 
 
@@ -339,11 +339,11 @@ def test_wrong_credentials_rolled_out_everywhere_cost_no_lock(
     guarded: EtcdServer, link: Callable[..., Dcs], more: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     dcs = link({"host": guarded.address, "username": "batman", "password": "röbin"}, on_change=Changes())
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     dcs.reload({"host": guarded.address, **more})
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     wait_until(lambda: "check etcd.username" in caplog.text)
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     assert "wrong-one" not in caplog.text
 
 
@@ -355,10 +355,10 @@ def test_a_server_without_version_two_is_passed_over(tmp_path: Path, link: Calla
     off._flags = ()
     with cluster:
         dcs = link({"hosts": cluster.hosts})
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         dcs.backend._client.servers.failed(Endpoint("127.0.0.1", on.port), "as after a moment without an answer")  # type: ignore[attr-defined]
         assert dcs.backend._client.nodes()[0].port == off.port  # type: ignore[attr-defined]
-        assert dcs.update_leader(dcs.get_cluster().leader)
+        assert dcs.renew_lock(dcs.get_cluster().leader)
         with pytest.raises(DcsConfigError, match="does not serve the v2 API"):
             link({"hosts": [off.address], "use_proxies": True})
 
@@ -440,14 +440,14 @@ def test_a_reload_reads_the_system_cas_again(
     with EtcdCluster(tmp_path / "tls", 1, flags) as cluster:
         section = {"hosts": cluster.hosts, "protocol": "https"}
         dcs = link(section)
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         sign("new")
         cluster.servers[0].kill()
         cluster.servers[0].start()
         cluster.servers[0].wait_ready()
         dcs.reload(section)
         dcs.set_timing(Timing(LONG_TIMEOUTS.ttl, 10, 3))
-        wait_until(lambda: _works(lambda: dcs.update_leader(None)), 20)
+        wait_until(lambda: _works(lambda: dcs.renew_lock(None)), 20)
 
 
 def test_the_message_reports_that_version_2_is_off(tmp_path: Path, link: Callable[..., Dcs]) -> None:
@@ -465,17 +465,17 @@ def test_the_other_servers_are_learnt_and_used(tmp_path: Path, link: Callable[..
     with EtcdCluster(tmp_path / "three", 3, Etcd2Fixture.flags) as cluster:
         dcs = link({"host": cluster.hosts[0]}, on_change=Changes())
         fixed = link({"hosts": cluster.hosts[:1], "use_proxies": True}, "n2")
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
 
         def learnt() -> bool:
             """A server that is busy may be asked a second time."""
             known = {node.address for node in dcs.backend._client.nodes()}  # type: ignore[attr-defined]
-            return bool(dcs.update_leader(dcs.get_cluster().leader)) and known == set(cluster.hosts)
+            return bool(dcs.renew_lock(dcs.get_cluster().leader)) and known == set(cluster.hosts)
 
         wait_until(learnt, what="the addresses of all servers")
         assert [node.address for node in fixed.backend._client.nodes()] == cluster.hosts[:1]  # type: ignore[attr-defined]
         cluster.servers[0].kill()
-        assert wait_until(lambda: _works(lambda: dcs.update_leader(dcs.get_cluster().leader)))
+        assert wait_until(lambda: _works(lambda: dcs.renew_lock(dcs.get_cluster().leader)))
 
 
 def test_a_server_that_has_moved_is_found_at_its_new_address(
@@ -571,10 +571,10 @@ def test_a_renewal_that_is_denied_for_a_moment_succeeds_and_else_nothing_is_know
         dcs = create_dcs({"etcd": {"host": f"127.0.0.1:{server.server_port}"}, "scope": "batman", "name": "n1"}, SHORT)
         try:
             with pytest.raises(DcsError):
-                dcs.update_leader(None)
+                dcs.renew_lock(None)
             dcs.set_timing(LONG_TIMEOUTS)
             threading.Timer(0.3, allowed.set).start()
-            assert dcs.update_leader(None)
+            assert dcs.renew_lock(None)
         finally:
             dcs.close()
             server.shutdown()

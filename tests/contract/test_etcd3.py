@@ -22,6 +22,7 @@ from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.etcd3 import Etcd3
 from patroni_clone.dcs.etcd3.watch_cache import V3WatchCache
 from patroni_clone.dcs.etcd_common import servers
+from patroni_clone.dcs.ports import RenewalTiming
 from patroni_clone.domain.cluster import Cluster, Status
 from patroni_clone.domain.timing import Timing
 from tests.support.contract import BRIEF, SHORT, Changes
@@ -56,7 +57,7 @@ def test_a_quiet_cycle_costs_one_request_and_the_leader_one_more(etcd: EtcdFixtu
     replica = etcd.client("n2", timing=timing, on_change=Changes())
     for dcs in (leader, replica):
         assert dcs.touch_member({"state": "running"})
-    assert leader.attempt_to_acquire_leader()
+    assert leader.acquire_lock()
     wait_until(lambda: replica.get_cluster().leader_name == "n1" and leader.get_cluster().member("n2"))
 
     def requests(dcs: Any, *, renews: bool) -> list[int] | None:
@@ -66,7 +67,7 @@ def test_a_quiet_cycle_costs_one_request_and_the_leader_one_more(etcd: EtcdFixtu
         for due in (True, False):
             cluster = dcs.get_cluster()
             assert cluster.leader_name == "n1"
-            assert not (renews and due) or dcs.update_leader(cluster.leader)
+            assert not (renews and due) or dcs.renew_lock(cluster.leader)
             assert dcs.touch_member({"state": "running"})
             counts.append(proposals(etcd))
         in_time = time.monotonic() - begun < timing.loop_wait / 4
@@ -114,13 +115,13 @@ def test_a_revoked_lease_is_replaced_and_its_lock_is_free(etcd: EtcdFixture) -> 
     primary."""
     dcs, other = etcd.client("n1", on_change=Changes()), etcd.client("n2")
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     known = dcs.get_cluster().leader
     assert known is not None
     etcdctl(etcd.server, "lease", "revoke", f"{int(known.session):x}")
     with pytest.raises(Vacant):
-        dcs.update_leader(known)
-    assert dcs.attempt_to_acquire_leader()
+        dcs.renew_lock(known)
+    assert dcs.acquire_lock()
     assert dcs.touch_member({"state": "running"})
     cluster = other.get_cluster()
     assert cluster.leader_name == "n1"
@@ -136,7 +137,7 @@ def test_a_lease_lost_between_renewal_and_use_is_replaced(etcd: EtcdFixture) -> 
     member = dcs.get_cluster().member("n1")
     assert member is not None
     etcdctl(etcd.server, "lease", "revoke", f"{int(member.session):x}")
-    assert dcs.attempt_to_acquire_leader()  # the lease counts as just renewed
+    assert dcs.acquire_lock()  # the lease counts as just renewed
 
 
 def test_a_leader_goes_on_while_the_database_of_etcd_is_full_also_after_a_restart(etcd: EtcdFixture) -> None:
@@ -145,16 +146,16 @@ def test_a_leader_goes_on_while_the_database_of_etcd_is_full_also_after_a_restar
 
     former = etcd.client("n1", on_change=Changes())
     assert former.touch_member({"state": "running"})
-    assert former.attempt_to_acquire_leader()
+    assert former.acquire_lock()
     full = {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1}
     answer = urllib3.request("POST", f"http://{etcd.server.address}/v3/maintenance/alarm", json=full, timeout=60)
     assert answer.status == 200
-    assert former.update_leader(former.get_cluster().leader)
+    assert former.renew_lock(former.get_cluster().leader)
     assert not former.set_config_value({"ttl": 30})
     former.close()
     again = etcd.client("n1", on_change=Changes())
     for _ in range(2):
-        assert again.update_leader(again.get_cluster().leader)
+        assert again.renew_lock(again.get_cluster().leader)
         assert again.touch_member({"state": "running"})
 
 
@@ -173,12 +174,12 @@ def test_a_copy_that_was_being_read_does_not_hide_what_the_winner_must_know(
         return stream(*request)
 
     monkeypatch.setattr(winner.backend._client, "stream", late)
-    winner.backend._cache.doubt("the test wants it")
+    winner.backend._cache.invalidate("the test wants it")
     assert asleep.wait(60)
-    assert other.attempt_to_acquire_leader()
+    assert other.acquire_lock()
     assert other.set_history_value([[1, 4711, "no recovery target specified"]])
     assert other.delete_leader()
-    assert winner.attempt_to_acquire_leader()
+    assert winner.acquire_lock()
     awake.set()
     views = [winner.get_cluster()]
     while winner.backend._cache.snapshot() is None:
@@ -212,7 +213,7 @@ def test_bytes_that_are_no_text_are_reported(etcd: EtcdFixture) -> None:
 
 def _renewed(dcs: Any) -> bool:
     try:
-        return bool(dcs.update_leader(dcs.get_cluster().leader))
+        return bool(dcs.renew_lock(dcs.get_cluster().leader))
     except DcsError:
         return False
 
@@ -241,7 +242,7 @@ def test_what_changes_between_the_first_view_and_the_first_copy_is_reported(
     dcs, other = connect({"host": etcd.server.address}, on_change=changes), etcd.client("n2")
     assert other.set_config_value({"ttl": 30})
     assert dcs.get_cluster().unlocked
-    assert other.attempt_to_acquire_leader()
+    assert other.acquire_lock()
     begin(late[0])
     changes.wait("leader", "created")
     assert ("config", "created") not in changes.seen
@@ -251,7 +252,7 @@ def test_the_lock_is_given_up_together_with_the_last_position(etcd: EtcdFixture)
     """One write for which all writers wait, not two."""
     changes = Changes()
     standby, leader = etcd.client("n1", on_change=changes), etcd.client("n2")
-    assert leader.attempt_to_acquire_leader()
+    assert leader.acquire_lock()
     changes.wait("leader", "created")
     assert leader.delete_leader(Status(optime=4711))
     changes.wait("leader", "deleted")
@@ -318,8 +319,9 @@ def test_a_new_lock_counts_from_the_last_renewal_of_the_lease(etcd: EtcdFixture)
     """The lease may have been renewed for the member key a moment earlier, so it expires sooner than `ttl` from now."""
     dcs: Any = etcd.client("n1")
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
-    assert dcs.counts_from == dcs.backend._lease.renewed_at
+    grant = dcs.acquire_lock()
+    assert grant
+    assert grant.counts_from == dcs.backend._lease.renewed_at
 
 
 def test_a_leader_waits_for_a_slow_dcs_once_a_cycle(etcd: EtcdFixture) -> None:
@@ -330,14 +332,15 @@ def test_a_leader_waits_for_a_slow_dcs_once_a_cycle(etcd: EtcdFixture) -> None:
     with Proxy(etcd.server.port) as line:
         dcs = etcd.client("n1", timing=timing, on_change=Changes(), section={"proxy": f"http://{line.address}"})
         assert dcs.touch_member({"state": "running"})
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         wait_until(dcs.backend._cache.snapshot, what="a copy of the keys")
         line.latency = 4.0  # a server gets a third of the time before it is asked again: a late answer must count
 
         def renewed_with_the_read() -> bool:
             known, asked = dcs.get_cluster().leader, time.monotonic()
-            assert dcs.update_leader(known)
-            return dcs.counts_from < asked
+            renewal = dcs.renew_lock(known)
+            assert renewal
+            return renewal.counts_from < asked
 
         assert not renewed_with_the_read()
         assert stranger.set_config_value({"ttl": 20})
@@ -351,13 +354,13 @@ def test_a_leader_does_not_wait_for_the_reads_of_other_threads(etcd: EtcdFixture
     renewal that waited for that read would be too late."""
     with Proxy(etcd.server.port) as line, ThreadPoolExecutor() as api:
         dcs = etcd.client("n1", section={"proxy": f"http://{line.address}"})
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         known = dcs.get_cluster().leader  # which renews the lock
         line.hold()
         read = api.submit(dcs.get_cluster)
         wait_until(lambda: dcs.backend._client._connection.waiting, what="the other thread's request")
         try:
-            assert dcs.update_leader(known)
+            assert dcs.renew_lock(known)
         finally:
             line.pass_on()
         assert read.result().leader_name == "n1"
@@ -367,12 +370,12 @@ def test_a_leader_hardly_waits_for_writes_whose_answers_would_be_late(etcd: Etcd
     """The next renewal needs that time. They are carried out all the same."""
     with Proxy(etcd.server.port) as line:
         dcs = etcd.client("n1", section={"proxy": f"http://{line.address}"})
-        assert dcs.attempt_to_acquire_leader()
-        dcs.renewal_seconds = LONG_TIMEOUTS.retry_timeout * 0.8
+        assert dcs.acquire_lock()
+        dcs._last_renewal = RenewalTiming(seconds=LONG_TIMEOUTS.retry_timeout * 0.8)
         assert (
             Budget.for_quick_write(dcs._quick_timeout).seconds == LONG_TIMEOUTS.retry_timeout / 3
         )  # without a lease that could end
-        dcs.answer_by = time.monotonic() + 3600
+        dcs.limit_calls(time.monotonic() + 3600)
         assert Budget.for_quick_write(dcs._quick_timeout).seconds == 1
         assert dcs.timeout == LONG_TIMEOUTS.retry_timeout
         line.latency = LONG_TIMEOUTS.retry_timeout * 0.8
@@ -456,7 +459,7 @@ def _leader(connect: Any, section: dict[str, Any], on_change: Changes) -> Etcd3:
     """Of several servers, which on a busy machine may elect another leader at any time."""
     dcs: Etcd3 = connect(section, on_change=on_change)
     wait_until(lambda: dcs.touch_member({"state": "running"}))
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     return dcs
 
 
@@ -470,12 +473,12 @@ def test_a_server_that_was_set_up_as_a_cluster_of_its_own_is_not_believed(
     with EtcdCluster(tmp_path / "right") as right, EtcdCluster(tmp_path / "wrong") as wrong:
         dcs = connect({"hosts": [*right.hosts, *wrong.hosts, dead], "use_proxies": True}, on_change=Changes())
         assert dcs.touch_member({"state": "running"})
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         known = dcs.get_cluster().leader
         dcs.set_timing(HASTY)
-        assert dcs.update_leader(known)  # The read may have renewed the lease, and the next renewal would rely on that.
+        assert dcs.renew_lock(known)  # The read may have renewed the lease, and the next renewal would rely on that.
         right.servers[0].kill()
-        for call in (lambda: dcs.update_leader(known), dcs.attempt_to_acquire_leader, dcs.get_cluster):
+        for call in (lambda: dcs.renew_lock(known), dcs.acquire_lock, dcs.get_cluster):
             with pytest.raises(DcsError):
                 call()
         right.servers[0].start()
@@ -502,7 +505,7 @@ def test_the_cluster_survives_one_server_and_stops_with_two(three: EtcdCluster, 
     _await_end_of_views(dcs)
     for _ in range(2):  # a server without a quorum has no say, though it is reachable
         with pytest.raises(DcsError):
-            dcs.update_leader(known)
+            dcs.renew_lock(known)
         with pytest.raises(DcsError):
             dcs.get_cluster()
     three.servers[0].start()
@@ -524,7 +527,7 @@ def test_a_server_cut_off_from_the_others_gives_no_view(three: EtcdCluster, conn
         server.freeze()
     _await_end_of_views(dcs)
     with pytest.raises(DcsError):
-        dcs.update_leader(known)
+        dcs.renew_lock(known)
     for server in three.servers[1:]:
         server.thaw()
     wait_until(lambda: _renewed(dcs), what="renewal with a quorum again")
@@ -532,14 +535,14 @@ def test_a_server_cut_off_from_the_others_gives_no_view(three: EtcdCluster, conn
 
 def test_a_frozen_server_is_left_for_another_within_the_budget(three: EtcdCluster, connect: Any) -> None:
     dcs = connect({"hosts": three.hosts, "use_proxies": True})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     known = dcs.get_cluster().leader
-    assert dcs.update_leader(known), "together with the read"
+    assert dcs.renew_lock(known), "together with the read"
     current = dcs.backend._client.nodes()[0]
     frozen = next(s for s in three.servers if s.port == current.port)
     frozen.freeze()
     try:
-        assert dcs.update_leader(known)
+        assert dcs.renew_lock(known)
         assert dcs.backend._client.nodes()[0] != current
     finally:
         frozen.thaw()

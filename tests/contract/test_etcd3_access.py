@@ -50,14 +50,14 @@ def test_tokens_are_renewed_when_they_expire(guarded: EtcdCluster, connect: Any)
     section = {"host": guarded.hosts[0], "username": "batman", "password": "robin"}
     dcs, other = connect(section, on_change=changes), connect(section, "n2")
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     dcs.backend._client._token = "invalid.1"
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     other.backend._client._token = "invalid.2"
     assert other.set_config_value({"ttl": 30})
     changes.wait("config", "created")
     time.sleep(3.5)  # longer than a token lives
-    assert dcs.update_leader(None)
+    assert dcs.renew_lock(None)
     assert other.get_cluster().leader_name == "n1"
     assert other.read_group(None).leader_name == "n1"  # The connection for Citus groups logs in by itself.
     assert other.set_config_value({"ttl": 31})
@@ -82,7 +82,7 @@ def test_a_renewal_that_is_denied_for_a_moment_succeeds_and_else_nothing_is_know
     """After status 401 or 403 a renewal is retried until its timeout, and then counts as unknown instead of refused. An
     expired token is renewed."""
     dcs = connect({"host": guarded.hosts[0], "username": "batman", "password": "robin"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     root, role = ("--user", "root:secret", "user"), ("batman", "member")
     for delay, expected in ((1.0, True), (60.0, None)):
         dcs.set_timing(LONG_TIMEOUTS if expected else QUICK)
@@ -92,10 +92,10 @@ def test_a_renewal_that_is_denied_for_a_moment_succeeds_and_else_nothing_is_know
         try:
             dcs.backend._lease.id = 0  # as the lease is bound to the key anew, permission is asked for
             if expected:
-                assert dcs.update_leader(None) is expected
+                assert dcs.renew_lock(None)
             else:
                 with pytest.raises(DcsError):
-                    dcs.update_leader(None)
+                    dcs.renew_lock(None)
         finally:
             fix.cancel()
             fix.join()
@@ -118,11 +118,11 @@ def test_wrong_credentials_rolled_out_everywhere_cost_no_lock(
     ):
         etcdctl(guarded.servers[0], *root, *command.split())
     dcs = connect({"host": guarded.hosts[0], "username": "batman", "password": "robin"}, on_change=Changes())
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     dcs.reload({"host": guarded.hosts[0], **more})
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     wait_until(lambda: "check etcd3.username" in caplog.text)
-    assert dcs.update_leader(dcs.get_cluster().leader)
+    assert dcs.renew_lock(dcs.get_cluster().leader)
     assert "wrong-one" not in caplog.text
 
 
@@ -210,12 +210,12 @@ def test_a_server_that_takes_no_login_by_certificate_is_passed_over(tmp_path: Pa
         section = {"cacert": str(ca), "cert": str(mine), "key": str(my_key)}
         hosts = [f"http://{plain.address}", f"https://{guarded.address}"]
         dcs = connect({"hosts": hosts, **section})
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         dcs.backend._client.servers.failed(
             Endpoint("127.0.0.1", guarded.port, True), "as after a moment without an answer"
         )
         assert dcs.backend._client.nodes()[0].port == plain.port
-        assert dcs.update_leader(dcs.get_cluster().leader)
+        assert dcs.renew_lock(dcs.get_cluster().leader)
         with pytest.raises(DcsConfigError, match="user name is empty"):
             connect({"hosts": hosts[:1], "use_proxies": True, **section})
 

@@ -49,7 +49,7 @@ def test_no_member_is_promoted_beside_the_requested_candidate(
 ) -> None:
     old, another = servers
     leader, standby = client("n1", old), client("n2", another)
-    assert leader.attempt_to_acquire_leader()
+    assert leader.acquire_lock()
     wait_until(lambda: leader.get_cluster().leader_name == "n1")
     for dcs in (leader, standby):
         dcs.set_timing(TIMING)
@@ -59,11 +59,11 @@ def test_no_member_is_promoted_beside_the_requested_candidate(
             since = time.monotonic()
             with suppress(DcsError, Vacant):  # as the loop does
                 leader.get_cluster()
-                if leader.update_leader(None):
+                if leader.renew_lock(None):
                     lease_until = since + TIMING.ttl
             standby.touch_member({"at": since})  # the first write makes the old leader of the DCS wait for its disk
             with suppress(DcsError):
-                if standby.get_cluster().unlocked and standby.attempt_to_acquire_leader():
+                if standby.get_cluster().unlocked and standby.acquire_lock():
                     assert time.monotonic() >= lease_until
                     break
             time.sleep(TIMING.loop_wait / 2)
@@ -74,7 +74,7 @@ def test_a_standby_learns_that_the_lock_is_free(
 ) -> None:
     old, another = servers
     leader, standby = client("n1", another), client("n2", old)
-    assert leader.attempt_to_acquire_leader()
+    assert leader.acquire_lock()
     wait_until(lambda: standby.get_cluster().leader_name == "n1")
     for dcs in (leader, standby):
         dcs.set_timing(TIMING)
@@ -90,4 +90,4 @@ def test_a_standby_learns_that_the_lock_is_free(
         leader.close()  # and the leader of the cluster dies
         wait_until(free, 12 * TIMING.ttl, "the end of the lock")
         standby.set_timing(Timing(TIMING.ttl, TIMING.loop_wait, 20))
-        assert standby.attempt_to_acquire_leader()
+        assert standby.acquire_lock()

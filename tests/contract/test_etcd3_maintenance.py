@@ -23,18 +23,18 @@ def test_a_leader_goes_on_while_etcd_reports_that_its_servers_differ_also_after_
     try:
         former = dcs_fixture.client("n1", on_change=Changes())
         assert former.touch_member({"state": "running"})
-        assert former.attempt_to_acquire_leader()
+        assert former.acquire_lock()
         alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": 1}
         answer = urllib3.request(
             "POST", f"http://{dcs_fixture.server.address}/v3/maintenance/alarm", json=alarm, timeout=60
         )
         assert answer.status == 200
-        assert former.update_leader(former.get_cluster().leader)
+        assert former.renew_lock(former.get_cluster().leader)
         assert not former.set_config_value({"ttl": 30})
         former.close()
         again = dcs_fixture.client("n1", on_change=Changes())
         for _ in range(2):
-            assert again.update_leader(again.get_cluster().leader)
+            assert again.renew_lock(again.get_cluster().leader)
             assert again.touch_member({"state": "running"})
     finally:
         dcs_fixture.close()

@@ -69,7 +69,7 @@ def await_lock(dcs: Dcs, server: EtcdServer) -> None:
     def cycle() -> bool:
         with suppress(DcsError, Vacant):
             leader = dcs.get_cluster().leader
-            if dcs.update_leader(leader) if leader else dcs.attempt_to_acquire_leader():
+            if dcs.renew_lock(leader) if leader else dcs.acquire_lock():
                 return dcs.touch_member({"state": "running"}) and leader is not None
         return False
 
@@ -82,7 +82,7 @@ def await_watch(dcs: Any, server: EtcdServer, changes: Changes) -> None:
 
     def reported() -> bool:
         with suppress(DcsError):
-            dcs.update_leader(dcs.get_cluster().leader)
+            dcs.renew_lock(dcs.get_cluster().leader)
         stream, key = dcs.backend._cache._stream, f"probe{time.monotonic_ns()}"
         etcdctl(server, *ROOT, "put", f"/service/batman/{key}", "x")
         with suppress(AssertionError):

@@ -43,7 +43,7 @@ def test_a_server_that_is_killed_and_comes_back(bench: Bench) -> None:
     server.start()
     server.wait_ready()
     wait_until(lambda: renewed(dcs), HEALED, "renewal after the restart")
-    assert not other.attempt_to_acquire_leader()
+    assert not other.acquire_lock()
     assert other.set_config_value({"ttl": 30})
     changes.wait("config", "created")  # the watch is back, too
     wait_until(lambda: UNKNOWN not in outcomes(dcs).values(), HEALED, "an answer to everything")
@@ -76,10 +76,10 @@ def test_a_connection_that_is_cut_in_mid_request(bench: Bench) -> None:
         wait_until(lambda: dcs.touch_member({"state": "running"}))
         proxy.cut()
         # carried out, but the answer is lost: the back end finds out or says that it does not know
-        assert outcome(dcs.attempt_to_acquire_leader) in (YES, UNKNOWN)
+        assert outcome(dcs.acquire_lock) in (YES, UNKNOWN)
         assert proxy.cuts_left == 0
         wait_until(lambda: renewed(dcs), HEALED, "renewal")
-        assert not other.attempt_to_acquire_leader()
+        assert not other.acquire_lock()
         wait_until(lambda: outcome(lambda: dcs.set_config_value({"round": 0})) == YES)
         for number in range(1, 4):
             config = view(dcs).config
@@ -93,7 +93,7 @@ def test_a_connection_that_is_cut_in_mid_request(bench: Bench) -> None:
             assert after is not None
             assert after.data["round"] == number or result == UNKNOWN
         proxy.cut()
-        assert outcome(lambda: dcs.update_leader(None)) in (YES, UNKNOWN)
+        assert outcome(lambda: dcs.renew_lock(None)) in (YES, UNKNOWN)
         wait_until(lambda: renewed(dcs), HEALED, "renewal")
 
 
@@ -141,13 +141,13 @@ def test_a_client_that_was_cut_off_for_longer_than_its_lock_lives(bench: Bench) 
         asked: list[float] = []
         wait_until(lambda: asked.append(time.monotonic()) or renewed(dcs), HEALED, "a lock again, as nobody took it")
         proxy.hold()
-        wait_until(other.attempt_to_acquire_leader, HEALED, "a successor")
+        wait_until(other.acquire_lock, HEALED, "a successor")
         assert time.monotonic() - asked[-1] > SHORT.ttl - 0.05
         proxy.pass_on()
         seen: list[str] = []
-        wait_until(lambda: seen.append(outcome(lambda: dcs.update_leader(None))) or NO in seen, HEALED, "a refusal")
+        wait_until(lambda: seen.append(outcome(lambda: dcs.renew_lock(None))) or NO in seen, HEALED, "a refusal")
         assert YES not in seen
-        assert other.update_leader(other.get_cluster().leader)
+        assert other.renew_lock(other.get_cluster().leader)
 
 
 @benches(lambda kind: kind.proxies)
@@ -161,8 +161,8 @@ def test_a_member_that_gets_all_answers_too_late_does_not_keep_the_lock(bench: B
 
         def taken() -> bool:
             if outcome(dcs.get_cluster) == YES:  # as the loop does: without a view it asks for nothing else
-                outcome(lambda: dcs.update_leader(None))
-            return other.attempt_to_acquire_leader()
+                outcome(lambda: dcs.renew_lock(None))
+            return other.acquire_lock()
 
         wait_until(taken, HEALED, "a successor")
 

@@ -47,7 +47,7 @@ def test_renewals_are_never_refused_while_the_dcs_changes_its_leader(bench: Benc
     dcs = bench.leader([server.address for server in servers])
     for server in servers:  # one of them leads
         server.freeze()
-        seen = [outcome(lambda: dcs.update_leader(None)) for _ in range(2)]
+        seen = [outcome(lambda: dcs.renew_lock(None)) for _ in range(2)]
         server.thaw()
         wait_until(lambda: renewed(dcs), HEALED, "renewal")
         assert NO not in seen
@@ -66,5 +66,5 @@ def test_dead_and_wrong_addresses_come_first(bench: Bench) -> None:
             dcs = bench.client([dead, talking.address, silent.address, server.address], timing=Timing(30, 1, 8))
             wait_until(lambda: dcs.touch_member({"state": "running"}))
         assert watch.seconds < 10
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         assert dcs.get_cluster().leader_name == "n1"

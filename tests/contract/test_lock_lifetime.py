@@ -52,8 +52,8 @@ def primary_cycle(dcs: Dcs) -> float | None:
     """Make the requests of a primary's cycle. Return when the daemon expects its lock to expire, if it was renewed."""
     with suppress(DcsError):
         known, asked = dcs.get_cluster().leader, time.monotonic()
-        if dcs.update_leader(known):
-            until = min(asked, dcs.counts_from) + dcs.timing.ttl - dcs.missing_seconds
+        if renewal := dcs.renew_lock(known):
+            until = min(asked, renewal.counts_from) + dcs.timing.ttl - dcs.missing_seconds
             dcs.touch_member({"state": "running"})
             return until
     return None
@@ -61,7 +61,7 @@ def primary_cycle(dcs: Dcs) -> float | None:
 
 def take_lock(dcs: Dcs) -> None:
     wait_until(lambda: dcs.touch_member({"state": "running"}))
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     wait_until(lambda: primary_cycle(dcs))
 
 
@@ -91,7 +91,7 @@ def test_a_proxy_that_cannot_renew_leases_costs_neither_safety_nor_the_lock(
         server, timing = cluster.servers[0], Timing(30, 1, retry_timeout)
         dcs = connect({"proxy": f"http://{proxy.address}", **LOGIN}, on_change=Changes(), timing=Timing(30, 10, 20))
         observer = connect({"host": server.address, **ROOT}, "n2")
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         dcs.set_timing(timing)
         for _ in range(3):
             until = wait_until(lambda: primary_cycle(dcs), 20, "a renewal of the lock")
@@ -120,13 +120,13 @@ def test_a_proxy_that_cannot_renew_leases_costs_neither_safety_nor_the_lock(
 def test_a_late_request_does_not_bind_the_lock_to_an_older_lease(etcd: EtcdFixture, connect: Any) -> None:
     """That lease is not renewed any more, so the lock would expire earlier than the daemon expects."""
     observer = etcd.client("n2")
-    assert etcd.client("n1").attempt_to_acquire_leader()
+    assert etcd.client("n1").acquire_lock()
     delayed = connect({"host": etcd.server.address})
     send = delayed.backend._transaction
 
     def overtaken(*request: Any) -> Any:
         delayed.backend._transaction = send
-        assert etcd.client("n1").update_leader(None)
+        assert etcd.client("n1").renew_lock(None)
         newest = observer.get_cluster().leader
         send(*request)
         assert observer.get_cluster().leader == newest
@@ -134,7 +134,7 @@ def test_a_late_request_does_not_bind_the_lock_to_an_older_lease(etcd: EtcdFixtu
 
     delayed.backend._transaction = overtaken
     with pytest.raises(DcsError, match="given up"):
-        delayed.update_leader(None)
+        delayed.renew_lock(None)
 
 
 def test_etcd_frees_the_lock_of_a_member_whose_login_fails(tmp_path: Path, connect: Any) -> None:

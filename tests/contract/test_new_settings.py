@@ -34,13 +34,13 @@ def dcs_fixture(kind: type[EtcdFixture], tmp_path: Path) -> Iterator[EtcdFixture
 def leader_of(dcs_fixture: EtcdFixture) -> Any:
     dcs = dcs_fixture.client("n1", on_change=Changes())
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     return dcs
 
 
 def leads(dcs: Any) -> bool:
     """Whether a cycle goes by without any error."""
-    return bool(dcs.update_leader(dcs.get_cluster().leader) and dcs.get_cluster().leader_name == "n1")
+    return bool(dcs.renew_lock(dcs.get_cluster().leader) and dcs.get_cluster().leader_name == "n1")
 
 
 @pytest.mark.parametrize("protocol", ["http", "https"])
@@ -75,7 +75,7 @@ def test_a_leader_does_not_follow_a_reload_into_another_cluster(
         dcs_fixture.server.kill()
         leader.set_timing(Timing(LONG_TIMEOUTS.ttl, 10, 3))
         with pytest.raises(DcsError):
-            leader.update_leader(None)
+            leader.renew_lock(None)
         leader.set_timing(LONG_TIMEOUTS)
         dcs_fixture.server.start()
         dcs_fixture.server.wait_ready()
@@ -111,7 +111,7 @@ def test_settings_are_tried_again_after_an_unexpected_error(
             raise errors.pop()
         return used.set
 
-    settings = reload_probe.Trial("Consul")
+    settings = reload_probe.ReloadProbe("Consul")
     settings.begin(attempt)
     assert used.wait(10)
     settings.close()

@@ -145,8 +145,8 @@ def test_other_members_are_notified_of_changes_and_not_of_renewals(three: Member
     for dcs in three.running.values():
         dcs.backend._node.read_barrier(dcs.base, 60)  # it was told of all that other tests have done
     three.changes.clear()
-    assert first.attempt_to_acquire_leader()
-    assert first.update_leader(None)
+    assert first.acquire_lock()
+    assert first.renew_lock(None)
     assert first.manual_failover("n1", "n2")
     assert first.manual_failover(None, None)
     assert first.delete_leader()
@@ -172,12 +172,12 @@ def test_lock_ends_when_its_holder_is_gone(tmp_path: Path) -> None:
     with members(tmp_path) as cluster:
         first, second, _ = cluster.start(0, 1, 2, timing=timing)
         begin = time.monotonic()
-        assert first.attempt_to_acquire_leader()
+        assert first.acquire_lock()
         cluster.stop(0)
         # the raft leader may have to be elected anew, but the lock never ends before its time
         assert cluster.await_change("n2", "leader", "deleted", timeout=Timing().ttl - 5)
         assert time.monotonic() - begin > timing.ttl - 0.05
-        assert second.attempt_to_acquire_leader()
+        assert second.acquire_lock()
 
 
 # ---------------------------------------------------------------- nodes that go and come back
@@ -319,13 +319,13 @@ def status(cluster: Members, index: int) -> str:
 def test_without_quorum_nothing_is_known(tmp_path: Path) -> None:
     with members(tmp_path) as cluster:
         first, *_ = cluster.start(0, 1, 2)
-        assert first.attempt_to_acquire_leader()
+        assert first.acquire_lock()
         held = first.get_cluster().leader
         cluster.stop(1, 2)
         first.set_timing(Timing(LONG_TIMEOUTS.ttl, 1, 1))
         for operation in (
-            first.attempt_to_acquire_leader,
-            lambda: first.update_leader(held),
+            first.acquire_lock,
+            lambda: first.renew_lock(held),
             first.get_cluster,
             lambda: first.set_config_value({}),
         ):
@@ -335,7 +335,7 @@ def test_without_quorum_nothing_is_known(tmp_path: Path) -> None:
         assert not first.touch_member({})
         first.set_timing(LONG_TIMEOUTS)
         cluster.start(1)
-        assert first.update_leader(held)
+        assert first.renew_lock(held)
         assert first.get_cluster().leader_name == "n1"
 
 
@@ -351,7 +351,7 @@ def test_member_waits_for_the_quorum(
         monkeypatch.setattr(raft.backend, "_WAITING_LOG_PERIOD", 20)
         cluster.start(1)
         thread.join(120)
-        assert cluster.running[0].attempt_to_acquire_leader()
+        assert cluster.running[0].acquire_lock()
 
 
 def test_raft_leader_that_ends_makes_way(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -366,7 +366,7 @@ def test_raft_leader_that_ends_makes_way(tmp_path: Path, monkeypatch: pytest.Mon
         until(lambda: sum(s._SyncObj__raftElectionDeadline > time.monotonic() + 300 for s in stores) >= 2)
         cluster.stop(cluster.leader())
         survivor = next(iter(cluster.running.values()))
-        assert survivor.attempt_to_acquire_leader()
+        assert survivor.acquire_lock()
 
 
 def test_lost_answer_is_no_refusal(tmp_path: Path) -> None:

@@ -23,11 +23,11 @@ def test_a_lock_has_one_holder_although_a_majority_has_lost_what_it_had_confirme
     timing = Timing(60, 10, 2)
     with members(tmp_path) as cluster:
         _, n2, n3 = cluster.start(0, 1, 2, timing=timing)
-        assert n3.attempt_to_acquire_leader()
+        assert n3.acquire_lock()
         wait_until(lambda: n2.get_cluster().leader_name == "n3", what="the first leader")
         cluster.stop(2)
         assert n2.backend._remove("leader", 20)  # as when its time is over
-        assert n2.attempt_to_acquire_leader()
+        assert n2.acquire_lock()
         if compacted:  # its log begins behind the end of the others'
             for number in range(20):
                 assert n2.set_config_value({"ttl": 30 + number})
@@ -38,11 +38,11 @@ def test_a_lock_has_one_holder_although_a_majority_has_lost_what_it_had_confirme
 
         with released_voter(tmp_path, cluster.addresses, 0):
             (n3,) = cluster.start(2, timing=timing)
-            assert n3.update_leader(n3.get_cluster().leader)
+            assert n3.renew_lock(n3.get_cluster().leader)
         cluster.start(0, timing=timing)
-        assert n3.update_leader(n3.get_cluster().leader)
+        assert n3.renew_lock(n3.get_cluster().leader)
         (n2,) = cluster.start(1, timing=timing)
         view = n2.get_cluster()
         assert view.leader_name == "n3"
-        assert not n2.update_leader(view.leader)
-        assert n3.update_leader(n3.get_cluster().leader)
+        assert not n2.renew_lock(view.leader)
+        assert n3.renew_lock(n3.get_cluster().leader)

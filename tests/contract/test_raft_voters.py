@@ -69,7 +69,8 @@ def controller(cluster: Members, index: int, *arguments: str) -> subprocess.Comp
 def findings(cluster: Members) -> list[tuple[str, str | None, str]]:
     with closing(cluster.client()) as client:
         client.start()
-        return [(d.severity, d.member, f"{d.text}. {d.remedy}") for d in client.diagnose(client.get_cluster())]
+        found = client.diagnose(client.get_cluster())
+        return [(d.severity.name.lower(), d.member, f"{d.text}. {d.remedy}") for d in found]
 
 
 # ---------------------------------------------------------------- lost disks

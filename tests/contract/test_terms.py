@@ -139,8 +139,8 @@ def test_a_lease_that_a_former_leader_of_the_dcs_has_renewed_is_renewed_again(re
     section = {"hosts": [f"127.0.0.1:{port}"], "use_proxies": True}
     dcs = create_dcs({"etcd3": section, "scope": "batman", "name": "n1"}, LONG_TIMEOUTS)
     try:
-        assert dcs.attempt_to_acquire_leader()
-        assert dcs.update_leader(None)
+        assert dcs.acquire_lock()
+        assert dcs.renew_lock(None)
         assert store.renewals == renewals
     finally:
         dcs.close()

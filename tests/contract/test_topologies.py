@@ -124,17 +124,18 @@ def test_the_lease_ends_before_the_dcs_frees_the_lock(tmp_path: Path, topology: 
         try:
             for dcs in clients:
                 dcs.start(Changes())
-            assert owner.attempt_to_acquire_leader()
+            assert owner.acquire_lock()
             time.sleep(_QUIET_SECONDS)  # so that the last sign of life that the servers have passed on is old
             known = owner.get_cluster().leader
             renewed = time.monotonic()
-            assert owner.update_leader(known)
-            lease = min(renewed, owner.counts_from) + TIMING.ttl - owner.missing_seconds
+            renewal = owner.renew_lock(known)
+            assert renewal
+            lease = min(renewed, renewal.counts_from) + TIMING.ttl - owner.missing_seconds
             assert lease > time.monotonic(), "there is a lease"
             freeze()
             wait_until(lambda: other.get_cluster().leader is None, 120, "the end of the lock")
             assert time.monotonic() > lease
-            assert other.attempt_to_acquire_leader()
+            assert other.acquire_lock()
         finally:
             for dcs in clients:
                 dcs.close()
@@ -147,10 +148,10 @@ def test_a_lock_is_renewed_for_long_through_a_proxy_of_etcd(tmp_path: Path) -> N
         try:
             other.start(Changes())
             owner.start(changes)
-            assert owner.attempt_to_acquire_leader()
+            assert owner.acquire_lock()
             end = time.monotonic() + TIMING.ttl + 3
             while time.monotonic() < end:
-                assert owner.update_leader(owner.get_cluster().leader)
+                assert owner.renew_lock(owner.get_cluster().leader)
                 time.sleep(0.5)
             assert other.get_cluster().leader_name == "n1"
             assert other.set_config_value({"told": "at once"})
@@ -168,14 +169,14 @@ def test_the_lock_outlives_an_agent_that_is_stopped_cleanly(tmp_path: Path) -> N
         try:
             for dcs in clients:
                 dcs.start(Changes())
-            assert owner.attempt_to_acquire_leader()
+            assert owner.acquire_lock()
             session = agent.put("session/create", {"TTL": "60s", "Checks": []})["ID"]
             agent.put("agent/leave", None)
             wait_until(
                 lambda: dcs_fixture.server.get(f"session/info/{session}") == [], what="the end of the agent's sessions"
             )
             assert other.get_cluster().leader_name == "n1"
-            assert not other.attempt_to_acquire_leader()
+            assert not other.acquire_lock()
         finally:
             for dcs in clients:
                 dcs.close()

@@ -71,7 +71,7 @@ def base(dcs_fixture: ZooKeeperFixture) -> str:
 def leader_of(dcs_fixture: ZooKeeperFixture, name: str = "n1", **more: Any) -> ZooKeeper:
     dcs = dcs_fixture.client(name, on_change=more.pop("on_change", Changes()), **more)
     assert dcs.touch_member({"state": "running"})
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     return dcs
 
 
@@ -79,7 +79,7 @@ def settled_leader_of(dcs_fixture: ZooKeeperFixture, **more: Any) -> ZooKeeper:
     """Of several servers, which on a busy machine may elect another leader at any time."""
     dcs = dcs_fixture.client("n1", on_change=Changes(), **more)
     wait_until(lambda: dcs.touch_member({"state": "running"}))
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     dcs.get_cluster()
     dcs.set_timing(QUICK)
     return dcs
@@ -115,10 +115,10 @@ def test_a_lost_session_is_reported_and_its_keys_come_back(zookeeper: ZooKeeperF
     end_session(zookeeper, dcs)
     changes.wait("session", "deleted")
     with pytest.raises(Vacant):
-        dcs.update_leader(dcs.get_cluster().leader)
-    assert dcs.attempt_to_acquire_leader()
+        dcs.renew_lock(dcs.get_cluster().leader)
+    assert dcs.acquire_lock()
     assert dcs.touch_member({"state": "running"})
-    assert not other.attempt_to_acquire_leader()
+    assert not other.acquire_lock()
     assert other.get_cluster().member("n1") is not None
     assert session_of(dcs) == session_of(dcs, "members/n1") != before
 
@@ -127,8 +127,8 @@ def test_a_lost_session_is_reported_and_its_keys_come_back(zookeeper: ZooKeeperF
 def test_a_lock_lost_with_the_session_is_not_taken_back(zookeeper: ZooKeeperFixture) -> None:
     dcs, other = leader_of(zookeeper), zookeeper.client("n2")
     end_session(zookeeper, dcs)
-    assert wait_until(other.attempt_to_acquire_leader)
-    assert not dcs.update_leader(None)
+    assert wait_until(other.acquire_lock)
+    assert not dcs.renew_lock(None)
     assert leads(other, "n2")
 
 
@@ -140,12 +140,12 @@ def test_a_restarted_daemon_keeps_its_own_lock_without_releasing_it(zookeeper: Z
     old = session_of(former)
     former.close()
     again = zookeeper.client("n1", on_change=Changes())
-    assert again.update_leader(again.get_cluster().leader)
+    assert again.renew_lock(again.get_cluster().leader)
     assert again.touch_member({"state": "running"})
     assert session_of(again) == session_of(again, "members/n1") != old
     changes.wait("leader", "changed")
     assert leads(observer, "n1")
-    assert not observer.attempt_to_acquire_leader()
+    assert not observer.acquire_lock()
     assert ("leader", "deleted") not in changes.seen
 
 
@@ -154,7 +154,7 @@ def test_a_lock_that_changed_hands_while_it_was_taken_over_belongs_to_nobody(zoo
     stale = wait_until(lambda: dcs.backend._tree.get(f"{base(zookeeper)}/leader"))
     assert isinstance(stale, Node)
     assert dcs.delete_leader()
-    assert other.attempt_to_acquire_leader()  # a new znode, of the same version
+    assert other.acquire_lock()  # a new znode, of the same version
     assert (
         dcs.backend._run_write(
             lambda link: dcs.backend._move_to_session(link, "leader", "n1", stale), None, dcs.timeout
@@ -163,7 +163,7 @@ def test_a_lock_that_changed_hands_while_it_was_taken_over_belongs_to_nobody(zoo
     )
     assert dcs.get_cluster().unlocked
     with pytest.raises(Vacant):
-        other.update_leader(None)
+        other.renew_lock(None)
     late = replace(stale, version=7)
     assert (
         dcs.backend._run_write(lambda link: dcs.backend._move_to_session(link, "leader", "n1", late), None, dcs.timeout)
@@ -178,7 +178,7 @@ def test_a_new_ttl_moves_the_lock_to_a_new_session_without_letting_go(zookeeper:
     before = session_of(dcs)
     dcs.set_timing(Timing(40, 10, 20))
     wait_until(lambda: dcs.backend._session.seconds == 40, what="a new session")
-    assert dcs.update_leader(None)
+    assert dcs.renew_lock(None)
     assert session_of(dcs) != before
     assert leads(dcs, "n1")
     changes.wait("leader", "changed")
@@ -197,7 +197,7 @@ def test_the_lock_lives_for_the_new_ttl_also_after_a_restart_of_the_servers(own:
     own.server.kill()
     own.server.start()
     own.server.wait_ready()
-    wait_until(lambda: answered(other.attempt_to_acquire_leader), what="the end of the lock")
+    wait_until(lambda: answered(other.acquire_lock), what="the end of the lock")
     assert time.monotonic() - renewed > longer.ttl - dcs.missing_seconds
 
 
@@ -213,7 +213,7 @@ def test_servers_that_have_lost_their_data_are_accepted(own: ZooKeeperFixture) -
     own.server.wait_ready()
     cluster = wait_until(lambda: answered(dcs.get_cluster), what="an answer of the new servers")
     assert cluster.config is None
-    assert wait_until(lambda: answered(dcs.attempt_to_acquire_leader))
+    assert wait_until(lambda: answered(dcs.acquire_lock))
 
 
 def test_a_shorter_life_than_the_ttl_is_warned_of(
@@ -232,7 +232,7 @@ def test_when_kazoo_gives_up_it_is_started_anew(zookeeper: ZooKeeperFixture) -> 
     kazoo._queue.append((object(), None))  # nothing that can be sent: kazoo's thread ends with an error
     kazoo._connection._write_sock.send(b"\0")
     wait_until(lambda: kazoo.dead, 60, "end of kazoo's thread")
-    assert dcs.update_leader(None)
+    assert dcs.renew_lock(None)
     assert leads(dcs, "n1")
 
 
@@ -249,7 +249,7 @@ def test_a_disconnected_client_fails_at_once_and_leaves_nothing_to_be_sent_later
     assert watch.seconds < LONG_TIMEOUTS.retry_timeout / 4
     dcs.set_timing(QUICK)
     with pytest.raises(DcsError, match="no connection to ZooKeeper"):
-        dcs.attempt_to_acquire_leader()
+        dcs.acquire_lock()
     own.server.start()
     own.server.wait_ready()
     wait_until(lambda: dcs.backend._session.connected and other.backend._session.connected, 60, "connections")
@@ -275,7 +275,7 @@ def test_a_server_is_found_again_while_no_name_server_answers(
         dcs = leader_of(zookeeper, hosts=[f"zookeeper.example:{proxy.port}"])
         answers.clear()
         proxy.end_connections()
-        assert dcs.update_leader(None)
+        assert dcs.renew_lock(None)
         dcs.close()
 
 
@@ -288,7 +288,7 @@ def test_a_minority_renews_nothing(tmp_path: Path) -> None:
         for server in others:
             server.freeze()
         with Stopwatch() as watch, pytest.raises(DcsError):
-            dcs.update_leader(None)
+            dcs.renew_lock(None)
         assert watch.seconds < QUICK.retry_timeout + 2
         with pytest.raises(DcsError):
             dcs.get_cluster()
@@ -307,7 +307,7 @@ def test_a_leader_that_lost_its_followers_renews_nothing(tmp_path: Path) -> None
             if server is not first:
                 server.freeze()
         with pytest.raises(DcsError):  # a read of this server still works for some ticks
-            dcs.update_leader(None)
+            dcs.renew_lock(None)
     finally:
         dcs_fixture.close()
 
@@ -325,7 +325,7 @@ def test_a_quiet_cycle_costs_few_requests(zookeeper: ZooKeeperFixture) -> None:
         return (zookeeper.server.received() - before) // 10
 
     assert spent(lambda: (replica.get_cluster(), replica.touch_member({"state": "running"}))) <= 1
-    assert spent(lambda: (leader.update_leader(leader.get_cluster().leader), leader.touch_member({}))) <= 4
+    assert spent(lambda: (leader.renew_lock(leader.get_cluster().leader), leader.touch_member({}))) <= 4
 
 
 def test_the_tool_ends_its_session_and_the_daemon_leaves_it(zookeeper: ZooKeeperFixture, plain: Any) -> None:
@@ -455,8 +455,8 @@ def test_only_who_knows_the_secret_may_write(zookeeper: ZooKeeperFixture) -> Non
     assert config is not None
     assert stranger.set_config_value({"ttl": 31}, config.revision) is False
     assert stranger.set_config_value({"ttl": 31}) is False
-    assert stranger.attempt_to_acquire_leader() is False
-    assert dcs.attempt_to_acquire_leader()
+    assert stranger.acquire_lock() is None
+    assert dcs.acquire_lock()
     assert stranger.delete_leader() is False
 
 
@@ -469,11 +469,11 @@ def test_a_renewal_that_is_denied_for_a_moment_succeeds_and_else_nothing_is_know
     plain.set_acls(path, [make_digest_acl("Patroni", "Geheim", all=True)])
     dcs.set_timing(QUICK)
     with pytest.raises(DcsError):
-        dcs.update_leader(None)
+        dcs.renew_lock(None)
     dcs.set_timing(LONG_TIMEOUTS)
     fix = threading.Timer(0.5, plain.set_acls, (path, everybody))
     fix.start()
-    assert dcs.update_leader(None)
+    assert dcs.renew_lock(None)
     fix.join()
 
 

@@ -29,7 +29,7 @@ def test_a_path_of_several_nodes_is_created_above_the_keys(tmp_path: Path) -> No
     try:
         member.start()
         assert member.touch_member({"state": "running"})
-        assert member.attempt_to_acquire_leader()
+        assert member.acquire_lock()
         witness.start()
         assert witness.get_cluster().leader_name == "n1"
     finally:
@@ -69,7 +69,7 @@ def test_a_session_that_servers_hold_for_moved_gets_a_new_connection(
     """If a follower is slow to take over a session, older releases refuse every transaction on that connection."""
     dcs_fixture = ZooKeeperFixture(tmp_path, shared=True)
     dcs, call = dcs_fixture.client("n1"), KazooClient._call
-    assert dcs.attempt_to_acquire_leader()
+    assert dcs.acquire_lock()
     moved = dcs.backend._session.epoch
 
     def refused(client: KazooClient, request: object, answer: Any) -> Any:
@@ -80,6 +80,6 @@ def test_a_session_that_servers_hold_for_moved_gets_a_new_connection(
 
     monkeypatch.setattr(KazooClient, "_call", refused)
     try:
-        assert dcs.update_leader(None)
+        assert dcs.renew_lock(None)
     finally:
         dcs_fixture.close()

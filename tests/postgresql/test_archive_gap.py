@@ -121,7 +121,7 @@ def test_a_gap_that_cannot_be_closed_is_retried_and_then_reported(
     leader: PgSettings, caplog: pytest.LogCaptureFixture
 ) -> None:
     (Path(leader.data_dir).parent / "archive").rmdir()
-    runtime = Postgresql(leader, on_exit=lambda: None, on_change=lambda: None).runtime
+    runtime = Postgresql(leader, on_exit=lambda: None, on_change=lambda: None, features=()).runtime
     runtime.set_role(Role.PRIMARY)
     gap = archive_gap.ArchiveGap(runtime)
     gap.promoted()

@@ -339,7 +339,7 @@ def test_a_process_that_is_not_needed_leaves_nothing(unharmed: Member, guard: Gu
 def test_a_process_that_waits_ends_with_its_daemon(unharmed: Member) -> None:
     script = """
 import sys, time
-from patroni_clone.watchdog.guard import Guard
+from patroni_clone.watchdog.guardian_client import Guard
 guard = Guard(sys.argv[1])
 guard.prepare(True)
 print(guard._spare.pid, flush=True)
@@ -358,7 +358,7 @@ time.sleep(600)
 DAEMON = """
 import sys, time
 from patroni_clone.watchdog import guardian_client
-from patroni_clone.watchdog.guard import Guard
+from patroni_clone.watchdog.guardian_client import Guard
 guardian_client.START_SECONDS = 30.0
 assert Guard(sys.argv[1]).arm(time.monotonic() + float(sys.argv[2]))
 print("armed", flush=True)

@@ -31,7 +31,9 @@ class IdleNode(GivenNode):
 def rest_api(member: Member, role: Role, seen: ServerSnapshot | None = None) -> Iterator[int]:
     [port] = free_ports(1)
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
-    api = RestApi(IdleNode(member, role, seen), config, session_lost=member.server.runtime.heartbeat.is_lost)
+    api = RestApi(
+        IdleNode(member, role, seen), config, session_lost=member.server.runtime.heartbeat.is_lost, features=()
+    )
     api.start()
     try:
         yield port

@@ -19,9 +19,9 @@ from tests.support.postgres import eventually, member_config, primary
 
 _DAEMON = """
 import sys
-from patroni_clone.postgresql.commands import Commands
-from patroni_clone.postgresql.orphans import badge
-Commands().run(["sh", "-c", sys.argv[2]], env=badge(sys.argv[1]))
+from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.orphans import marker_environment
+Commands().run(["sh", "-c", sys.argv[2]], env=marker_environment(sys.argv[1]))
 """
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -198,35 +197,10 @@ def redo_file(member: Member) -> str:
     return read_control_data(member.settings).labels["Latest checkpoint's REDO WAL file"]
 
 
-def test_the_seed_goes_after_a_day_and_the_old_wal_when_its_disk_is_full(
+def test_the_old_data_are_copied_only_if_the_disk_keeps_enough_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    location, wal = tmp_path / seed.PLACE, tmp_path / seed.WAL_PLACE
-    for directory in (location, wal):
-        directory.mkdir(parents=True)
-    usage = shutil.disk_usage(tmp_path)._replace(total=50 << 30)
-    for free, left in ((4 << 30, True), (0, False)):
-        monkeypatch.setattr(shutil, "disk_usage", lambda path, free=free: usage._replace(free=free))
-        seed.expire(str(tmp_path))
-        assert (location.exists(), wal.exists()) == (True, left)
-    wal.mkdir()
-    yesterday = time.time() - 25 * 3600
-    os.utime(location, (yesterday, yesterday))
-    seed.expire(str(tmp_path))
-    assert (location.exists(), wal.exists()) == (False, False)
-
-
-def test_the_old_data_go_when_a_disk_is_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The server needs the disk space for its WAL."""
-    data, old = tmp_path / "18", tmp_path / "15"
-    for directory in (data, old):
-        directory.mkdir()
-    Note(str(data), "before").write(str(old))
-    usage = shutil.disk_usage(tmp_path)._replace(total=50 << 30)
-    for free, former in ((4 << 30, None), (0, str(old))):
-        monkeypatch.setattr(shutil, "disk_usage", lambda path, free=free: usage._replace(free=free))
-        kept.expire(str(data))
-        assert (Note(str(data), "former").read(), Note(str(data), "before").read() is None) == (former, bool(former))
+    usage = shutil.disk_usage(tmp_path)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(total=1000, free=300))
     copied = [kept.can_copy(str(tmp_path), size) for size in (150, 250)]
     assert copied == [True, False], "after hours of copying they would go at once"

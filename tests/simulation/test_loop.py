@@ -684,7 +684,7 @@ def test_a_leader_that_has_reported_nothing_since_its_promotion_is_not_rewound_t
     world.store.put(key, json.dumps({**json.loads(raw.value), "role": "replica"}), raw.session)
     world.kernel.run_until(world.kernel.now + 0.01)
     procedure = RewindFrom(Upstream(source.name, {}))
-    assert not procedures.run(procedure, loop(node)._state, loop(node)._action.task)
+    assert not procedures.run(procedure, loop(node)._state, loop(node)._action.task, features=())
     assert node.server.alive
 
 

@@ -22,6 +22,7 @@ from patroni_clone.domain.node import Answer, NodeStatus, Request
 from patroni_clone.domain.parameter import Catalogue
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Examination, Finding
+from patroni_clone.features.upgrade.rest import UPGRADE
 from patroni_clone.rest.events import NO_EVENTS, EventSource
 from patroni_clone.rest.overview import Reporter
 from patroni_clone.rest.status import LogLoad
@@ -186,7 +187,7 @@ def running(
     """A started API on a free port of 127.0.0.1; gives it and the port."""
     port = free_ports(1)[0]
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}", **restapi}}
-    api = RestApi(node, config, logs, events=events, reporter=reporter)
+    api = RestApi(node, config, logs, events=events, reporter=reporter, features=(UPGRADE,))
     api.start()
     try:
         yield api, port

@@ -91,7 +91,7 @@ def written_cluster(etcd: EtcdFixture, directory: Path, name: str) -> Iterator[C
         cluster.publish("n0")
         assert cluster.leader.initialize(SYSID, create=True)
         cluster.dynamic()
-        assert cluster.leader.attempt_to_acquire_leader()
+        assert cluster.leader.acquire_lock()
         cluster.leader.write_status(Status(0x6000000))
         cluster.publish("n1")
         cluster.publish("n2")

@@ -61,9 +61,9 @@ def await_end_of_views(dcs: Dcs, timing: Timing = TIMING) -> None:
 def calls(dcs: Dcs) -> dict[str, Callable[[], Any]]:
     """The operations that a loop depends on. Those that never raise are called by what is below them."""
     return {
-        "renew": lambda: dcs.update_leader(None),
+        "renew": lambda: dcs.renew_lock(None),
         "read": dcs.get_cluster,
-        "acquire": dcs.attempt_to_acquire_leader,
+        "acquire": dcs.acquire_lock,
         "touch": lambda: dcs.backend.touch(f'{{"state":"at {time.monotonic_ns()}"}}', dcs.timeout),
         "put": lambda: dcs.backend.put("history", f"[{time.monotonic_ns()}]", dcs.timeout),
         "compare and set": lambda: dcs.backend.compare_and_set("config", "{}", 1, dcs.timeout),
@@ -96,9 +96,9 @@ def renewed(dcs: Dcs) -> bool:
     if outcome(dcs.get_cluster) != YES:
         return False
     try:
-        return outcome(lambda: dcs.update_leader(dcs.get_cluster().leader)) == YES
+        return outcome(lambda: dcs.renew_lock(dcs.get_cluster().leader)) == YES
     except Vacant:
-        return outcome(dcs.attempt_to_acquire_leader) == YES
+        return outcome(dcs.acquire_lock) == YES
 
 
 class Bench:
@@ -134,7 +134,7 @@ class Bench:
 
         def leads() -> bool:
             with suppress(DcsError, Vacant):
-                return dcs.attempt_to_acquire_leader() or dcs.update_leader(None)
+                return dcs.acquire_lock() or dcs.renew_lock(None)
             return False
 
         wait_until(lambda: dcs.touch_member({"state": "running"}), 2 * HEALED, "the member's key")

@@ -66,9 +66,9 @@ def renewal(dcs: Dcs) -> float:
     (monotonic seconds) from which it counts."""
     asked = time.monotonic()
     try:
-        if dcs.update_leader(dcs.get_cluster().leader):
+        if dcs.renew_lock(dcs.get_cluster().leader):
             return asked
     except Vacant:
-        assert wait_until(dcs.attempt_to_acquire_leader)
+        assert wait_until(dcs.acquire_lock)
         return asked
     raise AssertionError("another member has the lock")

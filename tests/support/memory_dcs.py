@@ -1,55 +1,59 @@
-"""A DCS back end as a program would write it against the released interface."""
+"""A DCS that keeps its keys in a dictionary, for tests of code that only reads and writes keys."""
 
 from __future__ import annotations
 
 from patroni_clone.dcs import Dcs
-from patroni_clone.domain.cluster import LEADER, RawKey
+from patroni_clone.dcs.backend import Backend, Grant
+from patroni_clone.domain.cluster import LEADER, MEMBERS, RawKey
 
 
-class InMemory(Dcs):
-    def __init__(self, settings):
-        super().__init__(settings)
-        self.keys, self.revision = {}, 0
+class _Backend(Backend):
+    def __init__(self, settings, loop_hangs):
+        super().__init__(settings, loop_hangs)
+        self._keys, self._revision = {}, 0
 
     def start(self, on_change=None):
         self._on_change = on_change
 
     def close(self):
-        self.keys = {}
+        self._keys = {}
 
-    def _load(self):
-        assert self.patience > 0
-        assert not self._loop_hangs
-        return dict(self.keys)
+    def load(self, timeout):
+        return dict(self._keys)
 
-    def _put(self, key, value):
-        self.revision += 1
-        self.keys[key] = RawKey(value, self.revision)
+    def put(self, key, value, timeout):
+        self._revision += 1
+        self._keys[key] = RawKey(value, self._revision)
         self._notify(key, "changed")
         return True
 
-    def _create_revision(self, key, value):
-        return self.revision if key not in self.keys and self._put(key, value) else None
+    def create(self, key, value, timeout):
+        return self._revision if key not in self._keys and self.put(key, value, timeout) else None
 
-    def _compare_and_set(self, key, value, revision):
-        return self.revision if self.keys[key].revision == revision and self._put(key, value) else None
+    def compare_and_set(self, key, value, revision, timeout):
+        return self._revision if self._keys[key].revision == revision and self.put(key, value, timeout) else None
 
-    def _acquire(self):
-        return self._create_revision(LEADER, self.name) is not None
+    def acquire(self, timeout):
+        return Grant() if self.create(LEADER, self.name, timeout) else None
 
-    def _renew(self, known):
-        return self.keys[LEADER].value == self.name
+    def renew(self, known, timeout):
+        return Grant() if self._keys[LEADER].value == self.name else None
 
-    def _release(self):
-        return self._delete(LEADER)
+    def release(self, timeout):
+        return self.delete(LEADER, None, timeout)
 
-    def _touch(self, value):
-        return self._put(f"members/{self.name}", value)
+    def touch(self, value, timeout):
+        return self.put(MEMBERS + self.name, value, timeout)
 
-    def _delete(self, key, revision=None):
-        self.keys.pop(key, None)
+    def delete(self, key, revision, timeout):
+        self._keys.pop(key, None)
         return True
 
-    def _delete_tree(self):
-        self.keys.clear()
+    def delete_tree(self, timeout):
+        self._keys.clear()
         return True
+
+
+class InMemory(Dcs):
+    def _create_backend(self):
+        return _Backend(self.settings, self._is_loop_stalled)

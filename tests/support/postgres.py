@@ -27,7 +27,9 @@ from patroni_clone.config import merge
 from patroni_clone.demo.programs import preloaded
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode, Upstream
 from patroni_clone.domain.timing import adjusted
+from patroni_clone.features.upgrade.postgresql import remove_expired
 from patroni_clone.postgresql import PgSettings, Postgresql
+from patroni_clone.postgresql.feature import ServerFeature
 from patroni_clone.postgresql.server.time_limits import TimeLimits
 
 from . import layout
@@ -248,7 +250,12 @@ class Member:
         def on_change() -> None:
             changes.extend((s.runtime.state, s.runtime.role) for s in known)
 
-        server = Postgresql(settings_of(config, dynamic), on_exit=exited.set, on_change=on_change)
+        server = Postgresql(
+            settings_of(config, dynamic),
+            on_exit=exited.set,
+            on_change=on_change,
+            features=(ServerFeature(cleanup=remove_expired),),
+        )
         known.append(server)
         _made.append(server)
         return cls(server, config, exited, changes)

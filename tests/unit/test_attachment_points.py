@@ -13,11 +13,13 @@ from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
 from patroni_clone.cli.doctor.command import run
-from patroni_clone.cli.doctor.results import warning
+from patroni_clone.cli.doctor.results import CheckResult, Severity
 from patroni_clone.cli.feature import CliFeature
 from patroni_clone.cli.session import Session, Store
 from patroni_clone.dcs import DcsSettings
 from patroni_clone.domain.upgrading import Phase, Upgrade
+from patroni_clone.features.upgrade import rest as upgrade_rest
+from patroni_clone.features.upgrade.cli.attachments import UPGRADE
 from patroni_clone.loop.feature import Feature
 from patroni_clone.rest.feature import RestFeature
 from patroni_clone.rules.cycle import FeatureRules
@@ -28,11 +30,11 @@ from tests.support.memory_dcs import InMemory
 UPGRADING = replace(view(), upgrade=Upgrade("a", "15", "18", "n0", Phase.CONVERT))
 
 
-def served(**features: Any) -> tuple[str, str]:
+def served(feature: RestFeature) -> tuple[str, str]:
     """Return the bodies of `/metrics` and `/explain` during an upgrade."""
     port = free_ports(1)[0]
     node = LivingNode(replace(node_status(), cluster=UPGRADING))
-    api = RestApi(node, {"restapi": {"listen": f"127.0.0.1:{port}"}}, **features)
+    api = RestApi(node, {"restapi": {"listen": f"127.0.0.1:{port}"}}, features=(feature,))
     api.start()
     try:
         return call(port, "GET", "/metrics").text, call(port, "GET", "/explain").text
@@ -45,14 +47,14 @@ def test_metrics_and_lines_of_explain() -> None:
         metrics=lambda facts: [("paused_clients", "gauge", "Paused clients.", 7)],
         awaited=lambda facts: [f"the poolers of {facts.scope}"],
     )
-    metrics, explanation = served(features=(feature,))
+    metrics, explanation = served(feature)
     assert 'patroni_paused_clients{scope="batman",name="n1"} 7\n' in metrics
     assert "waiting for:\n  - The poolers of batman." in json.loads(explanation)["text"]
     assert "upgrade" not in metrics + explanation
 
 
-def test_an_api_without_the_argument_reports_the_upgrade() -> None:
-    metrics, explanation = served()
+def test_the_api_reports_an_upgrade() -> None:
+    metrics, explanation = served(upgrade_rest.UPGRADE)
     assert 'patroni_upgrade_phase{scope="batman",name="n1"} 1\n' in metrics
     assert "waiting for:\n  - The upgrade to PostgreSQL 18 (convert)." in json.loads(explanation)["text"]
 
@@ -62,12 +64,14 @@ def test_notes_below_the_member_table() -> None:
         return Store("batman", None, cast(Any, None), session).table(UPGRADING).splitlines()[-1]
 
     assert last_line(Session(features=(CliFeature(notes=lambda cluster: [" Clients paused"]),))) == " Clients paused"
-    assert last_line(Session()) == " Upgrade 15 -> 18: convert"
+    assert last_line(Session(features=(UPGRADE,))) == " Upgrade 15 -> 18: convert"
 
 
 def test_a_check_reaches_the_report_of_doctor(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def checks(store: Store, cluster: Any, facts: Any) -> Any:
-        yield warning("poolers", f"{store.name} has {[fact.name for fact in facts]}", "Resume CLUSTER")
+        yield CheckResult(
+            Severity.WARNING, "poolers", f"{store.name} has {[fact.name for fact in facts]}", "Resume CLUSTER"
+        )
 
     port = free_ports(1)[0]
     (tmp_path / "ctl.yml").write_text(f"scope: batman\netcd3: {{host: '127.0.0.1:{port}'}}\n")

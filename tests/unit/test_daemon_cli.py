@@ -299,7 +299,7 @@ def supervised(program: str, stderr: int = subprocess.PIPE) -> subprocess.Popen[
         "import ctypes, sys\n"
         "PR_SET_CHILD_SUBREAPER = 36\n"
         "ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)\n"
-        "from patroni_clone.init import supervise\n"
+        "from patroni_clone.system.init import supervise\n"
         f"sys.exit(supervise(['/bin/sh', '-c', {program!r}]))\n"
     )
     return subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=stderr, text=True)

@@ -8,42 +8,27 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.api import RestApi
 from patroni_clone.cli.doctor.cluster import replication
 from patroni_clone.domain.cluster import RawKey, encode_upgrade, parse_upgrade
 from patroni_clone.domain.upgrading import Phase, Upgrade
-from patroni_clone.features.upgrade.requests import FinishUpgrade
-from patroni_clone.ha import HaLoop
+from patroni_clone.features.upgrade.cli.attachments import UPGRADE
 from patroni_clone.rules import cycle
 from patroni_clone.rules.steps import Demote
-from patroni_clone.simulate.world import World
 from tests.support.rules import PRIMARY, cluster, decide, member
 from tests.support.upgrade_rules import seen
 
 
-def test_decide_without_the_argument_demotes_a_primary_with_outdated_data() -> None:
+def test_the_rules_of_the_upgrade_demote_a_primary_with_outdated_data() -> None:
     obs = seen(Phase.FOLLOW, PRIMARY, "n1")
-    assert cycle.decide(obs) == decide(obs) != cycle.decide(obs, features=())
-    assert Demote in map(type, cycle.decide(obs).steps)
-
-
-def test_a_loop_and_an_api_without_the_argument_have_the_upgrade() -> None:
-    world = World(1)
-    world.start()
-    world.run(30.0)
-    parts = world.nodes["n1"].loop._parts
-    loop = HaLoop(parts, on_reload=lambda local: None, on_cycle=lambda: None)
-    assert loop._features == world.nodes["n1"].loop._features[:1] != ()
-    assert FinishUpgrade in loop._requests._handlers
-    api = RestApi(loop, {"restapi": {"listen": "127.0.0.1:8008"}})
-    assert {("GET", "upgrade"), ("POST", "upgrade")} <= set(api._routes)
+    assert decide(obs) != cycle.decide(obs, features=())
+    assert Demote in map(type, decide(obs).steps)
 
 
 def test_doctor_explains_the_member_that_is_down_for_a_rollback() -> None:
     key = Upgrade("a", "15", "18", "n1", Phase.DONE, reserve="n3")
     stopped = replace(member("n3"), data={**member("n3").data, "state": "stopped"})
     view = replace(cluster("n1"), members=(stopped,), upgrade=key)
-    assert [result.severity.name for result in replication(view)] == ["HINT"]
+    assert [result.severity.name for result in replication(view, features=(UPGRADE,))] == ["HINT"]
     assert [result.severity.name for result in replication(view, features=())] == ["ERROR"]
 
 

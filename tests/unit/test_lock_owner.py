@@ -9,9 +9,8 @@ import patroni_clone
 from patroni_clone.dcs import Dcs
 
 OPERATIONS = {"acquire_lock", "renew_lock", "delete_leader", "limit_calls"}
-RELEASED_OPERATIONS = {"attempt_to_acquire_leader", "update_leader", "answer_by"}
 PACKAGE = Path(patroni_clone.__file__).parent
-EXEMPT = {"dcs", "cli", "simulate", "_compat"}
+EXEMPT = {"dcs", "cli", "simulate"}
 """The implementations of the DCS, and code that does not run in the daemon."""
 
 
@@ -21,9 +20,9 @@ def test_only_the_leader_lock_module_uses_the_lock_operations_of_the_dcs() -> No
     uses = {
         (path.relative_to(PACKAGE).as_posix(), node.attr)
         for path in sources
-        if any(map(path.read_text().count, OPERATIONS | RELEASED_OPERATIONS))  # Parsing takes much longer.
+        if any(map(path.read_text().count, OPERATIONS))  # Parsing takes much longer.
         for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Attribute) and node.attr in OPERATIONS | RELEASED_OPERATIONS
+        if isinstance(node, ast.Attribute) and node.attr in OPERATIONS
     }
     assert uses == {("loop/leader_lock.py", name) for name in OPERATIONS}, (
         "Use a method of the lease in loop/leader_lock.py instead of calling the DCS."

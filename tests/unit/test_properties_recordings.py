@@ -43,13 +43,13 @@ ANY_JSON = st.recursive(
 
 @given(VALUES)
 def test_a_value_comes_back_as_it_was(value: Any) -> None:
-    assert decode(json.loads(json.dumps(encode(value)))) == value
+    assert decode(json.loads(json.dumps(encode(value))), features=()) == value
 
 
 @given(ANY_JSON)
 def test_any_json_is_a_value_or_a_wire_error(value: Any) -> None:
     with contextlib.suppress(WireError):
-        decode(value)
+        decode(value, features=())
 
 
 @given(st.lists(ANY_JSON.map(json.dumps) | TEXTS | st.sampled_from(["[" * 5000, '{"observation": '])))

@@ -44,13 +44,13 @@ def test_a_released_recording_loses_no_field(path: Path) -> None:
 
 def test_a_field_of_a_later_version_is_skipped_and_reported() -> None:
     lost: list[str] = []
-    reason = decode({"$": "Reason", "test": "a", "text": "b", "later": {"$": "Later"}}, lost.append)
+    reason = decode({"$": "Reason", "test": "a", "text": "b", "later": {"$": "Later"}}, lost.append, features=())
     assert (reason.text, lost) == ("b", ["Reason.later"])
 
 
 def test_a_class_that_is_not_registered_is_refused() -> None:
     with pytest.raises(WireError):
-        decode({"$": "RecordedTypes"})
+        decode({"$": "RecordedTypes"}, features=())
 
 
 class Phase(Enum):

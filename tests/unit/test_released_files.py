@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import inspect
 import json
 import shutil
 from datetime import datetime
@@ -12,19 +11,18 @@ from typing import Any, NamedTuple
 
 import pytest
 import yaml
-from msgspec.structs import replace
-from patroni_clone.loop.recorder import Recorder
 
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Cluster, Failover, RawKey, SyncState, ViewBuilder, encode_upgrade
 from patroni_clone.domain.model import HistoryLine, RemotePosition, Unfinished
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.postgresql.copies import rewind
 from patroni_clone.postgresql.directory import rewind_marker, unfinished
+from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.replay import journals, replay
-from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.model import Memory
-from patroni_clone.rules.steps import Decision, Reason, Remember
+from patroni_clone.reports._recording.recorder import Recorder
+from patroni_clone.rules.steps import Decision, Reason, UpdateMemory
 from tests.support.released import releases_since
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -91,18 +89,14 @@ def test_a_flight_recording_replays_alike(files: Path, name: str, tmp_path: Path
     assert count == len((tmp_path / f"{name}.jsonl").read_text().splitlines()) > 0
 
 
-def test_the_rules_decide_alike_with_the_released_memory(files: Path, tmp_path: Path) -> None:
-    for found in replay(unpacked(files, "n1.flight", tmp_path)):
-        memory = Memory(**{name: getattr(found.obs.memory, name) for name in inspect.signature(Memory).parameters})
-        assert decide(replace(found.obs, memory=memory)) == found.decision
-
-
 def test_a_journal_and_a_recording_are_continued(files: Path, tmp_path: Path) -> None:
     """The first start after an upgrade."""
     before = {name: unpacked(files, name, tmp_path).read_text() for name in RECORDINGS if name.startswith("n1.")}
     observation = next(replay(tmp_path / "n1.flight.jsonl")).obs
     recorder = Recorder(tmp_path, "n1")
-    recorder.decided(observation, Decision((Remember(observation.memory),), "upgraded", (Reason("test", "a reason"),)))
+    recorder.decided(
+        observation, Decision((UpdateMemory({"failed_starts": 1}),), "upgraded", (Reason("test", "a reason"),))
+    )
     recorder.close()
     journal = (tmp_path / "n1.journal.jsonl").read_text()
     assert journal.startswith(before["n1.journal"])
@@ -194,16 +188,12 @@ def test_the_note_of_unfinished_work_counts(files: Path, name: str, kind: Unfini
     shutil.copy(files / "notes" / f"{name}.unfinished", tmp_path / "data.unfinished")
     (tmp_path / "data" / "base").mkdir(parents=True)
     assert unfinished.noted(str(tmp_path / "data"))
-    assert unfinished.left(str(tmp_path / "data")) is kind
+    assert unfinished.find_leftover(str(tmp_path / "data")) is kind
 
 
 def test_the_note_of_the_other_members_is_read(tmp_path: Path) -> None:
-    from patroni_clone.loop.fellows import Fellows  # the names of the release that wrote the note
-
-    from patroni_clone.postgresql.directory.sidecar_notes import Note
-
     shutil.copy(RELEASED / "1.0.0" / "etcd" / "notes" / "n1.members", tmp_path / "data.members")
-    assert Fellows("n1", Note(str(tmp_path / "data"), "members"), lambda members: {}).names == {"n2", "n3"}
+    assert KnownPeers("n1", Note(str(tmp_path / "data"), "members"), lambda members: {}).names == {"n2", "n3"}
 
 
 def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None:

@@ -29,7 +29,6 @@ OTHERS = {
     "postgresql/health/disk_program.py": "remove reserve",
     "system/files.py": "replacing",
     # Copies that the same module has created
-    "_compat/postgresql.py": "move_segment",
     "features/upgrade/postgresql/kept.py": "detach",
     "features/upgrade/postgresql/seed.py": "remove_if_expired fetch_wal",
     "features/upgrade/postgresql/upgrader.py": "_keep_wal",

@@ -158,7 +158,7 @@ def served() -> dict[str, set[str]]:
         inspection = Inspection(dcs_servers=(DcsServer("a:2379", quota=1),), certificates={"REST API": 1})
         inspection = replace(inspection, certificate_lifetimes={"REST API": 1})
         report = Overview("batman", State.HEALTHY, "", (), (), writable=True, survives=True)
-        text = metrics(Facts(status, status.published_at), overview=report, inspection=inspection)
+        text = metrics(Facts(status, status.published_at), overview=report, inspection=inspection, features=())
         for family in text_string_to_metric_families(text):
             for sample in family.samples:  # the library adds _total to counters; Prometheus itself does not
                 name = sample.name if f"# HELP {sample.name} " in text else sample.name.removesuffix("_total")

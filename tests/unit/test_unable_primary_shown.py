@@ -78,11 +78,11 @@ def test_members_read_what_a_member_reports() -> None:
 
 def test_metrics() -> None:
     found = status(gave_way={"data disk full": 2})
-    text = metrics(Facts(found, found.published_at))
+    text = metrics(Facts(found, found.published_at), features=())
     assert 'patroni_able{scope="' in text
     assert 'where="wal"} 1073741824.0' in text
     assert 'why="data disk full"} 2' in text
-    assert "patroni_able" not in metrics(Facts(replace(found, vitals=Vitals()), found.published_at))
+    assert "patroni_able" not in metrics(Facts(replace(found, vitals=Vitals()), found.published_at), features=())
 
 
 def test_explain_reports_the_probes_the_way_and_the_loss() -> None:
@@ -103,7 +103,7 @@ def test_explain_reports_the_probes_the_way_and_the_loss() -> None:
 
 def listed(**problem: Any) -> str:
     view = cluster("n1", member("n1", role="primary", **problem), member("n2"))
-    return "\n".join([render("batman", view), *remarks(view)])
+    return "\n".join([render("batman", view), *remarks(view, features=())])
 
 
 def test_a_line_below_the_table() -> None:

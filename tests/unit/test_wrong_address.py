@@ -28,7 +28,7 @@ def test_a_command_for_another_member_is_refused(tmp_path: Path, name: str, path
     config.write_text("scope: batman")
     with running(node) as (_, port), nullcontext() if name == "n1" else refused(THIS):
         member = Member(name, {"api_url": f"http://127.0.0.1:{port}/patroni"})
-        Session(str(config)).request(member, "POST", path, {})
+        Session(str(config), features=()).request(member, "POST", path, {})
     assert len(node.requests) == int(name == "n1")
 
 
@@ -43,7 +43,7 @@ def test_a_command_for_another_cluster_is_refused(
     """The configuration of a test cluster was copied from production, including its address."""
     node, config = GivenNode(node_status()), tmp_path / "member.yml"
     config.write_text(f"scope: {scope}\netcd3:\n  host: 127.0.0.1:1\n")
-    session = Session(str(config))
+    session = Session(str(config), features=())
     session._stores[scope, None] = Store(scope, None, None, session)  # type: ignore[arg-type]
     with running(node) as (_, port), nullcontext() if scope == "batman" else refused(THIS):
         session.request(Member("n1", {"api_url": f"http://127.0.0.1:{port}/patroni"}), method, path, body, 2)

@@ -10,7 +10,6 @@ from typing import Any
 from ...config.diagnosis import configuration
 from ...config.keys.stores import KNOWN
 from ...dcs import section_of
-from ...domain import _released
 from ...domain._dcs_findings import DCS_SERVER_DOWN
 from ...domain.cluster import Cluster, Member
 from ...domain.diagnosis import Effect, MemberFacts, Topic
@@ -20,7 +19,7 @@ from ...reports._probes.dcs import dcs_servers
 from ..feature import CliFeature
 from ..session import Store
 from . import access
-from .results import CheckResult, Severity, hint, ok
+from .results import CheckResult, hint, ok
 
 __all__ = ["configuration", "dcs_servers", "down_on_purpose", "endpoints", "leadership", "replication", "store"]
 
@@ -53,10 +52,7 @@ def store(target: Store, *, with_endpoints: bool = True) -> Iterator[CheckResult
         yield from endpoints(config, name)
     yield from access.examine(config[name], name)
     with target.session.store_errors():
-        for found in target.dcs.diagnose(cluster):
-            yield found.result or CheckResult(
-                Severity[found.severity.upper()], name, found.text, found.remedy, found.member
-            )
+        yield from target.dcs.diagnose(cluster)
 
 
 def endpoints(config: Mapping[str, Any], name: str, reported: Collection[str] = ()) -> Iterator[CheckResult]:
@@ -90,7 +86,7 @@ def replication(
     cluster: Cluster,
     delays: Mapping[str, int] = NO_DELAYS,
     *,
-    features: Iterable[CliFeature] = _released.CLI,
+    features: Iterable[CliFeature],
     facts: Iterable[MemberFacts] = (),
 ) -> Iterator[CheckResult]:
     """Check the state, timeline and lag of each member. `delays` holds their apply delays in seconds."""

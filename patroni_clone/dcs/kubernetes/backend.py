@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING, Any
 
 from ...domain import cluster as keys
 from ...domain.cluster import Cluster, Leader, RawKey, Status
+from ...domain.diagnosis import CheckResult
 from ...domain.values import compact_json
 from ...system.worker_pool import WorkerPool
 from ..backend import Backend, ChangeKind, DcsSettings, Grant, OnChange
 from ..budget import Budget
 from ..errors import DcsError, DcsRefused, Vacant
 from ..groups import KeysByGroup
-from ..operations import Dcs, Diagnosis
+from ..operations import Dcs
 from . import codec, rights
 from .cache import Cache
 from .client import Client, Denied, Request
@@ -296,7 +297,7 @@ class Kubernetes(Dcs):
     def report_decision(self, decision: Decision) -> None:
         self.backend.report(decision)
 
-    def diagnose(self, cluster: Cluster) -> Iterable[Diagnosis]:
+    def diagnose(self, cluster: Cluster) -> Iterable[CheckResult]:
         from .diagnosis import Examination
 
         backend = self.backend

@@ -10,7 +10,6 @@ from ...domain.cluster import Cluster
 from ...domain.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ...domain.dynamic import Dynamic
 from ..budget import Budget
-from ..operations import Diagnosis
 from . import codec, members, rights
 from .cache import Cache
 from .client import Client, Request
@@ -133,11 +132,11 @@ class Examination:
         self._layout, self._pods = cache.layout, sorted(cache.all(PODS), key=lambda pod: pod.name)
         self._dynamic = Dynamic(cluster.config.data if cluster.config else {})
 
-    def run(self) -> Iterator[Diagnosis]:
+    def run(self) -> Iterator[CheckResult]:
         """Yield the results. Raises DcsError."""
         checks = (self._rights, self._own_pod, self._role_labels, self._each_pod, self._nodes, self._service)
         for check in (*checks, self._other_kind, self._sizes, self._renewals, self._failsafe):
-            yield from map(Diagnosis.of, check())
+            yield from check()
 
     def _budget(self) -> Budget:
         return Budget(self._dynamic.timing.retry_timeout)

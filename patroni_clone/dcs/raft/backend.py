@@ -14,6 +14,7 @@ from typing import Any
 
 from ...domain import cluster as keys
 from ...domain.cluster import Cluster, Leader, RawKey
+from ...domain.diagnosis import CheckResult
 from ...domain.inspection import DcsServer
 from ...domain.timing import Deadline, Timing
 from ...domain.values import split_host_port
@@ -21,7 +22,7 @@ from ...system.log_once import LogOnce
 from ..backend import Backend, DcsSettings, Grant, OnChange, kind_of
 from ..errors import DcsError, Vacant
 from ..groups import KeysByGroup, split_by_group
-from ..operations import Dcs, Diagnosis
+from ..operations import Dcs
 from .diagnosis import compare_voters
 from .node import NoNetworkYet, RaftNode
 from .settings import RaftSettings
@@ -229,7 +230,7 @@ class Raft(Dcs):
     def remarks(self) -> tuple[str, ...]:
         return self.backend.disk_errors
 
-    def diagnose(self, cluster: Cluster) -> Iterable[Diagnosis]:
+    def diagnose(self, cluster: Cluster) -> Iterable[CheckResult]:
         return compare_voters(self.backend.ask_voters(self.timeout), cluster, self.base)
 
     def _load_groups(self, group: int | None, timeout: float) -> KeysByGroup:

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from ...domain._dcs_findings import DCS_SERVER_DOWN
 from ...domain.cluster import MEMBERS, Cluster, Member
 from ...domain.diagnosis import CheckResult, Effect, Topic, hint, ok
-from ..operations import Diagnosis
 from .survey import Survey
 
 _RAFT_VOTER_DISK = Topic("raft").warning(
@@ -19,12 +18,8 @@ _RAFT_VOTER_DISK = Topic("raft").warning(
 )
 
 
-def compare_voters(found: Survey, cluster: Cluster, base: str) -> Iterator[Diagnosis]:
+def compare_voters(found: Survey, cluster: Cluster, base: str) -> Iterator[CheckResult]:
     """Report voters that are down or cannot write, and members without a vote. `base` is the cluster's path."""
-    return map(Diagnosis.of, _results(found, cluster, base))
-
-
-def _results(found: Survey, cluster: Cluster, base: str) -> Iterator[CheckResult]:
     voters = sorted(found.voters)
     answers = [found.answers[address] for address in voters if address in found.answers]
     spare = len(answers) - len(voters) // 2 - 1

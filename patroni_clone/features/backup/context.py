@@ -12,7 +12,7 @@ from ...postgresql.server.runtime import ServerRuntime
 from .server import settings_of
 from .settings import Settings
 
-logger = logging.getLogger("patroni_clone.backup")
+logger = logging.getLogger(__name__)
 
 
 class Context:

@@ -15,7 +15,7 @@ from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime
 from ...system.threads import try_start_thread
 
-logger = logging.getLogger("patroni_clone.citus")
+logger = logging.getLogger(__name__)
 
 
 class Context:

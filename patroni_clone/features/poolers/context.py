@@ -15,7 +15,7 @@ from .events import Occasion
 from .probe import Servers, member_addresses
 from .settings import Settings, read_settings
 
-logger = logging.getLogger("patroni_clone.poolers")
+logger = logging.getLogger(__name__)
 
 
 class Context:

@@ -20,7 +20,7 @@ from . import attachments, rest
 from .postgresql import Upgrader, settle, unsettled
 from .primary import settle_key
 
-logger = logging.getLogger("patroni_clone.daemon")  # `log.loggers` may name it for these messages
+logger = logging.getLogger(__name__)
 
 _RETRY_SECONDS = 5.0
 

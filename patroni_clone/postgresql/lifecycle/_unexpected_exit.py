@@ -11,7 +11,7 @@ from ..server import controldata
 from ..server.runtime import ServerRuntime
 from .crash_recovery import postmaster_options
 
-logger = logging.getLogger("patroni_clone.postgresql.monitor")
+logger = logging.getLogger(__name__)
 
 
 def note_exit(runtime: ServerRuntime, seen: tuple[PgState, float], control_data: Callable[[], ControlData]) -> None:

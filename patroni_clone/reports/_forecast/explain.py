@@ -10,7 +10,6 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from ...domain import _released
 from ...domain.cluster import Cluster, Failover
 from ...domain.values import format_lsn, format_time
 from ...rules.reason_codes import Code
@@ -24,7 +23,7 @@ from .risks import POLL_SECONDS
 __all__ = ["POLL_SECONDS", "AwaitedLines", "Candidacy", "Explanation", "Facts", "Guarantees", "explain", "text"]
 
 
-def explain(facts: Facts, *, features: Iterable[AwaitedLines] = _released.AWAITED) -> Explanation:
+def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:
     """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
     refusal = candidacy.refusal(facts) if facts.request else ()
     now = risks.situation(facts)

@@ -43,7 +43,7 @@ from .._probes.fingerprint import Fingerprinter
 from .._state import timers
 from .schedule import Check, Intervals
 
-logger = logging.getLogger("patroni_clone.inspector.plan")
+logger = logging.getLogger(__name__)
 
 _MINUTE, _HOUR = 60.0, 3600.0
 _HOURLY = Intervals(5.0, _HOUR, _HOUR)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from ...domain.inspection import UNFINISHED, Inspection, Need, Outcome, ProbeResult
 from ...postgresql.server.connection import QueryError
 
-logger = logging.getLogger("patroni_clone.inspector.schedule")
+logger = logging.getLogger(__name__)
 
 _REPEAT_SECONDS = 0.1
 _RETRY_SECONDS = 60.0

@@ -40,7 +40,7 @@ from ...system.threads import Thread
 from .._events.decision_log import account
 from . import event_reader
 
-logger = logging.getLogger("patroni_clone.loop.recorder")
+logger = logging.getLogger(__name__)
 
 FLIGHT_BYTES, FLIGHT_FILES = 4 << 20, 2
 JOURNAL_BYTES, JOURNAL_FILES = 1 << 20, 4

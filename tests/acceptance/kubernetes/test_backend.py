@@ -167,7 +167,7 @@ def test_a_renewal_is_one_request_and_an_unchanged_member_key_is_none(dcs_fixtur
     dcs.get_cluster()
     proxy.calls.clear()
     for position in (2, 3):
-        assert dcs.update_leader(dcs.get_cluster().leader, Status(position, {"n2": 1}), {"n1": f"url{position}"})
+        assert dcs.renew_lock(dcs.get_cluster().leader, Status(position, {"n2": 1}), {"n1": f"url{position}"})
         assert dcs.touch_member({**PRIMARY, "xlog_location": position})
     assert [call.renewal for call in proxy.calls if call.method != "GET"] == [True, True]
     assert not any(b"subsets" in call.body for call in proxy.calls)

@@ -8,6 +8,7 @@ import ssl
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
-from patroni_clone.cli.doctor.hba import REPLICATION, Client, Rule, is_admitted
 
 from patroni_clone import RELEASE
 from patroni_clone.cli.doctor import access, members
@@ -31,7 +31,7 @@ from patroni_clone.cli.doctor.facts import (
     with_current_status,
     wrong_member_message,
 )
-from patroni_clone.cli.doctor.results import CheckResult, Severity, error, hint, ok, warning
+from patroni_clone.cli.doctor.results import CheckResult, Severity, hint, ok
 from patroni_clone.cli.settings import find
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
 from patroni_clone.domain.demotion import Demotion
@@ -51,59 +51,6 @@ def bad(found: Iterable[CheckResult]) -> list[tuple[str, str, str]]:
     result = [f for f in found if f.severity > Severity.HINT]
     assert all(f.remedy for f in result)
     return [(f.severity.name, f.check, f"{f.member or ''}: {f.text}") for f in result]
-
-
-# ---------------------------------------------------------------- pg_hba.conf
-
-
-def rule(kind: str, databases: str, users: str, address: str | None, netmask: str | None, method: str) -> Rule:
-    return Rule(1, kind, databases.split(","), users.split(","), address, netmask, method)
-
-
-HOST32 = "255.255.255.255"
-CLIENT = Client("rep", REPLICATION, "n2", ["10.0.0.2"])
-
-
-@pytest.mark.parametrize(
-    ("rules", "expected"),
-    [
-        ([], False),
-        ([rule("host", "replication", "rep", "10.0.0.2", HOST32, "scram-sha-256")], True),
-        ([rule("host", "all", "all", "10.0.0.2", HOST32, "scram-sha-256")], False),  # `all` is no replication
-        ([rule("host", "replication", "all", "10.0.0.0", "255.255.255.0", "md5")], True),
-        ([rule("host", "replication", "all", "10.0.1.0", "255.255.255.0", "md5")], False),
-        ([rule("host", "replication", "all", "all", None, "md5")], True),
-        ([rule("host", "replication", "all", "n2", None, "md5")], True),
-        ([rule("host", "replication", "all", "::", "::", "md5")], False),
-        ([rule("local", "replication", "all", None, None, "trust")], False),
-        ([rule("hostssl", "replication", "all", "all", None, "md5")], False),
-        ([rule("hostnossl", "replication", "all", "all", None, "md5")], True),
-        ([rule("host", "replication", "someone", "all", None, "md5")], False),
-        ([rule("host", "replication", "+group", "all", None, "md5")], None),
-        ([rule("host", "replication", "rep", ".example.com", None, "md5")], None),
-        ([rule("host", "replication", "rep", "no..name", None, "md5")], False),
-        ([rule("host", "replication", "rep", "samehost", None, "md5")], False),
-        ([rule("host", "replication", "rep", "samenet", None, "md5")], None),
-        (
-            [
-                rule("host", "replication", "rep", "10.0.0.2", HOST32, "reject"),
-                rule("host", "replication", "rep", "all", None, "md5"),
-            ],
-            False,
-        ),
-    ],
-)
-def test_admission(rules: list[Rule], expected: bool | None) -> None:
-    assert is_admitted(rules, CLIENT) is expected
-
-
-def test_admission_with_tls_of_a_database_and_of_an_unknown_host() -> None:
-    only_tls = [rule("hostssl", "all", "all", "all", None, "md5")]
-    assert is_admitted(only_tls, Client("r", "postgres", "n2", ["10.0.0.2"], tls=True)) is True
-    assert is_admitted(only_tls, Client("r", "postgres", "n2", ["10.0.0.2"])) is False
-    assert is_admitted([], Client("r", "postgres", "nowhere", [])) is None
-    by_pattern = [rule("host", "/^post", "all", "all", None, "md5")]
-    assert is_admitted(by_pattern, Client("r", "postgres", "n2", ["10.0.0.2"])) is None
 
 
 # ---------------------------------------------------------------- servers
@@ -544,7 +491,7 @@ def test_the_servers_of_the_dcs_are_looked_for_where_the_daemon_finds_them() -> 
 
 def test_a_healthy_view() -> None:
     view = cluster()
-    for check in (of_cluster.leadership, of_cluster.configuration, of_cluster.replication):
+    for check in (of_cluster.leadership, of_cluster.configuration, partial(of_cluster.replication, features=())):
         assert bad(check(view)) == []
 
 
@@ -623,15 +570,15 @@ def test_configuration(config: ClusterConfig | None, severity: str, check: str, 
 def test_replication(data: dict[str, Any], expected: tuple[str, str, str]) -> None:
     standby = {"timeline": 2, "xlog_location": 100 << 20, "replication_state": "streaming", **data}
     view = cluster(status=Status(96 << 20), members=(member("n1", timeline=2), member("n2", **standby)))
-    assert bad(of_cluster.replication(view)) == [expected]
+    assert bad(of_cluster.replication(view, features=())) == [expected]
 
 
 def test_a_delayed_replica_that_does_not_stream_yet_is_not_to_be_reinitialized() -> None:
     """That state is normal after a switchover."""
     standby = member("n2", timeline=1, xlog_location=1)
     view = cluster(status=Status(96 << 20), members=(member("n1", timeline=2), standby))
-    assert len(bad(of_cluster.replication(view))) == 3
-    [found] = of_cluster.replication(view, {"n2": 3600})
+    assert len(bad(of_cluster.replication(view, features=()))) == 3
+    [found] = of_cluster.replication(view, {"n2": 3600}, features=())
     assert found.severity is Severity.HINT
     assert "replays 3600 s late" in found.text
     assert "do not reinitialize it" in found.remedy
@@ -642,7 +589,7 @@ def test_a_standby_with_data_from_before_an_upgrade_is_not_to_be_reinitialized(u
     """The slots of the new primary begin after all WAL of the old version."""
     standby = member("n2", timeline=2, xlog_location=100, receive_lsn=100, upgrade=upgrade)
     view = cluster(status=Status(96 << 20, slots={"n2": 96 << 20}), members=(member("n1", timeline=1), standby))
-    [found] = of_cluster.replication(view)
+    [found] = of_cluster.replication(view, features=())
     assert ("patronictl reinit" in found.remedy) == (upgrade is None)
     assert (upgrade or "no longer retains") in found.remedy
 
@@ -653,11 +600,13 @@ def test_the_answer_of_a_member_counts_more_than_its_key() -> None:
     view = cluster(members=(member("n1", timeline=2), before))
     now = {"state": "running", "timeline": 2, "replication_state": "streaming"}
     silent = [MemberFacts(m, problem="no answer") for m in view.members]
-    assert bad(of_cluster.replication(with_current_status(view, silent))) == [
+    assert bad(of_cluster.replication(with_current_status(view, silent), features=())) == [
         ("ERROR", "members", "n2: does not stream (no WAL receiver)"),
         ("ERROR", "members", "n2: is on timeline 1, but the leader is on timeline 2"),
     ]
-    assert bad(of_cluster.replication(with_current_status(view, [silent[0], MemberFacts(before, now)]))) == []
+    assert (
+        bad(of_cluster.replication(with_current_status(view, [silent[0], MemberFacts(before, now)]), features=())) == []
+    )
 
 
 # ---------------------------------------------------------------- this machine
@@ -841,7 +790,11 @@ def test_an_unprotected_dcs_is_a_hint(name: str, section: dict[str, Any], missin
 
 
 def test_document_and_text() -> None:
-    found = [ok("store", "fine"), warning("slots", "old", "drop it", "n1"), error("TLS", "ended", "renew it")]
+    found = [
+        ok("store", "fine"),
+        CheckResult(Severity.WARNING, "slots", "old", "drop it", "n1"),
+        CheckResult(Severity.ERROR, "TLS", "ended", "renew it"),
+    ]
     document = as_document("batman", found, Severity.ERROR)
     added = [(row.pop("id"), row.pop("effect")) for row in document["findings"]]
     assert added == [("", "none"), ("slots:n1", "none"), ("", "none")]
@@ -863,7 +816,10 @@ def test_document_and_text() -> None:
 
 def test_findings_come_first_and_passed_checks_only_on_request() -> None:
     found = [ok("store", "fine"), *(hint("TLS", "off", "", name) for name in ("n1", "n2"))]
-    found += [warning("slots", "old", "drop it", "n1"), error("ability", "disk full", "", "n2")]
+    found += [
+        CheckResult(Severity.WARNING, "slots", "old", "drop it", "n1"),
+        CheckResult(Severity.ERROR, "ability", "disk full", "", "n2"),
+    ]
     findings = [
         "error   health: n2: disk full",
         "warning slots: n1: old",

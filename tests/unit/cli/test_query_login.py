@@ -45,7 +45,10 @@ def attempt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Attempt
 
     def run(cluster: str = "demo", **given: str) -> tuple[Logins, str]:
         member = Member("n1", {"conn_url": f"postgres://127.0.0.1:{server.server_address[1]}/postgres"})
-        store, target = SimpleNamespace(name=cluster, session=Session(f"{tmp_path}/n1.yml")), query.Target(**given)
+        store, target = (
+            SimpleNamespace(name=cluster, session=Session(f"{tmp_path}/n1.yml", features=())),
+            query.Target(**given),
+        )
         with pytest.raises(ConnectionError) as caught, query._connect(member, target, query._own_login(store, target)):
             pass
         return logins, str(caught.value)

@@ -20,7 +20,7 @@ def test_a_scheduled_restart_is_replaced_though_the_loop_answers_late(
     monkeypatch.setattr("patroni_clone.cli.session.REQUEST_SECONDS", 0.5)
     config = tmp_path / "patronictl.yaml"
     config.write_text("scope: demo\n")
-    dcs = Store("demo", None, cast(Any, None), Session(str(config)))
+    dcs = Store("demo", None, cast(Any, None), Session(str(config), features=()))
     answers = {"POST /restart": [(409, ""), (202, "")], "DELETE /restart": (200, "")}
     with MemberApi(answers, seconds=1.0) as api:
         _restart_one(dcs, member("n1", api_url=api.url), {"schedule": "2040-01-01T10:00Z"}, replace=True)

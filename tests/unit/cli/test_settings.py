@@ -223,7 +223,7 @@ def test_daemons_are_found_by_process_and_by_unit(home: Path) -> None:
 
 
 def test_a_missing_dcs_is_reported_with_the_locations_and_the_remedy(home: Path) -> None:
-    session = Session()
+    session = Session(features=())
     session.found = find(None, {}, [], no_daemons)
     with pytest.raises(click.ClickException) as caught:
         session.store("batman")
@@ -259,7 +259,7 @@ def test_unreachable_dcs_is_named_without_credentials(section: dict[str, Any], s
 
 
 def test_list_without_anything_names_the_locations(home: Path, caplog: pytest.LogCaptureFixture) -> None:
-    session = Session()
+    session = Session(features=())
     session.found = find(None, {}, [], no_daemons)
     with pytest.raises(SystemExit) as ended:
         show_members(session, [], None, "pretty")
@@ -275,7 +275,7 @@ def test_list_without_anything_names_the_locations(home: Path, caplog: pytest.Lo
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read every file")
 @pytest.mark.parametrize("closed", ["etc", "etc/patroni.yml"])
 def test_a_file_that_this_user_may_not_read_is_not_called_missing(home: Path, closed: str) -> None:
-    system, session = write(home / "etc/patroni.yml", "scope: a\n"), Session()
+    system, session = write(home / "etc/patroni.yml", "scope: a\n"), Session(features=())
     (home / closed).chmod(0)
     try:
         session.found = find(None, {}, [system], no_daemons)

@@ -11,6 +11,7 @@ import yaml
 from patroni_clone.cli import members
 from patroni_clone.cli.members import remarks, render, render_history
 from patroni_clone.domain.cluster import Cluster, RawKey, ViewBuilder
+from patroni_clone.features.upgrade.cli.attachments import UPGRADE
 
 SYSID = "7123456789012345678"
 
@@ -323,7 +324,9 @@ def test_an_upgrade_is_reported_beside_the_table_as_it_names_members() -> None:
     key = {"id": "1", "from": "15", "to": "18", "leader": "postgresql0", "phase": "follow", "holders": ["postgresql1"]}
     upgraded = view(TWO, upgrade=key)
     assert render("batman", upgraded) == render("batman", view(TWO))
-    assert remarks(upgraded)[0].startswith(" postgresql1: the data of 15 are kept for a rollback until")
+    assert remarks(upgraded, features=(UPGRADE,))[0].startswith(
+        " postgresql1: the data of 15 are kept for a rollback until"
+    )
 
 
 def test_the_extended_list_ends_with_patronis_last_column() -> None:

@@ -1,17 +1,18 @@
-"""The veto against an unlisted primary over HTTP, through the released class `Fellows`."""
+"""The veto against an unlisted primary, with the answers of real REST servers."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import pytest
 
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.model import PgState, Role
-from patroni_clone.loop.known_peers import Fellows
+from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.postgresql.directory.sidecar_notes import Note
+from patroni_clone.rules.failover.unlisted_primary import find_primary, unlisted_members
 from patroni_clone.system.peers import Peers
 from tests.support.api import GivenNode, node_status, running, snapshot
 
@@ -24,8 +25,15 @@ def peers() -> Iterator[Peers]:
         yield result
 
 
-def fellows(tmp_path: Path, peers: Peers) -> Fellows:
-    return Fellows("n1", Note(str(tmp_path / "data"), "members"), peers.ask)
+def known_peers(tmp_path: Path, peers: Peers) -> KnownPeers:
+    return KnownPeers("n1", Note(str(tmp_path / "data"), "members"), peers.ask)
+
+
+def primary(
+    known: KnownPeers, before: str | None, system_identifier: str = OURS, listed: Collection[str] = ()
+) -> str | None:
+    """Ask the members that the DCS does not list, and return the primary among them."""
+    return find_primary(before, listed, known.ask(unlisted_members(known.addresses, listed)), system_identifier)
 
 
 def led_by(port: int) -> Cluster:
@@ -35,16 +43,16 @@ def led_by(port: int) -> Cluster:
 
 def test_a_leader_that_the_dcs_does_not_know_keeps_this_member_from_leading(tmp_path: Path, peers: Peers) -> None:
     with running(GivenNode(node_status(Role.PRIMARY, lock=True))) as (_, port):
-        assert fellows(tmp_path, peers).lead_elsewhere(OURS, ()) == ""
-        fellows(tmp_path, peers).seen(led_by(port))
+        assert primary(known_peers(tmp_path, peers), None) is None
+        known_peers(tmp_path, peers).update(led_by(port))
 
-        later = fellows(tmp_path, peers)  # as after a restart
-        assert later.lead_elsewhere(OURS, ()).startswith("n0 is the primary of this cluster")
-        assert later.lead_elsewhere("another cluster", ["n0"]) == "", "the store shows it: elections ask it"
-        assert later.lead_elsewhere("another cluster", ()) == ""
-        assert later.lead_elsewhere(OURS, ())
-    assert later.lead_elsewhere(OURS, ()), "it may be restarted with the new settings, and has more"
-    assert fellows(tmp_path, peers).lead_elsewhere(OURS, ()) == "", "somebody has restarted this daemon meanwhile"
+        later = known_peers(tmp_path, peers)  # as after a restart
+        assert primary(later, None) == "n0"
+        assert later.describe_conflict("n0").startswith("n0 is the primary of this cluster")
+        assert primary(later, "n0", "another cluster", ["n0"]) is None, "the DCS lists it, so elections ask it"
+        assert primary(later, None, "another cluster") is None
+    assert primary(later, "n0") == "n0", "it may be restarted with the new settings, and has more"
+    assert primary(later, None) is None, "this daemon has been restarted meanwhile"
 
 
 def test_a_former_leader_holds_nobody_up_once_it_is_a_standby(tmp_path: Path, peers: Peers) -> None:
@@ -52,10 +60,10 @@ def test_a_former_leader_holds_nobody_up_once_it_is_a_standby(tmp_path: Path, pe
     starting."""
     node = GivenNode(node_status(Role.PRIMARY, lock=True))
     with running(node) as (_, port):
-        found = fellows(tmp_path, peers)
-        found.seen(led_by(port))
-        assert found.lead_elsewhere(OURS, ())
+        found = known_peers(tmp_path, peers)
+        found.update(led_by(port))
+        assert primary(found, None) == "n0"
         node.current = node_status(server=snapshot(Role.DEMOTED, state=PgState.STARTING, in_recovery=None))
-        assert found.lead_elsewhere(OURS, ()), "it is restarted with the new settings, and has more"
+        assert primary(found, "n0") == "n0", "it is restarted with the new settings, and has more"
         node.current = node_status()
-        assert found.lead_elsewhere(OURS, ()) == ""
+        assert primary(found, "n0") is None

@@ -18,7 +18,7 @@ from patroni_clone.rules.steps import Step, UpdateMemory
 
 
 def recorded(value: Any) -> Any:
-    return decode(json.loads(json.dumps(encode(value))))
+    return decode(json.loads(json.dumps(encode(value))), features=())
 
 
 @pytest.mark.parametrize("value", [[Role.PRIMARY], frozenset({"n1"}), {1: "n1"}, {"$": "n1"}])
@@ -48,12 +48,12 @@ def test_a_secret_key_is_hidden_only_if_its_value_can_hold_a_secret(value: Any, 
 
 
 def test_memory_values_that_are_no_mapping_are_left_as_recorded() -> None:
-    assert decode({"$": "Remember", "values": HIDDEN}) == UpdateMemory(HIDDEN)
+    assert decode({"$": "Remember", "values": HIDDEN}, features=()) == UpdateMemory(HIDDEN)
 
 
 def test_a_path_through_a_plain_field_is_skipped_and_reported() -> None:
     lost: list[str] = []
-    assert decode({"$": "Member", "name": "n1", "name.later": 1}, lost.append) == Member("n1")
+    assert decode({"$": "Member", "name": "n1", "name.later": 1}, lost.append, features=()) == Member("n1")
     assert lost == ["Member.name.later"]
 
 

@@ -25,7 +25,7 @@ def test_notes_that_come_with_a_late_volume_are_read(tmp_path: Path, kind: Unfin
     (volume / "global").mkdir(parents=True)
     (volume / "PG_VERSION").write_text("15\n")
     (volume / "global" / "pg_control").write_bytes((7).to_bytes(8, "little") + bytes(8184))
-    server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None)
+    server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None, features=())
     try:
         assert server.observe().data_dir is DataDir.EMPTY
         data.parent.rename(tmp_path / "below") if data.parent.exists() else None
@@ -40,7 +40,7 @@ def test_a_new_cluster_does_not_count_as_an_earlier_one(tmp_path: Path, caplog: 
     """Its data appear, too, and the note beside them stays until it has its roles."""
     settings = settings_of(member_config(tmp_path))
     data = Path(settings.data_dir)
-    server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None)
+    server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None, features=())
     try:
         assert server.observe().data_dir is DataDir.EMPTY
         Note(str(data), "unfinished").write(Unfinished.BOOTSTRAP)
@@ -70,7 +70,7 @@ def test_a_server_that_was_started_after_the_note_has_whole_data(
     if not since:
         monkeypatch.setattr(Note, "older_than", lambda _, path: path.endswith("postmaster.pid"))
     monkeypatch.setattr(postmaster, "find", lambda *_: postmaster.Postmaster(os.getpid()))
-    server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None)
+    server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None, features=())
     try:
         assert server.runtime.unfinished is (None if since else Unfinished.COPY)
         assert (note.read() is None) is since

@@ -29,7 +29,7 @@ def assigned(path: Path) -> Iterator[str]:
 def test_each_attribute_has_one_owner() -> None:
     modules = defaultdict[str, set[str]](set)
     for path in PACKAGE.rglob("*.py"):
-        if path.relative_to(PACKAGE).parts[0] != "_compat" and (path == RUNTIME or "runtime" in path.read_text()):
+        if path == RUNTIME or "runtime" in path.read_text():
             for name in assigned(path):
                 modules[name].add(path.stem)
     assert modules["pending_callback"] == {"start"}

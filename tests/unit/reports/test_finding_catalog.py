@@ -11,7 +11,6 @@ from inspect import getsource
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.dcs.operations import Diagnosis
 from patroni_clone.domain import inspection
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.diagnosis import CheckResult, MemberFacts, ServerFacts, decode_finding, encode_finding
@@ -56,11 +55,9 @@ def test_no_warning_or_error_is_created_without_a_definition() -> None:
             found |= {(module, name) for name in re.findall(r"\b(?:warning|error|degrading)\b", names)}
             if source == "inspection" and re.search(r"\bFinding\b", names) and re.search(r"\bFinding\(", text):
                 found.add((module, "Finding"))
-        found |= {(module, call) for call in re.findall(r'\bCheckResult\(|\.named\(|Diagnosis\(\s*"[we]', text)}
+        found |= {(module, call) for call in re.findall(r"\bCheckResult\(", text)}
     others = {entry for entry in found if entry[0] != "patroni_clone.domain.diagnosis"}
-    assert others == {("patroni_clone.cli.doctor.cluster", "CheckResult(")}, (
-        "Create each further finding from a definition. Only the doctor converts the hints of a DCS directly."
-    )
+    assert others == set(), "Create each further finding from a definition."
 
 
 def test_only_its_adapter_creates_a_released_form_of_a_finding() -> None:
@@ -69,7 +66,7 @@ def test_only_its_adapter_creates_a_released_form_of_a_finding() -> None:
     created = Counter(
         (module.removeprefix("patroni_clone."), form.__name__)
         for module, text in sources.items()
-        for form in (Diagnosis, Finding, Problem)
+        for form in (Finding, Problem)
         if vars(import_module(module)).get(form.__name__) is form
         for _ in re.finditer(rf"(?<!class )\b{form.__name__}\(", text)
     )

@@ -48,6 +48,6 @@ def test_doctor_calls_a_slow_member_neither_unreachable_nor_protected(late: Answ
     (tmp_path / "ctl.yml").write_text("scope: batman")
     with MemberApi({"GET /patroni": late, "PATCH /config": late, "GET /health": (200, json.dumps(primary()))}) as api:
         cluster = Cluster(members=(Member("db1", {"api_url": api.url}),))
-        found = facts.collect(Session(str(tmp_path / "ctl.yml"), None, False), cluster, {})
+        found = facts.collect(Session(str(tmp_path / "ctl.yml"), None, False, features=()), cluster, {})
     [result] = [each for each in members.examine(found, Dynamic({})) if each.check == "REST API"]
     assert (result.severity.name, "not checked" in result.text) == ("HINT", True)

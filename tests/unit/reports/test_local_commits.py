@@ -27,7 +27,9 @@ def cluster(published: object) -> Cluster:
 def test_explain_names_the_subscription_instead_of_promising_no_loss(failover: Failover | None) -> None:
     answers = {name: PeerAnswer(name, None, name != "n0", 100 * MB, 1) for name in ("n0", "n1")}
     dynamic = Dynamic({"synchronous_mode": True})
-    found = explain(Facts("batman", cluster(SUBSCRIPTION), dynamic, answers, datetime.now(UTC), 0.0, failover))
+    found = explain(
+        Facts("batman", cluster(SUBSCRIPTION), dynamic, answers, datetime.now(UTC), 0.0, failover), features=()
+    )
     assert found.guarantees.loss_bytes is None
     assert REMEDY in found.guarantees.texts[0]
     assert "commit is lost" not in str(found.document())

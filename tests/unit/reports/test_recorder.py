@@ -23,7 +23,6 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.wire import WireError, decode, encode
 from patroni_clone.replay import main, replay
 from patroni_clone.reports._recording.recorder import REMEMBERED, Lines, Recorder, line
-from patroni_clone.rules import cycle
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import CRASH_RECOVERY, Answers, Observation
 from patroni_clone.rules.steps import Decision, Reason, ReloadView, SetRole, Step, done
@@ -32,7 +31,7 @@ from patroni_clone.simulate.world import World
 from patroni_clone.system.claim import Claim
 from tests.support.api import member, snapshot, view
 from tests.support.etcd import wait_until
-from tests.support.rules import memory_with
+from tests.support.rules import decide, memory_with
 
 SECRETS = ("hunter2", "s3cr3t", "t0k3n")
 CLOSE_SECONDS = 60.0
@@ -55,13 +54,13 @@ def test_values_come_back_as_they_were() -> None:
         tags=Tags({"failover_priority": 2}),
         dynamic=Dynamic({"ttl": 20, "slots": {"a": {"type": "physical"}}}),
     )
-    assert decode(json.loads(json.dumps(encode(obs)))) == obs
+    assert decode(json.loads(json.dumps(encode(obs))), features=()) == obs
 
 
 def test_only_what_was_recorded_is_made() -> None:
     for text in ({"$": "Popen", "args": "true"}, {"$": "Observation"}, {"$e": "Role", "v": "KING"}):
         with pytest.raises(WireError):
-            decode(text)
+            decode(text, features=())
     with pytest.raises(WireError):
         encode(object())
 
@@ -69,7 +68,7 @@ def test_only_what_was_recorded_is_made() -> None:
 def test_what_another_version_recorded_in_addition_is_left_out(tmp_path: Path) -> None:
     """A scheduled restart as the first release wrote it, with a field that this version does not have."""
     seen = observation(options=ServerOptions(use_slots=False))
-    entry = json.loads(line(seen, cycle.decide(seen)))
+    entry = json.loads(line(seen, decide(seen)))
     entry["observation"]["options"]["field_of_a_later_version"] = True
     entry["decision"]["steps"] = {"$t": [{"$": "RunScheduledRestart", "wait": 0.0}]}
     recording = tmp_path / "x.flight.jsonl"
@@ -103,14 +102,14 @@ def test_no_secret_is_written() -> None:
     decision = Decision((), "failed: password=hunter2", (Reason("x", "postgres://u:s3cr3t@h said so"),))
     text = line(obs, decision)
     assert not [s for s in SECRETS if s in text]
-    seen = decode(json.loads(text)["observation"])
+    seen = decode(json.loads(text)["observation"], features=())
     assert seen.dynamic.standby_cluster["host"] == "h"
     assert not seen.dynamic.use_slots
 
 
 def test_an_address_to_follow_is_kept() -> None:
     upstream = Upstream("n0", {"host": "h", "port": 5432})
-    assert decode(encode(upstream)) == upstream
+    assert decode(encode(upstream), features=()) == upstream
 
 
 def _incident() -> list[tuple[Observation, Decision]]:
@@ -164,7 +163,7 @@ def test_a_recording_can_come_through_a_pipe(capsys: pytest.CaptureFixture[str])
     """`replay <(ssh db1 cat n1.flight.jsonl)` must not lose the beginning."""
     obs, (reader, writer) = observation(), os.pipe()
     with open(reader), open(writer, "w") as file:
-        file.write(f"{line(obs, cycle.decide(obs))}\n")
+        file.write(f"{line(obs, decide(obs))}\n")
         file.close()
         assert main([f"/dev/fd/{reader}"]) == 0
     assert "1 decisions, 0 differ" in capsys.readouterr().out
@@ -173,7 +172,7 @@ def test_a_recording_can_come_through_a_pipe(capsys: pytest.CaptureFixture[str])
 def test_a_changed_decision_is_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     obs = observation()
     path = tmp_path / "a.flight.jsonl"
-    path.write_text(line(obs, replace(cycle.decide(obs), message="something else")) + "\n")
+    path.write_text(line(obs, replace(decide(obs), message="something else")) + "\n")
     assert main([str(path)]) == 1
     assert "something else" in capsys.readouterr().out
     path.write_text("not json\n")
@@ -184,7 +183,7 @@ def test_a_changed_decision_is_shown(tmp_path: Path, capsys: pytest.CaptureFixtu
 def test_a_power_cut_costs_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The next daemon goes on in the same file."""
     path, obs = tmp_path / "a.flight.jsonl", observation()
-    whole = line(obs, cycle.decide(obs))
+    whole = line(obs, decide(obs))
     path.write_text(f"{whole}\n{whole[:-300]}")
     Lines(path, 1 << 30, 2).append([whole, whole])
     assert main([str(path)]) == 0
@@ -407,7 +406,15 @@ def test_a_cluster_at_rest_is_recorded_by_its_first_and_last_cycle(tmp_path: Pat
     recorder.decided(observation(now=2000.0), Decision((), "promoted self"))
     recorder.close(CLOSE_SECONDS)
     lines = recorder.paths[0].read_text().splitlines()
-    assert [decode(json.loads(text)["observation"]).now for text in lines] == [0, 60, 990, 1000, 1050, 1990, 2000]
+    assert [decode(json.loads(text)["observation"], features=()).now for text in lines] == [
+        0,
+        60,
+        990,
+        1000,
+        1050,
+        1990,
+        2000,
+    ]
 
 
 def test_a_cycle_that_changes_nothing_is_one_line(tmp_path: Path) -> None:
@@ -417,13 +424,18 @@ def test_a_cycle_that_changes_nothing_is_one_line(tmp_path: Path) -> None:
             recorder.decided(obs, decision)
     recorder.close(CLOSE_SECONDS)
     lines = [json.loads(text)["decision"] for text in recorder.paths[0].read_text().splitlines()]
-    assert [decode(line).message for line in lines] == ["no action. I am (n1)", None, None, "promoted self"]
+    assert [decode(line, features=()).message for line in lines] == [
+        "no action. I am (n1)",
+        None,
+        None,
+        "promoted self",
+    ]
 
 
 def _seen_until(path: Path) -> float:
     """When the newest decision of a recording was made; the last line may be half written."""
     lines = path.read_text().split("\n")[:-1] if path.exists() else []
-    return float(decode(json.loads(lines[-1])["observation"]).now) if lines else 0.0
+    return float(decode(json.loads(lines[-1])["observation"], features=()).now) if lines else 0.0
 
 
 def test_two_clusters_on_one_machine_have_files_of_their_own(tmp_path: Path) -> None:

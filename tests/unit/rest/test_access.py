@@ -117,7 +117,7 @@ def test_allowlist_with_members(node: GivenNode) -> None:
 
 def test_mapped_addresses_match_ipv4_entries(node: GivenNode) -> None:
     port = free_ports(1)[0]
-    api = RestApi(node, {"restapi": {"listen": f"*:{port}", "allowlist": ["127.0.0.1", "::1"]}})
+    api = RestApi(node, {"restapi": {"listen": f"*:{port}", "allowlist": ["127.0.0.1", "::1"]}}, features=())
     api.start()
     try:
         assert call(port, "PATCH", "/config", CHANGE).status == 200
@@ -129,7 +129,7 @@ def test_mapped_addresses_match_ipv4_entries(node: GivenNode) -> None:
 @pytest.mark.parametrize("listen", ["*:{}", ":{}", "127.0.0.1:{}", "localhost:{}", "[::1]:{}", "::1:{}"])
 def test_listen(node: GivenNode, listen: str) -> None:
     port = free_ports(1)[0]
-    api = RestApi(node, {"restapi": {"listen": listen.format(port)}})
+    api = RestApi(node, {"restapi": {"listen": listen.format(port)}}, features=())
     api.start()
     try:
         host = "::1" if "::1" in listen else "127.0.0.1"
@@ -148,7 +148,7 @@ def test_listen(node: GivenNode, listen: str) -> None:
 )
 def test_bad_listen(node: GivenNode, restapi: dict[str, Any], sentence: str) -> None:
     with pytest.raises(RestConfigError) as raised:
-        RestApi(node, {"restapi": restapi})
+        RestApi(node, {"restapi": restapi}, features=())
     assert str(raised.value) == sentence
 
 
@@ -157,14 +157,14 @@ def test_host_that_can_not_be_one(node: GivenNode) -> None:
         assert call(port, "GET", "/liveness").status == 200
         api.reload({"restapi": {"listen": f"a..b:{port}"}})
         assert call(port, "GET", "/liveness").status == 200, "the reload has changed nothing"
-    again = RestApi(node, {"restapi": {"listen": "a..b:8008"}})
+    again = RestApi(node, {"restapi": {"listen": "a..b:8008"}}, features=())
     with pytest.raises(RestConfigError, match=r"Couldn't start a service on 'a\.\.b:8008'"):
         again.start()
 
 
 def test_port_in_use(node: GivenNode, caplog: pytest.LogCaptureFixture) -> None:
     with running(node) as (_api, port):
-        again = RestApi(node, {"restapi": {"listen": f"127.0.0.1:{port}"}})
+        again = RestApi(node, {"restapi": {"listen": f"127.0.0.1:{port}"}}, features=())
         with pytest.raises(RestConfigError, match="Address already in use"):
             again.start()
         again.close()
@@ -321,7 +321,7 @@ def test_password_of_the_key(node: GivenNode, ca: CertificateAuthority) -> None:
     for password in (None, "wrong"):
         restapi = {"listen": "127.0.0.1:1", "certfile": certfile, "keyfile": keyfile, "keyfile_password": password}
         with pytest.raises(RestConfigError, match=r"restapi\.certfile, keyfile or keyfile_password cannot be used"):
-            RestApi(node, {"restapi": restapi}).start()
+            RestApi(node, {"restapi": restapi}, features=()).start()
 
 
 # ------------------------------------------------------------------------------------------------ reload
@@ -335,7 +335,7 @@ def served_serial(port: int) -> int:
 def test_reload(node: GivenNode, ca: CertificateAuthority, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     old_port, new_port = free_ports(2)
     restapi: dict[str, Any] = {"listen": f"127.0.0.1:{old_port}", "http_extra_headers": {"A": "1"}}
-    api = RestApi(node, {"restapi": restapi})
+    api = RestApi(node, {"restapi": restapi}, features=())
     api.start()
     try:
         api.reload({"restapi": {**restapi, "authentication": CREDENTIALS, "server_tokens": "minimal"}})

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.rules import cycle
 from patroni_clone.rules.asking import AnswersNeeded, require_peers
-from patroni_clone.rules.failover import candidates, election
+from patroni_clone.rules.failover import candidates
 from patroni_clone.rules.steps import AskPeers, ask
-from tests.support.rules import STANDBY, answered, cluster, observation, peer, peers
+from tests.support.rules import STANDBY, answered, cluster, decide, observation, peer, peers
 
 UNASKED = observation(STANDBY, cluster(None))
 ANSWERED = answered(UNASKED, peers=peers(peer("n2"), peer("n3")))
@@ -23,20 +22,9 @@ def test_only_missing_answers_are_requested() -> None:
 
 
 def test_the_cycle_returns_the_question_as_a_decision() -> None:
-    assert cycle.decide(UNASKED) == ask(AskPeers(OTHERS))
+    assert decide(UNASKED) == ask(AskPeers(OTHERS))
 
 
 def test_a_member_that_was_not_asked_is_no_candidate() -> None:
     assert not candidates.has_candidate(UNASKED)
     assert candidates.has_candidate(ANSWERED)
-
-
-def test_released_rules_still_return_the_question() -> None:
-    question = ask(AskPeers(OTHERS))
-    assert election.healthiest(UNASKED) == question
-    assert election.race(UNASKED, OTHERS, lag_test=False) == question
-    assert election.overtaken(UNASKED) == question
-    assert candidates.failover_possible(UNASKED) == question
-    assert candidates.need_peers(UNASKED, OTHERS) == question
-    assert candidates.need_peers(ANSWERED, OTHERS) is None
-    assert election.healthiest(ANSWERED) == election.evaluate(ANSWERED)

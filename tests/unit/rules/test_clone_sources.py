@@ -7,10 +7,9 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, SyncState
 from patroni_clone.domain.model import ServerOptions
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.steps import Begin, Clone
-from tests.support.rules import EMPTY, cluster, member, observation, steps
+from tests.support.rules import EMPTY, cluster, decide, member, observation, steps
 
 LEADER = member("n2", role="primary", tags={"clonefrom": True})
 TAGGED = {"clonefrom": True}

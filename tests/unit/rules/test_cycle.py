@@ -20,7 +20,7 @@ from patroni_clone.domain.model import (
     WalSender,
 )
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.cycle import decide, prepare
+from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
@@ -76,6 +76,7 @@ from tests.support.rules import (
     all_steps,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,

@@ -16,7 +16,6 @@ from patroni_clone.domain.model import (
     SlotInfo,
 )
 from patroni_clone.rules import _status as status
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover import history
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.rewind_memory import Rewind
@@ -39,6 +38,7 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,

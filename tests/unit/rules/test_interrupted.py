@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PgState, Role, ServerSnapshot, Unfinished
-from patroni_clone.rules.cycle import decide, prepare
+from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.model import Observation
 from patroni_clone.rules.steps import (
@@ -22,7 +22,18 @@ from patroni_clone.rules.steps import (
     WinInitialize,
     WriteInitialize,
 )
-from tests.support.rules import EMPTY, PRIMARY, STANDBY, answered, cluster, member, memory_with, observation, steps
+from tests.support.rules import (
+    EMPTY,
+    PRIMARY,
+    STANDBY,
+    answered,
+    cluster,
+    decide,
+    member,
+    memory_with,
+    observation,
+    steps,
+)
 
 DEBRIS = replace(EMPTY, unfinished=Unfinished.BOOTSTRAP)
 WAITING = Member("n2", {"state": "stopped", "role": "uninitialized", "conn_url": "postgres://n2:5432/postgres"})

@@ -1,21 +1,26 @@
-"""The groups of the loop's memory, their transitions, and the released `Memory`."""
+"""The groups of the loop's memory, their transitions, and their form in old recordings."""
 
 from __future__ import annotations
 
-import inspect
-
 import pytest
 from msgspec import Struct
-from msgspec.structs import asdict, astuple, replace
+from msgspec.structs import astuple
 
 from patroni_clone.loop.recorded_types import RENAMED_MEMORY_FIELDS
 from patroni_clone.loop.wire import decode, encode
-from patroni_clone.rules import model, steps
 from patroni_clone.rules.memory import LoopMemory, election_memory, recovery_memory, rewind_memory
 from patroni_clone.rules.memory.loop_memory import GROUP_OF
 from patroni_clone.rules.memory.rewind_memory import Rewind, RewindMemory
 
-RELEASED_FIELDS = list(inspect.signature(model.Memory).parameters)
+FLAT_FIELDS = """
+was_paused followed_outside bootstrapping lock_found founded post_bootstrap recovering crash_recovery_done
+was_standby failed_starts disk_troubled rewind rewind_again rewind_in_pause checkpoint unlocked_since
+previous_position optime_since start_timeout pre_promote_failed pre_promote_released_at told_by told_position
+former started_once identified fellows voter_addresses promoting_timeline slots_seen slots_idle sync leaving
+leaving_sync started_at postponed_since stood_back_at prepared orphan begun_anew problems switchover_cancelled
+health outlook gave_way read_only forgiven resumed called_off upgrade led outdated_since at_work vote_request
+vote handing_over names_read_by unlocked_after planned_demotion unlisted_primary
+"""  # the fields of `Memory` in the recordings of release 1.0.0, which had no groups
 
 
 def test_every_field_belongs_to_exactly_one_group() -> None:
@@ -39,42 +44,22 @@ def test_requesting_a_check_keeps_a_known_divergence(state: Rewind) -> None:
     assert after == RewindMemory(state if known else Rewind.CHECK, recheck=state is Rewind.FAILED)
 
 
-def test_the_released_memory_keeps_its_arguments_and_attributes() -> None:
-    values = list(range(100, 100 + len(RELEASED_FIELDS)))
-    memory = model.Memory(*values)
-    assert isinstance(memory, model.Memory)
-    assert memory == model.Memory(**dict(zip(RELEASED_FIELDS, values, strict=True)))
-    assert [getattr(memory, name) for name in RELEASED_FIELDS] == values
-
-
-@pytest.mark.parametrize("name", RELEASED_FIELDS)
-def test_a_released_field_can_be_replaced(name: str) -> None:
-    memory = replace(model.Memory(), **{name: 7})
-    assert asdict(memory)[name] == 7
-    assert memory == model.Memory(**{name: 7})
-    assert memory != model.Memory()
-    grouped = LoopMemory().updated(steps.remember(**{name: 7}).values)
-    assert grouped == memory == decode(encode(memory))
-    assert all(getattr(memory, group) == getattr(grouped, group) for group in LoopMemory.__struct_fields__)
-
-
-def test_the_released_memory_takes_every_transition_and_stays_replaceable() -> None:
-    values = {name: number for number, name in enumerate(GROUP_OF)}
-    memory = model.Memory().updated(values)
-    assert memory == LoopMemory().updated(values)
-    assert replace(memory, told_position=-1).election.failsafe_lsn == -1
-
-
-def test_the_released_step_accepts_the_released_field_names() -> None:
+def test_a_recorded_step_gets_the_current_field_names() -> None:
     expected = election_memory.failsafe_lsn_received(7, "n2")
     released = {"told_position": 7, "told_by": "n2"}
-    assert steps.remember(**released) == steps.Remember(released) == expected
-    assert decode({"$": "Remember", "values": released}) == expected
-    assert isinstance(expected, steps.Remember)
+    assert decode({"$": "Remember", "values": released}, features=()) == expected
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in RELEASED_FIELDS if RENAMED_MEMORY_FIELDS.get(name, name) in GROUP_OF]
+    "name", [name for name in FLAT_FIELDS.split() if RENAMED_MEMORY_FIELDS.get(name, name) in GROUP_OF]
 )
 def test_a_recorded_field_is_placed_in_its_group(name: str) -> None:
-    assert getattr(decode({"$": "Memory", name: 7}), name) == 7
+    assert decode({"$": "Memory", name: 7}, features=()) == LoopMemory().updated(
+        {RENAMED_MEMORY_FIELDS.get(name, name): 7}
+    )
+
+
+@pytest.mark.parametrize("name", GROUP_OF)
+def test_every_field_survives_a_recording(name: str) -> None:
+    memory = LoopMemory().updated({name: 7})
+    assert decode(encode(memory), features=()) == memory != LoopMemory()

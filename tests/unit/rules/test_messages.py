@@ -18,7 +18,6 @@ from patroni_clone.domain.model import (
     ServerSnapshot,
 )
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
@@ -34,6 +33,7 @@ from tests.support.rules import (
     SYSTEM_ID,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,

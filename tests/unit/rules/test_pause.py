@@ -26,7 +26,7 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.cycle import decide, prepare
+from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import DivergenceFacts, Observation
@@ -59,6 +59,7 @@ from tests.support.rules import (
     all_steps,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.model import LocalPosition, PgState, RecoveryChange, RemotePosition, Role
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover import candidates, election
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory.rewind_memory import Rewind
@@ -32,6 +31,7 @@ from tests.support.rules import (
     all_steps,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,

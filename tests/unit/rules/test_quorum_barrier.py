@@ -24,6 +24,7 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    decide,
     member,
     memory_with,
     observation,
@@ -89,9 +90,9 @@ def test_a_repeated_request_for_votes_does_not_wait_for_the_failed_primary(secon
 def test_sync_changes_only_after_the_votes() -> None:
     """A later election trusts the leader that `/sync` names."""
     obs = answered(won(), renewed=True)
-    assert steps(cycle.decide(obs), RequestVotes)
-    assert not steps(cycle.decide(with_votes(obs)), WriteSync)
-    assert steps(cycle.decide(with_votes(obs, peer("n3", detached=True))), WriteSync)[0].leader == "n1"
+    assert steps(decide(obs), RequestVotes)
+    assert not steps(decide(with_votes(obs)), WriteSync)
+    assert steps(decide(with_votes(obs, peer("n3", detached=True))), WriteSync)[0].leader == "n1"
 
 
 def test_a_primary_that_has_shut_down_confirms_nothing() -> None:
@@ -147,8 +148,8 @@ def asked(leader: str, *, ago: float = 0.0, **more: Any) -> Observation:
 
 
 def test_a_voter_follows_the_lock_holder_and_without_the_dcs_no_server() -> None:
-    assert steps(cycle.decide(asked("n3")), Detach)[0].upstream.name == "n3"
-    assert steps(cycle.decide(asked("n2", dcs_error="no answer")), Detach)[0].upstream is None
+    assert steps(decide(asked("n3")), Detach)[0].upstream.name == "n3"
+    assert steps(decide(asked("n2", dcs_error="no answer")), Detach)[0].upstream is None
 
 
 @pytest.mark.parametrize(
@@ -177,7 +178,7 @@ def test_an_old_view_does_not_lead_a_voter_back_to_the_former_primary() -> None:
 def test_replicatefrom_does_not_lead_a_voter_back_to_the_former_primary(role: str) -> None:
     view = cluster("n3", member("n1"), member("n2", role=role), member("n3"))
     obs = replace(asked("n3", tags=Tags({"replicatefrom": "n2"})), cluster=view)
-    assert steps(cycle.decide(obs), Detach)[0].upstream.name == "n3"
+    assert steps(decide(obs), Detach)[0].upstream.name == "n3"
     assert following.choose_upstream(obs).name == "n3"
     assert following.choose_upstream(replace(obs, cluster=cluster("n3"))).name == "n2", (
         "it is a source again as a standby"

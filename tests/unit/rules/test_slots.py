@@ -12,12 +12,11 @@ from patroni_clone.domain.health import DiskSpace, Vitals
 from patroni_clone.domain.model import PgState, Role, SlotInfo, SlotPlan
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules import _status as status
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.in_progress import SLOT_COPY_CANCELLED
 from patroni_clone.rules.model import Answers, Observation, RunningAction
 from patroni_clone.rules.replication.slots import complaints, copy, copy_due_since, plan
 from patroni_clone.rules.steps import Begin, CancelAction, CopySlots
-from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, mentions, observation
+from tests.support.rules import PRIMARY, STANDBY, cluster, decide, member, memory_with, mentions, observation
 from tests.support.slot_rules import LOGICAL, SLOTS, leader
 
 POSITIONS = Status(900, {"cdc": 700, "backup": 800, "n1": 600})

@@ -20,7 +20,6 @@ from patroni_clone.domain.model import (
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop import wire
 from patroni_clone.rules._status import publishable
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import DEMOTE_CLUSTER, DivergenceFacts, RunningAction
@@ -64,6 +63,7 @@ from tests.support.rules import (
     all_steps,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,
@@ -519,7 +519,7 @@ def test_a_recorded_cycle_of_a_standby_leader_replays_alike() -> None:
     obs = answered(obs_of(STANDBY), renewed=True, timeline_ended=False, recovery_change=RecoveryChange.RELOAD)
     text = wire.encode(obs)
     assert "fetch" not in str(text)
-    assert wire.encode(decide(wire.decode(text))) == wire.encode(decide(obs))
+    assert wire.encode(decide(wire.decode(text, features=()))) == wire.encode(decide(obs))
 
 
 @pytest.mark.parametrize("known", [["n3"], ["n2", "n3"]], ids=["all answer", "one is off"])

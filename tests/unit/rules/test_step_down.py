@@ -25,7 +25,7 @@ from patroni_clone.domain.model import DataDir, LocalCommitter, PeerAnswer, PgSt
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.reports._forecast import outages
 from patroni_clone.rules import in_progress, leading
-from patroni_clone.rules.cycle import decide, prepare
+from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.failover import candidates, election
 from patroni_clone.rules.health import assessment, step_down
 from patroni_clone.rules.memory import LoopMemory
@@ -57,6 +57,7 @@ from tests.support.rules import (
     answered,
     cluster,
     codes,
+    decide,
     down,
     member,
     memory_with,

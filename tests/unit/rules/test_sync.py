@@ -11,7 +11,6 @@ from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER, SyncState
 from patroni_clone.domain.model import Role, WalSender
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.rules._member_key import Identity, record
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory import LoopMemory
@@ -37,6 +36,7 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    decide,
     member,
     memory_with,
     observation,

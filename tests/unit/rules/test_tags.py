@@ -13,7 +13,6 @@ from patroni_clone.domain.model import RecoveryChange, Role
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules._status import slots_seen
-from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover.candidates import candidates
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication.following import choose_upstream
@@ -38,6 +37,7 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    decide,
     member,
     memory_with,
     observation,

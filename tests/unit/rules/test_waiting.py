@@ -12,7 +12,7 @@ from patroni_clone.domain.cluster import CleanStop, Status
 from patroni_clone.domain.model import PgState, Role
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.rules import _status as status
-from patroni_clone.rules.cycle import backoff_left, decide, prepare
+from patroni_clone.rules.cycle import backoff_left, prepare
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.leading import NOT_ANNOUNCED
 from patroni_clone.rules.model import Observation, RunningAction
@@ -35,6 +35,7 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    decide,
     down,
     member,
     memory_with,

@@ -46,6 +46,5 @@ def test_a_verification_gives_way_to_rollback_data(tmp_path: Path, monkeypatch: 
         eventually(verification._reason_to_stop)
     with pytest.raises(Refused, match=f"space is short.*This member also keeps old data in {old}"):
         verification._create_directory(2 * GIGABYTE)
-    kept.expire(str(data))
     assert kept.location(str(data)) == str(old)
     verification.remove_copy()

@@ -114,10 +114,10 @@ def test_a_lost_machine_finds_a_primary_that_has_a_new_ca(tmp_path: Path, capsys
     Path(layout.data_dir, "global", "pg_control").touch()
     with primary_api(tmp_path) as port:
         bundle = bundle_of(replace(PLAN, ports=Ports(rest=port), recoveries=1))
-        supersede.leave_former_dcs(bundle, layout, 1, survivor=False, dry_run=True)
+        supersede.plan_stop(bundle, layout, 1, survivor=False).show()
     assert "data.before-recovery-1" in capsys.readouterr().out
     with pytest.raises(SetupError, match="no other member is one"):
-        supersede.leave_former_dcs(bundle, layout, 1, survivor=False, dry_run=True)
+        supersede.plan_stop(bundle, layout, 1, survivor=False).show()
 
 
 @pytest.fixture
@@ -134,7 +134,7 @@ def rejoin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable
         (tmp_path / "data" / link).symlink_to(tmp_path / target)
     with primary_api(tmp_path) as port:
         bundle = bundle_of(replace(PLAN, ports=Ports(rest=port), recoveries=1))
-        yield lambda: supersede.leave_former_dcs(bundle, layout, 0.01, survivor=False, dry_run=False)
+        yield lambda: supersede.plan_stop(bundle, layout, 0.01, survivor=False).make()
 
 
 def test_a_lost_machine_keeps_its_linked_directories_and_clones_onto_the_same_disks(

@@ -249,7 +249,7 @@ def test_the_seed_and_its_wal_are_removed_after_a_day(standby: Standby, monkeypa
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=1 << 40, free=1 << 39))
     paths = standby.primary / seed.PLACE, write(standby.primary / seed.WAL_PLACE / SEGMENT)
     for remain in (True, False):
-        seed.expire(str(standby.primary))
+        seed.remove_if_expired(str(standby.primary))
         assert [path.exists() for path in paths] == [remain] * 2
         if remain:
             os.utime(paths[0], (1, 1))
