@@ -20,6 +20,7 @@ nav:
   - Setup:
       - Installation: install.md
       - Setting up by hand: manual-setup.md
+      - Securing by hand: manual-security.md
       - Configuration: configuration.md
       - The DCS: dcs.md
       - Failover: failover.md

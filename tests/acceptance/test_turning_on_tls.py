@@ -1,4 +1,4 @@
-"""The recipes of security.md, on a running cluster behind HAProxy and on a new cluster."""
+"""The recipes of manual-security.md, on a running cluster behind HAProxy and on a new cluster."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LOGIN = dict(zip(("user", "password"), SUPERUSER, strict=True)) | {"host": "127.
 
 @pytest.fixture
 def tls(tmp_path: Path) -> Path:
-    commands = "".join(text for _, text in shell_blocks("security.md", "Create certificates"))
+    commands = "".join(text for _, text in shell_blocks("manual-security.md", "Create certificates"))
     subprocess.run(["bash", "-ec", f"me=member address=127.0.0.1\n{commands}"], cwd=tmp_path, check=True)
     return tmp_path
 
@@ -38,7 +38,7 @@ def cluster() -> Iterator[TestCluster]:
 
 
 def steps(section: str, tls: Path) -> list[dict[str, Any]]:
-    blocks = fenced_blocks("security.md", section, "yaml")
+    blocks = fenced_blocks("manual-security.md", section, "yaml")
     return [yaml.safe_load(text.replace("/etc/patroni/tls", str(tls))) for _, text in blocks]
 
 
@@ -71,7 +71,7 @@ def assert_requires_tls(cluster: TestCluster) -> None:
 
 def test_a_new_cluster_can_require_tls(cluster: TestCluster, tls: Path) -> None:
     for member in cluster.members:
-        for step in steps("Require TLS", tls):
+        for step in steps("Require TLS for PostgreSQL", tls):
             edit(member.config_file, step)
     cluster.bootstrap()
     assert_requires_tls(cluster)
@@ -87,7 +87,7 @@ def test_a_bootstrap_that_is_locked_out_says_so(cluster: TestCluster) -> None:
 
 def test_a_running_cluster_reports_a_lockout_and_then_requires_tls(cluster: TestCluster, tls: Path) -> None:
     leader = cluster.bootstrap()
-    offer, require = steps("Require TLS", tls)
+    offer, require = steps("Require TLS for PostgreSQL", tls)
     reload_all(cluster, offer)
     for member in cluster.members:
         cluster.until_value(member, "SHOW ssl", "on")
@@ -102,7 +102,7 @@ def test_a_running_cluster_reports_a_lockout_and_then_requires_tls(cluster: Test
 
 
 def test_the_rest_api_gets_tls_without_disconnecting_a_client(cluster: TestCluster, tls: Path) -> None:
-    [(_, servers)] = fenced_blocks("security.md", REST, "haproxy")
+    [(_, servers)] = fenced_blocks("manual-security.md", REST, "haproxy")
     check = servers.partition("8008 check-ssl")[2].strip().replace("/etc/haproxy", str(tls))
 
     def both_checks(text: str) -> str:

@@ -162,8 +162,8 @@ def test_an_existing_etcd_with_tls_and_a_password() -> None:
 
 
 def _start_etcd(machine: Machine) -> None:
-    """Set up an etcd with the certificates and the role that security.md describes."""
-    certificates = "".join(text for _, text in shell_blocks("security.md", "Create certificates"))
+    """Set up an etcd with the certificates and the role that the manual describes."""
+    certificates = "".join(text for _, text in shell_blocks("manual-security.md", "Create certificates"))
     role = re.findall(r"^    (etcdctl .*)", (TOP / "docs" / "security.md").read_text(), re.MULTILINE)
     machine.run("apt-get install -y etcd-server etcd-client; systemctl disable --now etcd")
     machine.run(f"cd /root; {certificates} install -m 644 ca.pem /share/")

@@ -20,7 +20,9 @@ def found(lines: list[str], **more: Any) -> list[str]:
 
 
 def test_the_recipe_of_the_manual_is_accepted_only_with_its_line_for_the_daemon() -> None:
-    lines = yaml.safe_load(fenced_blocks("security.md", "Require TLS", "yaml")[1][1])["postgresql"]["pg_hba"]
+    lines = yaml.safe_load(fenced_blocks("manual-security.md", "Require TLS for PostgreSQL", "yaml")[1][1])[
+        "postgresql"
+    ]["pg_hba"]
     assert found(lines) == []
     [warning] = found([line for line in lines if not line.startswith("hostssl all all 127.")])
     assert warning.startswith("warning: postgresql.pg_hba [...] locks the daemon out")
