@@ -55,7 +55,7 @@ def show(
     if len(report.unreachable) == len(answers):
         raise click.ClickException(_printable_lines("No member has returned its events.", *problems))
     as_incidents = output == "pretty" and not messages and set(kinds) <= set(INCIDENT_KINDS)
-    incidents = report.incidents or []
+    incidents = report.incidents
     if text := "\n\n".join(map(_entry, incidents)) if as_incidents else render(report, output):
         click.echo(text)
     count, noun = (len(incidents), "incidents") if as_incidents else (len(report.events), "events")
@@ -122,7 +122,7 @@ def render(report: Report, output: str) -> str:
     if output == "tsv":
         return table.tab_separated(_COLUMNS, [{key: escaped(row[key]) for key in row} for row in rows])
     document: dict[str, object] = {"events": rows, "unreachable": report.unreachable, "problems": dict(report.problems)}
-    document["incidents"] = json.loads(json.dumps(to_builtins(report.incidents or [])))  # YAML has no tuples.
+    document["incidents"] = json.loads(json.dumps(to_builtins(report.incidents)))  # YAML has no tuples.
     return json.dumps(document) if output == "json" else table.dump_yaml(document).rstrip("\n")
 
 

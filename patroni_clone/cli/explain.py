@@ -56,13 +56,7 @@ def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, An
         loss["dcs_keeps_majority"] = majority.kept
         premise = "" if majority.kept else "With a working DCS, "
         lines += [f"If site {loss['site']} is lost:", f"  {majority.text}.", f"  {premise}{loss['text']}."]
-    others = document.pop("text_without_sites", None) or _from_released_text(document["text"])
-    document["text"] = "\n".join((others, "", *lines))
-
-
-def _from_released_text(text: str) -> str:
-    """Return an explanation of release 1.1.0 without its last paragraph, which is about the sites."""
-    return text.rpartition("\n\n")[0]
+    document["text"] = "\n".join((document.pop("text_without_sites", document["text"]), "", *lines))
 
 
 def _own_member(session: Session) -> Member | None:

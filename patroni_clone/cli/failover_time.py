@@ -14,7 +14,7 @@ from ..config.redact import changes
 from ..domain import client_timeouts, failover_time
 from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
-from ..domain.member_status import FAULT_TIMERS, MemberStatus
+from ..domain.member_status import MemberStatus
 from ..domain.python310 import UTC
 from ..domain.timing import Deadline, Timing
 from ..domain.values import lookup, parse_int, slot_name
@@ -58,8 +58,7 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
     if timing.short and failover_time.steps(config, seconds, for_faults=False):
         _check_members(dcs, cluster)
         _check_local_settings(session.config, timing)
-    for_faults = not timing.short or _check_fault_timers(dcs, cluster, seconds)
-    steps = failover_time.steps(config, seconds, for_faults=for_faults)
+    steps = failover_time.steps(config, seconds)
     if not steps:
         click.echo("Not changed")
         return
@@ -158,31 +157,6 @@ def _check_members(dcs: Store, cluster: Cluster) -> None:
     running = {slot_name(member.name) for member in cluster.members}
     if down := sorted(set(cluster.status.retain_slots or ()) - running):
         click.echo(f"Warning: do not start Patroni on the members that are down: {', '.join(down)}", err=True)
-
-
-def _check_fault_timers(dcs: Store, cluster: Cluster, seconds: int) -> bool:
-    """Return True if every member is known to support the settings for faults. Otherwise warn, and name the others.
-
-    This is no error, because the timers for a failed machine work with those members as they did in release 1.1.0."""
-    outdated, warnings = [], []
-    for member in cluster.members:
-        try:
-            if FAULT_TIMERS not in _status(dcs, member).capabilities:
-                outdated.append(member.name)
-        except ApiError as error:
-            warnings.append(f"The release of {member.name} is unknown: {error}. Start or stop its daemon first.")
-    if outdated:
-        warnings.append(
-            f"Upgrade {', '.join(outdated)} first. Release 1.1.0 and older allow less time for a slow disk, which "
-            "could cause a needless failover."
-        )
-    if warnings:
-        text = (
-            "Warning: the settings for a primary that crashes or cannot write are left as they are. "
-            f"{' '.join(warnings)} Then run: patronictl failover-time --set {seconds}"
-        )
-        click.echo(with_group(text, dcs.group), err=True)
-    return not warnings
 
 
 def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:

@@ -17,9 +17,6 @@ from .member import Member
 from .member_status import MemberStatus, read_status
 from .python310 import StrEnum
 
-SUPERUSER_REFUSED = "The daemon cannot log in to PostgreSQL"
-REPLICATION_REFUSED = "This standby cannot stream, because"
-"""The beginnings of the remarks about a refused login."""
 UNLESS_SETUP_IS_PENDING = "After patronictl setup change-passwords, run patronictl setup apply again. Otherwise"
 """The beginning of the remedy for a wrong password, because a correction by hand would conflict with the bundles."""
 WITHOUT_STANDBY = "SET synchronous_commit = local;"
@@ -35,7 +32,7 @@ class RefusedLogin(Struct, frozen=True):
     server: str = ""
     """The member that refuses the replication login."""
     cause: str = ""
-    """A value of `Cause`. Releases up to 1.3.0 publish none."""
+    """A value of `Cause`."""
 
 
 class Severity(IntEnum):

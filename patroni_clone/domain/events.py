@@ -86,8 +86,7 @@ class Report(Struct, frozen=True):
     member: str = ""
     """The member that has answered."""
     scope: str = ""
-    incidents: list[Incident] | None = None
-    """This is None in the response of a release up to 1.1.0."""
+    incidents: list[Incident] = field(default_factory=list)
 
 
 def parse_age(text: str, now: datetime) -> datetime | None:

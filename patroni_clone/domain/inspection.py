@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated, Any
 
-from msgspec import Meta, Struct, ValidationError, convert, to_builtins
+from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import asdict, replace
 
 from .fingerprint import Fingerprint
 from .python310 import StrEnum
 
 _REPEATED_PROBE = "member logins"
+"""The check under which release 1.8.1 repeats each failed login probe as a finding."""
 UNFINISHED = "not finished in time"
 """The detail of a probe that is still running."""
 ONLY_REWIND = "only rewind"
@@ -99,7 +100,7 @@ class ProbeResult(Struct, frozen=True):
     age: float = 0.0
     """The seconds since the probe ran."""
     permanent: bool | None = None
-    """Whether a probe that is not checked can never be checked. Release 1.4.0 does not report this."""
+    """Whether a probe that is not checked can never be checked. It is None for the other probes."""
 
     @property
     def passed(self) -> bool:
@@ -180,7 +181,7 @@ class DcsServer(Struct, frozen=True):
 
 
 class Finding(Struct, frozen=True):
-    """The form in which a member publishes a finding about itself. Releases up to 1.4.0 have the first four fields."""
+    """The form in which a member publishes a finding about itself."""
 
     check: str
     text: str
@@ -211,7 +212,7 @@ class Locations(Struct, frozen=True, omit_defaults=True):
 
 
 class Inspection(Struct, frozen=True, omit_defaults=True):
-    """The document. It is empty for a member that runs Patroni or a release up to 1.2.0."""
+    """The document. It is empty for a member that runs Patroni."""
 
     commit_wait: CommitWait | None = None
     outage_seconds: float | None = None
@@ -230,15 +231,13 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     stalled: dict[str, int] = {}
     """The positions at which standbys seem to be stuck. Their keys may be outdated, so see `is_stalled`."""
     probes: tuple[ProbeResult, ...] = ()
-    """The results of the probes that apply to this member. Release 1.3.0 has none."""
+    """The results of the probes that apply to this member."""
     passwords: dict[str, int] = {}
     """The Unix time at which the password of the superuser, replication or rewind role expires, by role name."""
     start_error: str = ""
     """Why the last start of PostgreSQL has failed, or why the daemon has refused it."""
     restore_command_seconds: float = 0.0
     """For how long a standby has been waiting for its current `restore_command`."""
-    access_rules: dict[str, int] | None = None
-    """The line of each rule in pg_hba.conf by its checksum, or None if the rules cannot be compared."""
     fingerprint: Fingerprint | None = None
     attempt_errors: tuple[str, ...] = ()
     """Why the last clone, rewind or removal of the data directory has failed. These are also remarks."""
@@ -268,12 +267,6 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     """The slots in `retain_slots` that belong to another program, or to the former name of a renamed member."""
     locations: Locations = Locations()
 
-    def missing_access_rules(self, primary: Inspection) -> list[int]:
-        """Return the lines of the primary's pg_hba.conf that this member is known to lack."""
-        if self.access_rules is None or primary.access_rules is None:
-            return []
-        return [line for checksum, line in primary.access_rules.items() if checksum not in self.access_rules]
-
     def is_stalled(self, name: str, position: int | None) -> bool:
         """Return True if a standby with this current position is connected, but receives no WAL."""
         return name in self.stalled and self.stalled[name] == position
@@ -296,24 +289,10 @@ def merged(parts: Iterable[Inspection]) -> Inspection:
     return Inspection(**fields)
 
 
-def inspection_document(inspection: Inspection) -> dict[str, object]:
-    """Encode a response. Release 1.3.0 reads no probes, so the failed logins are repeated as findings."""
-    remedy = "Check the network, postgresql.authentication and postgresql.pg_hba"
-    repeated = (
-        Finding(_REPEATED_PROBE, f"the {probe.need} login to {probe.target} fails: {probe.detail}", remedy, True)
-        for probe in inspection.probes
-        if probe.failed and probe.need in (Need.REPLICATION, Need.REWIND)
-    )
-    return dict(to_builtins(replace(inspection, findings=(*inspection.findings, *repeated))))
-
-
 def read_inspection(document: object) -> Inspection:
-    """Decode a response. Any other JSON value results in an empty inspection.
-
-    Release 1.3.0 predicts logins from pg_hba.conf, often wrongly, so those findings are left out."""
+    """Decode a response. Any other JSON value results in an empty inspection."""
     try:
         found = convert(document, Inspection)
     except ValidationError:
         return Inspection()
-    ignored = _REPEATED_PROBE if found.probes else "pg_hba"
-    return replace(found, findings=tuple(finding for finding in found.findings if finding.check != ignored))
+    return replace(found, findings=tuple(finding for finding in found.findings if finding.check != _REPEATED_PROBE))

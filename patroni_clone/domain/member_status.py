@@ -12,8 +12,7 @@ from .values import is_true, parse_int
 WAITING = "waiting"
 """The field in which a daemon reports its name while it waits for the DCS and does not manage PostgreSQL yet."""
 FAULT_TIMERS = "fault_timers"
-"""The capability of a member that knows `crash_failover_after`, and allows for slow disks with a short
-`unable_primary.after`. Release 1.1.0 lacks it."""
+"""The capability without which `patronictl failover-time` of release 1.8.1 leaves the settings for faults alone."""
 
 
 class ReportedFault(Struct, frozen=True):

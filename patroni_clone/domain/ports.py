@@ -510,13 +510,10 @@ class Peers(Protocol):
         Return False if that cannot be tried, as when the host name is unknown."""
         return False
 
-    def request_consent(
-        self, members: Sequence[Member], ping: FailsafePing, *, seconds: float, others: Sequence[Member] = ()
-    ) -> dict[str, Consent]:
+    def request_consent(self, members: Sequence[Member], ping: FailsafePing, *, seconds: float) -> dict[str, Consent]:
         """Send POST /failsafe to all members in parallel, and return an answer for each.
 
-        Each request is tried twice, for `seconds` each time. `others` receive it too, but the call waits only briefly
-        for them.
+        Each request is tried twice, for `seconds` each time.
         """
         ...
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ..config.versions import archive_hook
 from ..domain._waiver import Waiver
-from ..domain.diagnosis import SUPERUSER_REFUSED, RefusedLogin
+from ..domain.diagnosis import RefusedLogin
 from ..domain.kept_data import PROTECTED, Disposal
 from ..domain.model import (
     PRIMARY_ROLES,
@@ -171,7 +171,8 @@ class Postgresql:
     def _update_remarks(self, seen: ServerSnapshot) -> None:
         remarks, login, error = self.runtime.remarks, None, self.runtime.heartbeat.login_error
         if seen.running and seen.error and is_refusal(seen.error, error):
-            text = f"{SUPERUSER_REFUSED}. Check postgresql.authentication.superuser and postgresql.pg_hba: {seen.error}"
+            advice = "Check postgresql.authentication.superuser and postgresql.pg_hba"
+            text = f"The daemon cannot log in to PostgreSQL. {advice}: {seen.error}"
             login = RefusedLogin("superuser", seen.error, text, cause=error.cause)
         remarks.put_login("login", login)
         if seen.in_recovery is False or seen.receiving:

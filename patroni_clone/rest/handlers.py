@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from ..config.redact import concealed, mask_for
 from ..domain.cluster import Cluster
 from ..domain.diagnosis import MemberFacts
-from ..domain.inspection import InspectionRequest, inspection_document
+from ..domain.inspection import InspectionRequest
 from ..domain.model import PgState
 from ..domain.node import Node, Reload
 from ..domain.parameter import Catalogue
@@ -217,7 +217,7 @@ class Handlers:
             ready.set()
 
         reading = wanted.complete and self._parts.submit(read_parts)
-        document = inspection_document(self.reporter.inspect(wanted))
+        document = to_builtins(self.reporter.inspect(wanted))
         if reading:
             ready.wait(max(0.0, deadline.remaining()))
         return json_response(200, document | parts)

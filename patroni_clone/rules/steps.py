@@ -81,14 +81,13 @@ class AskPeers(Step, frozen=True):
 
 
 class AskConsent(Step, frozen=True):
-    """Send POST /failsafe to these members, allowing `seconds` for each of two tries. Sets `consent`.
-
-    The members in `others`, which only the rules of earlier releases name, are asked too but need not agree."""
+    """Send POST /failsafe to these members, allowing `seconds` for each of two tries. Sets `consent`."""
 
     members: tuple[Member, ...]
     slots: Mapping[str, int]
     seconds: float
     others: tuple[Member, ...] = ()
+    """Unused. Recordings of earlier releases contain it."""
 
 
 class RequestVotes(Step, frozen=True):

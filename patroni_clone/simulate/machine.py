@@ -109,12 +109,10 @@ class SimPeers:
             self._node.host.sleep(1.25)
         return node is None or node.asleep or not node.server.alive
 
-    def request_consent(
-        self, members: Sequence[Member], ping: FailsafePing, *, seconds: float, others: Sequence[Member] = ()
-    ) -> dict[str, Consent]:
+    def request_consent(self, members: Sequence[Member], ping: FailsafePing, *, seconds: float) -> dict[str, Consent]:
         host, world = self._node.host, self._node.world
         answers: dict[str, Consent | None] = {}
-        for member in (*members, *others):
+        for member in members:
             host.sleep(0.001)
             node = world.nodes.get(member.name)
             if node is None or node.loop is None or node.host.frozen or not world.connected(self._node.name, node.name):

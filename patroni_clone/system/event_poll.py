@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from ..domain.events import Report, Selection
-from ..domain.incidents import Incident, combine, from_message
+from ..domain.incidents import combine
 from ..domain.member_status import MemberStatus
 from .httpclient import ApiUnreachable, Response, endpoint_url
 from .worker_pool import map_in_parallel
@@ -39,7 +39,7 @@ def _parse(response: Response, name: str, scope: str) -> Report | str:
     try:
         report = msgspec.json.decode(response.text, type=Report)
     except (msgspec.DecodeError, RecursionError):
-        if MemberStatus(response.json()).recognized:  # They answer an unknown path as they answer /.
+        if MemberStatus(response.json()).recognized:  # Patroni answers an unknown path as it answers /.
             return "it runs Patroni or an earlier release, which does not serve events"
         return f"its REST API answered with status {response.status} and no events"
     if (report.member, report.scope) != (name, scope):
@@ -56,12 +56,5 @@ def merge(answers: Mapping[str, Report | str], selection: Selection) -> Report:
         members={name: url for report in reports for name, url in report.members.items()},
         unreachable=list(missing),
         problems=missing | {name: why for report in reports for name, why in report.problems.items()},
-        incidents=selection.incidents(combine(part for report in reports for part in _incidents(report))),
+        incidents=selection.incidents(combine(part for report in reports for part in report.incidents)),
     )
-
-
-def _incidents(report: Report) -> list[Incident]:
-    """Return a member's incidents. A release up to 1.1.0 returns only events."""
-    if report.incidents is not None:
-        return report.incidents
-    return list(filter(None, (from_message(e.kind, e.member, e.time, e.message) for e in report.events)))

@@ -57,8 +57,6 @@ EXAMINE_SECONDS = 300.0
 FIRST_THREADS, MAX_THREADS = 2, 16
 MAX_WAITING = 1024
 
-MOMENT_SECONDS = 1.0
-"""How long to wait for an optional answer."""
 _NO_ANSWER = "it has not answered in time"
 _REPEAT_SECONDS = 5.0
 """The same failure of a member is logged as a warning at most this often.
@@ -206,27 +204,20 @@ class Peers:
         host, port = member.conn_kwargs.get("host"), parse_int(member.conn_kwargs.get("port")) or 5432
         return bool(host) and is_closed(str(host), port, CONNECT_SECONDS)
 
-    def request_consent(
-        self, members: Sequence[Member], ping: FailsafePing, *, seconds: float, others: Sequence[Member] = ()
-    ) -> dict[str, Consent]:
+    def request_consent(self, members: Sequence[Member], ping: FailsafePing, *, seconds: float) -> dict[str, Consent]:
         """Send POST /failsafe to all members in parallel, and return one answer for each.
 
-        Each request is tried twice, with a timeout of `seconds`. It also goes to `others`, but once `members` have
-        answered, the wait for `others` lasts at most `MOMENT_SECONDS`.
+        Each request is tried twice, with a timeout of `seconds`.
         """
 
         def call(client: MemberClient, member: Member, left: float) -> Consent:
             return _request_consent(client, member, ping, seconds, left, self._scope)
 
-        def all_answered(answers: Mapping[str, Consent]) -> bool:
-            return all(answers[member.name].error != _NO_ANSWER for member in members)
-
         def failed(name: str, why: str) -> Consent:
             return Consent(name, error=why)
 
-        limit = 2 * seconds if members else min(2 * seconds, MOMENT_SECONDS)
         resend = _RESEND_SECONDS if self._timing.short else inf
-        return self._in_parallel((*members, *others), call, failed, limit, all_answered, MOMENT_SECONDS, resend)
+        return self._in_parallel(members, call, failed, 2 * seconds, resend=resend)
 
     def examine(
         self, members: Sequence[Member], to: int, bin_dir: str | None

@@ -123,7 +123,7 @@ class Survey:
     ) -> dict[str, tuple[ProbeResult, ...]]:
         """Have the members probe `successor` and their own ability to start, and return the results within `seconds`.
 
-        A member has no results if it does not respond, or if it runs Patroni or a release up to 1.3.0.
+        A member has no results if it does not respond, or if it runs Patroni.
         """
         deadline = Deadline(seconds)
         found: dict[str, tuple[ProbeResult, ...]] = {member.name: () for member in members}
@@ -183,7 +183,7 @@ class Survey:
             return replace(facts, inspection=replace(facts.inspection, unchecked=unchecked))
 
         def part(key: str, path: str) -> object:
-            """Return a part of the inspection. Patroni and releases up to 1.4.0 need a request for each."""
+            """Return a part of the inspection. It needs its own request if it was late, or under Patroni."""
             with suppress(ApiUnreachable):
                 return document[key] if key in document else get(path).json()
             return None

@@ -13,8 +13,7 @@ the working directory that the kernel records for each of them.
 
 The daemon must not wait for the disk either when it moves the deadline. A write to a mapped file would block while the
 kernel writes that page back. The current deadline is therefore kept in shared memory with the same layout as the
-guardian's file, and the third argument is its descriptor. The file records that descriptor for the next daemon. Daemons
-of earlier releases move the deadline in the file instead; the later of the two deadlines applies.
+guardian's file, and the third argument is its descriptor. The file records that descriptor for the next daemon.
 
 The third argument can also select one of two modes that need no file. The first argument is then the server's working
 directory as the kernel reports it.
@@ -234,12 +233,6 @@ def value(memory: mmap.mmap, field: tuple[int, struct.Struct]) -> int:
     return int(field[1].unpack_from(memory, field[0])[0])
 
 
-def due(memory: mmap.mmap, file: mmap.mmap, first: int) -> int:
-    """Return the deadline in nanoseconds, or 0 if disarmed. `first` is the initial deadline in the file."""
-    deadline, moved = value(memory, DEADLINE), value(file, DEADLINE)
-    return deadline if moved == first or not deadline else moved and max(deadline, moved)
-
-
 def report(
     descriptor: int,
     memory: mmap.mmap | str | None = None,
@@ -287,7 +280,7 @@ def say(line: str) -> None:
 
 
 def shared(descriptor: int) -> mmap.mmap:
-    """Map the file. Lock its page in memory if that is allowed, so that it never has to be read from disk again."""
+    """Map the shared memory. Lock its page if that is allowed, so that it is never swapped out."""
     try:
         return mmap.mmap(descriptor, SIZE, flags=mmap.MAP_SHARED | MAP_LOCKED)
     except OSError:
@@ -313,7 +306,7 @@ def tell_daemon() -> None:
         return
 
 
-def guard(directory: str, program: str, common: int = 0) -> int:
+def guard(directory: str, program: str, common: int) -> int:
     wake_signals = (signal.SIGUSR1, signal.SIGUSR2)
     signal.pthread_sigmask(signal.SIG_BLOCK, wake_signals)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE):
@@ -326,13 +319,12 @@ def guard(directory: str, program: str, common: int = 0) -> int:
     os.pwrite(descriptor, MEMORY[1].pack(common), MEMORY[0])
     os.chdir("/")
     urgent()
-    file = shared(descriptor)
-    memory, first = shared(common) if common else file, value(file, DEADLINE) if common else -1
+    memory = shared(common)
     tell_daemon()
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     os.dup2(null, 1)
     while True:
-        deadline = due(memory, file, first)
+        deadline = value(memory, DEADLINE)
         left = deadline - time.monotonic_ns()
         if not deadline:
             return 0
@@ -356,4 +348,4 @@ elif __name__ == "__main__" and sys.argv[3:] == ["ordered"]:
     while os.read(0, 1):
         execute(sys.argv[1], sys.argv[2])
 elif __name__ == "__main__" and os.read(0, 1):
-    sys.exit(guard(sys.argv[1], sys.argv[2], *map(int, sys.argv[3:])))
+    sys.exit(guard(sys.argv[1], sys.argv[2], int(sys.argv[3])))

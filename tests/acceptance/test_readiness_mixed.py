@@ -1,10 +1,8 @@
-"""Members that run Patroni or an earlier release are probed from outside, which is no alarm."""
+"""Members that run Patroni are probed from outside, which is no alarm."""
 
 from __future__ import annotations
 
 import re
-
-import pytest
 
 from patroni_clone.domain.inspection import Need, read_inspection
 from tests.support.cluster import foreign_launcher, running_cluster
@@ -13,12 +11,11 @@ from tests.support.overview import until_state
 from tests.support.released import released_tree, run_from
 
 
-@pytest.mark.parametrize("release", ["1.3.0", "1.4.0"])
-def test_a_mixed_cluster_is_healthy_until_the_primary_under_patroni_is_read_only(release: str) -> None:
+def test_a_mixed_cluster_is_healthy_until_the_primary_under_patroni_is_read_only() -> None:
     with running_cluster(etcd=True, plain=True) as cluster:
         patroni, released, ours = cluster.members
         patroni.launcher = foreign_launcher(patroni_program())
-        run_from(released, released_tree(release))
+        run_from(released, released_tree())
         patroni.start()
         cluster.leader()
         cluster.start(released.name, ours.name)

@@ -12,8 +12,7 @@ import pytest
 from patroni_clone.domain.failover_time import CHOICES
 from tests.support.batman import Cluster3, run
 
-RELEASED = {"version": "4.1.5", "release": "1.1.0"}
-CLONE = {**RELEASED, "capabilities": ["fault_timers"]}
+CLONE = {"version": "4.1.5", "release": "1.8.1"}
 PATRONI = {"version": "4.1.5"}
 
 
@@ -98,27 +97,6 @@ def test_the_changes_are_listed_before_the_question(batman: Cluster3) -> None:
     faults = {"crash_failover_after", "unable_primary.after", "unable_primary.count_switchovers"}
     faults |= {"switchover_replay_wait", "end_blocking_queries"}
     assert paths == {"ttl", "loop_wait", "retry_timeout", "fast_failover", "failsafe_mode", *faults}
-
-
-def test_members_of_an_earlier_release_get_only_the_timers_that_they_support(batman: Cluster3) -> None:
-    for name in ("n1", "n2"):
-        reports(batman, name, RELEASED)
-    for _ in range(2):
-        assert "Upgrade n1, n2 first" in set_with_warnings(batman)
-        assert stored(batman)["ttl"] == 9
-        assert not stored(batman).keys() & {"unable_primary", "crash_failover_after"}
-    for name in ("n1", "n2"):
-        reports(batman, name, CLONE)
-    assert "Warning" not in set_with_warnings(batman)
-    assert stored(batman).items() >= CHOICES[10].items()
-
-
-def test_repeating_the_choice_of_an_earlier_release_succeeds_while_a_member_is_unreachable(batman: Cluster3) -> None:
-    batman.dynamic(ttl=9, loop_wait=1, retry_timeout=4, fast_failover=True, failsafe_mode=True)
-    before = stored(batman)
-    batman.unreachable("n2")
-    assert "The release of n2 is unknown" in set_with_warnings(batman)
-    assert stored(batman) == before
 
 
 def test_a_removed_crash_failover_stays_off_without_a_reminder(batman: Cluster3) -> None:

@@ -10,11 +10,12 @@ from typing import Any
 
 import psycopg2
 import pytest
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from patroni_clone.domain import cluster as keys
 from patroni_clone.domain.diagnosis import CheckResult, MemberFacts
-from patroni_clone.domain.inspection import Inspection, inspection_document, read_inspection
+from patroni_clone.domain.inspection import Inspection, read_inspection
 from patroni_clone.domain.node import NodeStatus
 from patroni_clone.loop.wire import encode
 from patroni_clone.postgresql.server._logins import Logins
@@ -65,7 +66,7 @@ def inspect(member: Member, fingerprinter: Fingerprinter | None = None) -> Inspe
     written = member.server.configuration.written
     found = examine_configuration(Logins(runtime, tuple), fingerprinter or Fingerprinter(runtime), written, status)
     assert found.fingerprint
-    return read_inspection(inspection_document(found))
+    return read_inspection(to_builtins(found))
 
 
 def compare(*inspections: Inspection, **changes: Any) -> list[CheckResult]:
@@ -175,7 +176,7 @@ def test_a_secret_cannot_be_read_or_guessed_with_another_server(pair: Pair, tmp_
         other.end()
     assert guessed.fingerprint
     control = read_control_data(pair[0].settings)
-    published = json.dumps([inspection_document(found), encode(control)])
+    published = json.dumps([to_builtins(found), encode(control)])
     digests = guessed.fingerprint.parameters["app.key"].digest, guessed.fingerprint.rules["pg_hba.conf"][-1].digest
     assert not any(text in published for text in ("swordfish", control.labels["Mock authentication nonce"], *digests))
     assert compare(found, guessed) == []

@@ -426,18 +426,6 @@ def test_its_deadline_moves_without_a_write_to_the_disk(unharmed: Member, guard:
     assert path.read_bytes() == before
 
 
-def test_a_daemon_of_the_version_before_moves_the_deadline_in_the_file(member: Member, guard: Guard) -> None:
-    assert guard.arm(in_(60))
-    guard.move(in_(6))
-    offset, number = guardian.DEADLINE
-    for seconds in (60.0, 1.0):
-        with Path(member.settings.data_dir, guardian.FILE).open("r+b") as stream:
-            stream.seek(offset)
-            stream.write(number.pack(int(in_(seconds) * 1e9)))
-        os.kill(process_of(guard).pid, signal.SIGUSR2)
-        assert member.exited.wait(7.0 if seconds > 3 else TIMEOUT) is (seconds < 3)
-
-
 def test_a_copy_of_its_file_is_nobodys(unharmed: Member, guard: Guard, tmp_path: Path) -> None:
     assert guard.arm(in_(60))
     path = Path(unharmed.settings.data_dir, guardian.FILE)

@@ -374,7 +374,7 @@ def test_the_inspector_lists_what_it_could_not_check(server: Member, tmp_path: P
         Need.REST_API: Outcome.FAILED,
         **dict.fromkeys((Need.REPLICATION, Need.DCS_WRITE, Need.DCS_ALARMS), Outcome.NOT_CHECKED),
     }
-    assert (found.unchecked, len(found.access_rules or ())) == ((), 1)
+    assert found.unchecked == ()
     assert found.fingerprint
 
 

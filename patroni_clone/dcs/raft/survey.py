@@ -37,7 +37,7 @@ class VoterStatus(Struct, frozen=True):
     log_end: LogEnd
     """The term is 0 unless the status is `detailed`."""
     detailed: bool = False
-    """False for Patroni and for releases up to 1.1.0, which report none of the following fields."""
+    """False for Patroni, which reports none of the following fields."""
     lacks_state: bool = False
     """True if the voter's log is empty, or if the voter has yet to fetch entries that it has lost."""
     member: str = ""

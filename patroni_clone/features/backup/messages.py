@@ -46,8 +46,7 @@ class CheckRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The body of `POST /repository`.
 
     To show that all members see one repository, the leader creates the stanza if it is missing (`mark` or `create`),
-    and each member describes it (`inspect`). Release 1.2.0 writes a file named after `marker` instead, and removes it
-    with `unmark`."""
+    and each member describes it (`inspect`). `unmark` has the same effect; `patronictl` of release 1.8.1 sends it."""
 
     step: CheckStep = "inspect"
     stanza: str = ""
@@ -73,7 +72,7 @@ class Check(Struct, frozen=True, kw_only=True):
     fingerprint: str = ""
     """A value that is equal on members that see the same stanza. It is set if the request has a marker."""
     repositories: dict[int, str] | None = None
-    """The fingerprint in each repository, or '' if that lacks the stanza. Releases up to 1.6.0 omit the field."""
+    """The fingerprint in each repository, or '' if that lacks the stanza."""
 
 
 class Listing(Struct, frozen=True, kw_only=True):

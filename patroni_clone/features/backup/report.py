@@ -53,7 +53,7 @@ class Archiving(Struct, frozen=True, kw_only=True, omit_defaults=True):
     waiting_since: int = 0
     """When the first segment that waits for the archiver was completed, or 0 if none waits."""
     timeout: int | None = None
-    """The server's `archive_timeout` in seconds. Release 1.2.0 publishes none of these three fields."""
+    """The server's `archive_timeout` in seconds."""
 
 
 class Gap(Struct, frozen=True, kw_only=True):

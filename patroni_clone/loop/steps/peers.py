@@ -62,7 +62,7 @@ def _ask_consent(loop: Context, step: s.AskConsent, obs: m.Observation) -> m.Obs
 
     def ask() -> m.ConsentRound:
         since = parts.runtime.monotonic()
-        answers = parts.peers.request_consent(step.members, ping, seconds=step.seconds, others=step.others)
+        answers = parts.peers.request_consent(step.members, ping, seconds=step.seconds)
         return m.ConsentRound(since, parts.runtime.monotonic(), answers)
 
     if failsafe.in_background(obs.dynamic):

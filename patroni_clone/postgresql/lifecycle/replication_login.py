@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
-from ...domain.diagnosis import REPLICATION_REFUSED, RefusedLogin
+from ...domain.diagnosis import RefusedLogin
 from ...domain.model import Upstream
 from ...system.threads import try_start_thread
 from ..configuration.conninfo import source_conn
@@ -48,7 +48,7 @@ class ReplicationLogin:
         except QueryError as error:
             if is_refusal(str(error), error.login):
                 text = (
-                    f"{REPLICATION_REFUSED} {upstream.name} refuses the replication login. Check "
+                    f"This standby cannot stream, because {upstream.name} refuses the replication login. Check "
                     f"postgresql.authentication.replication, and pg_hba on that server: {error}"
                 )
                 refused = RefusedLogin("replication", str(error), text, upstream.name, error.login.cause)

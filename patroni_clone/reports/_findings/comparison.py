@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from ...domain._hints import access_rules_of
-from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Topic
+from ...domain.diagnosis import CheckResult, Effect, Topic
 from ...domain.fingerprint import HBA, SETTINGS, AccessRule, Parameter
 from ...domain.inspection import Inspection
 from .situation import Situation, listed
@@ -44,7 +44,6 @@ def differences(now: Situation, name: str) -> Iterator[CheckResult]:
         return
     own, primary = standby.inspection.fingerprint, leader.inspection.fingerprint
     if own is None or primary is None or own.key_id != primary.key_id:
-        yield from access_rules(standby, leader.inspection)
         return
     skipped = {*own.exempt, *primary.exempt, *_rolling(standby.inspection, leader.inspection)}
     degrades = (own.from_setup or primary.from_setup) and not now.standby_cluster
@@ -68,12 +67,6 @@ def differences(now: Situation, name: str) -> Iterator[CheckResult]:
             others.append(text)
     if others:
         yield _OTHER_PARAMETERS(name, differences="; ".join(_abridged(others)))
-
-
-def access_rules(facts: MemberFacts, primary: Inspection) -> Iterator[CheckResult]:
-    """Check that a candidate has the primary's rules in pg_hba.conf, which is all that release 1.4.0 publishes."""
-    if not facts.member.tags.nofailover and (lines := facts.inspection.missing_access_rules(primary)):
-        yield _OTHER_RULES(facts.name, difference=f"lacks {_lines(lines)} of the primary's {HBA}", treat="refuse")
 
 
 def _rolling(*sides: Inspection) -> Iterator[str]:

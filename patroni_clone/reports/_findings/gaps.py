@@ -7,17 +7,12 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from ...domain.cluster import Member
-from ...domain.inspection import UNFINISHED, Need, Outcome, ProbeResult
+from ...domain.inspection import Need, Outcome
 from . import probed
 from .checks import settings_of
 from .situation import Situation, listed
 
 _ALL, _NO_RESULT = "the probes", "no recent result"
-_RELEASED_PERMANENT_REASONS = (
-    *("readiness_probes is off", "only a promotion may", "a promotion replaces", "too few WAL senders"),
-    *("etcd does not report", "the servers do not report", "the processes of other", "the probe's session overrides"),
-)
-"""How release 1.4.0 begins the reasons that no repetition changes. These strings must never change."""
 
 
 class Gap(Struct, frozen=True):
@@ -82,22 +77,13 @@ def _of_member(now: Situation, member: Member) -> Iterator[Gap]:
     yield from (Gap(name, topic) for topic in found.unchecked)
     for probe in probed.current(now, name):
         if probe.outcome not in (Outcome.PASSED, Outcome.FAILED):
-            from_outside = not found.probes
-            yield Gap(name, probe.need, probe.detail, _is_permanent(probe, from_outside=from_outside), probe.target)
+            yield Gap(name, probe.need, probe.detail, bool(probe.permanent), probe.target)
     if found.probes and settings_of(now.cluster).unable_mode == "off":
         yield Gap(name, "the disks", "unable_primary.mode is off", permanent=True)
     if not found.probes and not found.unchecked:
         yield Gap(name, _ALL, f"no results from {now.status(name).program.partition(',')[0]}", permanent=True)
     elif found.probes and not _probes_in_current_role(now, member):
         yield Gap(name, _ALL)
-
-
-def _is_permanent(probe: ProbeResult, *, from_outside: bool) -> bool:
-    if probe.permanent is not None:
-        return probe.permanent
-    if from_outside or probe.need in (Need.START, Need.LIBRARIES):  # Release 1.4.0 may never complete these.
-        return probe.detail != UNFINISHED
-    return probe.detail.startswith(_RELEASED_PERMANENT_REASONS)
 
 
 def _probes_in_current_role(now: Situation, member: Member) -> bool:

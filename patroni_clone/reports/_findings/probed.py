@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Collection, Iterator
 from datetime import datetime
@@ -357,7 +356,7 @@ def reported(facts: MemberFacts) -> list[RefusedLogin]:
     try:
         published = convert(facts.member.data.get("refused_logins"), list[RefusedLogin])
     except ValidationError:
-        return [login for login in map(_from_released_remark, remarks) if login]
+        return []
     # The member key may be older than the response, and it shortens a long remark.
     return [
         replace(login, remark=remark)
@@ -365,20 +364,6 @@ def reported(facts: MemberFacts) -> list[RefusedLogin]:
         for remark in remarks
         if shortened(login.remark) == shortened(remark)
     ]
-
-
-def _from_released_remark(remark: str) -> RefusedLogin | None:
-    """Decode a remark of release 1.1.0, which publishes no values. These strings must never change."""
-    advice, _, refusal = remark.partition(": ")
-    if advice.startswith("The daemon cannot log in to PostgreSQL"):
-        return RefusedLogin("superuser", refusal, remark)
-    found = re.match("This standby cannot stream, because (.*) refuses the replication login", advice)
-    return RefusedLogin("replication", refusal, remark, found[1]) if found else None
-
-
-def is_about_login(remark: str) -> bool:
-    """Return True for a remark of release 1.1.0 about a refused login."""
-    return _from_released_remark(remark) is not None
 
 
 def locked_out(facts: MemberFacts | None) -> bool:

@@ -203,7 +203,7 @@ def expiring(
 ) -> Iterator[CheckResult]:
     """Yield one finding if certificates have less than 14 days and less than a quarter of their lifetime left.
 
-    `ends` has their Unix times by purpose. Releases before 1.7.0 report no lifetimes."""
+    `ends` has their Unix times by purpose."""
     notice = {what: min(seconds / 4, _CERTIFICATE_SECONDS) for what, seconds in lifetimes.items() if seconds > 0}
     due = {what: end for what, end in ends.items() if 0 < end < now + notice.get(what, _CERTIFICATE_SECONDS)}
     if due:

@@ -49,7 +49,6 @@ _MINUTE, _HOUR = 60.0, 3600.0
 _HOURLY = Intervals(5.0, _HOUR, _HOUR)
 _ON_REQUEST = Intervals(5.0, 15.0, inf)
 _FRESH = Intervals(1.0, inf, inf)
-_RELEASES_WITHOUT_PROBES = ("1.0.", "1.1.", "1.2.", "1.3.")
 _ADDRESS_MOVE_SECONDS = 10.0
 
 
@@ -191,11 +190,11 @@ class Plan:
             yield _probe((Need.VIRTUAL_ADDRESS,), virtual, intervals, leader.name)
 
     def _from_outside(self, leader: Member) -> Iterable[ProbeResult]:
-        """Probe a primary under Patroni or an older release, with the only SQL login that members must admit."""
+        """Probe a primary under Patroni, with the only SQL login that members must admit."""
         if not self._runtime.settings.use_pg_rewind:
             return ()
         _, status = successors.ask(self._client, leader, self._runtime.settings.scope)
-        if not status or (status.release and not status.release.startswith(_RELEASES_WITHOUT_PROBES)):
+        if not status or status.release:
             return ()
         return primary.probe_from_outside(self._logins, successors.rewind_login(self._runtime, leader), leader.name)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -26,16 +25,3 @@ def member_addresses(members: Iterable[Member]) -> set[str]:
         with suppress(OSError):
             own.update(_names.lookup(host, 0.5))
     return own
-
-
-def checksums(rows: Iterable[tuple[Any, ...]], members: Iterable[Member]) -> dict[str, int]:
-    """Return the line of each rule that admits clients, by its checksum. Rules for a member's address are left out.
-
-    Release 1.4.0 compares these. They are published without authentication, so they are too short to identify a rule.
-    """
-    own = member_addresses(members)
-    return {
-        f"{zlib.crc32(repr((kind, databases, users, address, mask, method)).encode()) & 0xFFFF:04x}": line
-        for line, kind, databases, users, address, mask, method, _ in rows
-        if kind and method != "reject" and not (address in own and mask in SINGLE_HOST)
-    }

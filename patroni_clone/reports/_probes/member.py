@@ -27,7 +27,7 @@ from ...postgresql.server.connection import Connection, QueryError
 from ...system.addresses import Names
 from ...system.worker_pool import map_in_parallel
 from .._findings.situation import hosts_of, is_loopback
-from . import access_rules, catalogs, client_programs, machine, parameters, queries, servers, sites, storage, tls
+from . import catalogs, client_programs, machine, parameters, queries, servers, sites, storage, tls
 from .fingerprint import Fingerprinter
 
 _DCS_SECONDS = 1.3
@@ -176,7 +176,7 @@ def slots_without_member(status: NodeStatus, last_keys: Mapping[str, Member]) ->
 
 
 def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus) -> Inspection:
-    """Return what `doctor` would find on this server, its access rules and when its passwords expire.
+    """Return what `doctor` would find on this server, and when its passwords expire.
 
     Raises QueryError."""
     cluster, settings = status.cluster, logins.runtime.settings
@@ -195,12 +195,10 @@ def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus
         if result.severity >= Severity.WARNING and not result.consequence.concerns_writes  # The probes try that.
     )
     with_password = {login.username for login in known.values() if login.password}
-    comparable = "hba" in found.rows and not access_rules.depend_on_role(settings.raw)
     return Inspection(
         findings=findings,
         unchecked=tuple(found.unchecked),
         passwords={role: end for role, end in found.rows.get("roles", ()) if end is not None and role in with_password},
-        access_rules=access_rules.checksums(found.rows["hba"], cluster.members) if comparable else None,
     )
 
 

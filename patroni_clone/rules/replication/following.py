@@ -63,7 +63,7 @@ def _member_to_follow(obs: Observation) -> Upstream | None:
     source = named or _furthest(obs)
     if source is None or source.name == obs.name or not source.conn_kwargs:
         return None
-    # The source may have no slots for others. Releases before 1.0.0 keep none on a member with `nofailover`.
+    # The source may have no slots for others.
     return replace(upstream_of(source), slotless=True) if named is None else upstream_of(source)
 
 

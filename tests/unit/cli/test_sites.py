@@ -91,8 +91,8 @@ def test_the_majority_of_the_dcs_is_stated_only_if_it_is_known() -> None:
     assert checks.dcs_majority({"etcd3": {"hosts": ["n1:2379"]}}, sited("dc1", "dc2"), "dc1").kept is None
 
 
-@pytest.mark.parametrize("sent", [{"text_without_sites": "One.\n\nTwo."}, {}], ids=["current", "release 1.1.0"])
-def test_explain_replaces_the_paragraph_about_the_sites(sent: dict[str, str]) -> None:
+def test_explain_replaces_the_paragraph_about_the_sites() -> None:
+    sent = {"text_without_sites": "One.\n\nTwo."}
     document = {"text": "One.\n\nTwo.\n\nSites.", "sites": [{"site": "dc1", "text": "n2 is promoted"}], **sent}
     _add_dcs_majority(Mock(config={"etcd3": {"host": "etcd:2379"}}), sited("dc1", "dc2"), document)
     assert "text_without_sites" not in document

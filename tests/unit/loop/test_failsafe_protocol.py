@@ -68,20 +68,6 @@ def test_a_silent_member_costs_two_tries(peers: Peers) -> None:
         wait_until(good_one_answers)
 
 
-def test_a_member_whose_consent_is_not_needed_is_hardly_waited_for(peers: Peers) -> None:
-    """The leader has little time for a second round."""
-    with listening(None) as silent, running(ready()) as (_, good), running(ready()) as (_, distant):
-        with Stopwatch() as watch:
-            got = peers.request_consent(
-                [at("n1", good)], PING, seconds=30, others=[at("n2", silent), at("n3", distant)]
-            )
-        assert watch.seconds < 20
-        assert [got[name].error is None for name in ("n1", "n2", "n3")] == [True, False, True]
-        with Stopwatch() as watch:
-            assert peers.request_consent([], PING, seconds=30, others=[at("n2", silent)])["n2"].error
-        assert watch.seconds < 20
-
-
 def test_answers_that_only_look_like_consent(peers: Peers) -> None:
     for body in ("accepted", "Accepted\n", "", '"Accepted"'):
         with listening(f"HTTP/1.0 200 OK\r\n\r\n{body}".encode()) as port:

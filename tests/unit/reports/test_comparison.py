@@ -21,8 +21,8 @@ WITH_TLS = replace(PLAIN, parameters={"ssl": Parameter("on")})
 def compare(primary: Fingerprint, own: Fingerprint | None, age: float = 0, **tags: Any) -> list[CheckResult]:
     one, two = Member("n1", {}), Member("n2", {"tags": tags})
     facts = [
-        MemberFacts(one, {}, inspection=Inspection(fingerprint=primary, access_rules={"abcd": 3})),
-        MemberFacts(two, {}, inspection=Inspection(fingerprint=own, access_rules={}, ages={SETTINGS: age})),
+        MemberFacts(one, {}, inspection=Inspection(fingerprint=primary)),
+        MemberFacts(two, {}, inspection=Inspection(fingerprint=own, ages={SETTINGS: age})),
     ]
     return list(differences(situation_of(Cluster(leader=Leader("n1"), members=(one, two)), facts), "n2"))
 
@@ -43,9 +43,8 @@ def test_a_library_that_waits_for_a_restart_is_no_difference() -> None:
     assert len(compare(loaded, PLAIN)) == 1
 
 
-def test_a_missing_rule_keeps_its_released_id_and_is_found_on_an_earlier_release() -> None:
+def test_a_missing_rule_keeps_its_released_id() -> None:
     primary = replace(PLAIN, rules={HBA: (AccessRule(3, "a"),)})
-    for own in (PLAIN, None):
-        [result] = compare(primary, own)
-        assert result.text.startswith("lacks line 3 of the primary's pg_hba.conf")
-        assert is_accepted(result, ["access_rules:n2"])
+    [result] = compare(primary, PLAIN)
+    assert result.text.startswith("lacks line 3 of the primary's pg_hba.conf")
+    assert is_accepted(result, ["access_rules:n2"])

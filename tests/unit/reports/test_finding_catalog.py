@@ -6,12 +6,10 @@ import re
 import runpy
 from collections import Counter
 from importlib import import_module
-from inspect import getsource
 
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain import inspection
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.diagnosis import CheckResult, MemberFacts, ServerFacts, decode_finding, encode_finding
 from patroni_clone.domain.dynamic import Dynamic
@@ -61,8 +59,8 @@ def test_no_warning_or_error_is_created_without_a_definition() -> None:
 
 
 def test_only_its_adapter_creates_a_released_form_of_a_finding() -> None:
-    """Everything else works with `CheckResult`. `domain.inspection` repeats failed logins for release 1.3.0."""
-    sources = CATALOG["sources"]() | {"patroni_clone.domain.inspection": getsource(inspection)}
+    """Everything else works with `CheckResult`."""
+    sources = CATALOG["sources"]()
     created = Counter(
         (module.removeprefix("patroni_clone."), form.__name__)
         for module, text in sources.items()
@@ -70,7 +68,7 @@ def test_only_its_adapter_creates_a_released_form_of_a_finding() -> None:
         if vars(import_module(module)).get(form.__name__) is form
         for _ in re.finditer(rf"(?<!class )\b{form.__name__}\(", text)
     )
-    adapters = ("domain.diagnosis", "Finding"), ("domain.inspection", "Finding"), ("reports._state.overview", "Problem")
+    adapters = ("domain.diagnosis", "Finding"), ("reports._state.overview", "Problem")
     assert created == Counter(adapters), "Create a CheckResult instead, and let the adapter convert it."
 
 

@@ -27,9 +27,8 @@ PAUSED, SYNC = {"pause": True}, {"synchronous_mode": True}
 REMOTE = {"standby_cluster": {"host": "far"}}
 NO_LEADER = view(NAMES[1:], leader=None)
 WRONG = 'FATAL: password authentication failed for user "u"'
-LOCKED_OUT = f"The daemon cannot log in to PostgreSQL. Check postgresql.authentication.superuser: {WRONG}"
-REFUSED = "This standby cannot stream, because db1 refuses the replication login. Check pg_hba on that server: "
-"""Release 1.1.0 reports a refused login only with these remarks."""
+LOCKED_OUT = RefusedLogin("superuser", WRONG, "The daemon cannot log in")
+REFUSED = RefusedLogin("replication", WRONG, "This standby cannot stream", "db1")
 STOPPED = {"state": "stopped", "role": "primary"}
 FAILED_OVER = History(((1, END, "failover from db3", "2030-01-01T10:00:00.123456+00:00", "db1"),))
 """Release 1.1.0 stored this reason."""
@@ -38,6 +37,13 @@ PROMOTED = view(NAMES[:2], history=History(((1, END, "no recovery target specifi
 
 def remarking(status: dict[str, Any], remark: str) -> MemberFacts:
     return MemberFacts(Member(""), status, remarks=[remark])
+
+
+def refusing(name: str, status: dict[str, Any], refused: RefusedLogin) -> Overview:
+    """Return the overview if a member reports a refused login in its key and in its remarks."""
+    published = {"refused_logins": [to_builtins(refused)]}
+    members = tuple(replace(m, data=m.data | published) if m.name == name else m for m in view().members)
+    return seen(view(members=members), **{name: remarking(status, refused.remark)})
 
 
 def found_on_primary(cluster: Cluster | None = None, **found: Any) -> Overview:
@@ -76,9 +82,9 @@ CASES: list[tuple[Overview, str, str]] = [
     (seen(db3=standby(stale=True)), "degraded", "db3 has an HA loop that has not run for more than 30 s."),
     (seen(db3=DETACHED), "degraded", "db3 does not stream"),
     (seen(db2=DETACHED, db3=DETACHED), "degraded", "db2 does not stream (no WAL receiver), and db3 has the same"),
-    (seen(db3=remarking(DETACHED, REFUSED + WRONG)), "degraded", f"db1 refuses the replication login ({WRONG})."),
-    (seen(db3=remarking(standby(), REFUSED + WRONG)), "healthy", "db1 is the primary"),
-    (seen(db1=remarking(primary(), LOCKED_OUT)), "degraded", "db1 is not monitored, because PostgreSQL refuses"),
+    (refusing("db3", DETACHED, REFUSED), "degraded", f"db1 refuses the replication login ({WRONG})."),
+    (refusing("db3", standby(), REFUSED), "healthy", "db1 is the primary"),
+    (refusing("db1", primary(), LOCKED_OUT), "degraded", "db1 is not monitored, because PostgreSQL refuses"),
     (seen(view(NAMES[:2], history=FAILED_OVER)), "degraded", "db3 is missing from the DCS."),
     (seen(PROMOTED, db1=primary(failover_from="db3")), "degraded", "db3 is missing from the DCS."),
     (seen(dcs_error="refused", db1=primary(dcs_error="refused")), "degraded", "the primary, and steps down soon"),
@@ -258,16 +264,16 @@ def test_standbys_are_not_blamed_for_a_dead_primary() -> None:
 
 
 @pytest.mark.parametrize(
-    ("remark", "state", "remedy"),
+    ("refused", "state", "remedy"),
     [
-        (REFUSED + WRONG, "not streaming", "setup apply .* postgresql.authentication.replication .* ALTER ROLE"),
-        (REFUSED + "FATAL: no pg_hba.conf entry", "not streaming", "^Allow this .* pg_hba.conf of db1"),
-        (REFUSED + 'FATAL: role "u" is not permitted to log in', "not streaming", "^Correct the role"),
+        (REFUSED, "not streaming", "setup apply .* postgresql.authentication.replication .* ALTER ROLE"),
+        (replace(REFUSED, error="FATAL: no pg_hba.conf entry"), "not streaming", "^Allow this .* pg_hba.conf of db1"),
+        (replace(REFUSED, error='FATAL: role "u" is not permitted to log in'), "not streaming", "^Correct the role"),
         (LOCKED_OUT, "running", "setup apply .* postgresql.authentication.superuser .* ALTER ROLE"),
     ],
 )
-def test_refused_login_is_one_problem(remark: str, state: str, remedy: str) -> None:
-    result = seen(db3=remarking(DETACHED, remark))
+def test_refused_login_is_one_problem(refused: RefusedLogin, state: str, remedy: str) -> None:
+    result = refusing("db3", DETACHED, refused)
     [problem] = result.problems
     assert re.search(remedy, problem.remedy)
     assert ("does not stream" in problem.message) == (state == "not streaming")

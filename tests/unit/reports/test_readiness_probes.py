@@ -12,26 +12,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec import json
 
 from patroni_clone.dcs import create_dcs
 from patroni_clone.dcs.raft.survey import VoterStatus
 from patroni_clone.domain.cluster import Cluster, Leader, Member, SyncState
-from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.inspection import (
     DcsServer,
     Inspection,
     Need,
     Outcome,
     ProbeResult,
-    inspection_document,
     read_inspection,
 )
 from patroni_clone.postgresql.lifecycle.replication_login import is_refusal
 from patroni_clone.postgresql.server.login_errors import LoginError
-from patroni_clone.reports._findings import comparison
 from patroni_clone.reports._inspector.schedule import Check, Intervals, Schedule
-from patroni_clone.reports._probes import access_rules, successors
+from patroni_clone.reports._probes import successors
 from patroni_clone.reports._probes.addresses import Keepalived
 from patroni_clone.reports._probes.dcs import last_write, probe_results
 from tests.support.postgres import eventually
@@ -149,19 +145,6 @@ def test_the_second_failed_write_of_the_member_key_counts() -> None:
             assert last_write(dcs).outcome == outcome
 
 
-def test_a_candidate_needs_the_access_rules_of_the_primary_except_those_for_members() -> None:
-    member = Member("n1", {"conn_url": "postgres://127.0.0.2:5432/postgres"})
-
-    def inspection(*hosts: str) -> Inspection:
-        rows = [(i, "host", ["all"], ["all"], host, "255.255.255.255", "md5", None) for i, host in enumerate(hosts, 1)]
-        return Inspection(access_rules=access_rules.checksums(rows, [member]))
-
-    primary = inspection("127.0.0.2", "127.0.0.3", "127.0.0.4")
-    [result] = comparison.access_rules(MemberFacts(member, inspection=inspection("127.0.0.4")), primary)
-    assert (result.text.startswith("lacks line 2 of"), result.degrades) == (True, False)
-    assert list(comparison.access_rules(MemberFacts(member), primary)) == []
-
-
 def test_keepalived_is_recognized_by_its_configuration_file(tmp_path: Path) -> None:
     file, keepalived = str(tmp_path / "keepalived.conf"), Keepalived()
     with subprocess.Popen(
@@ -177,15 +160,8 @@ def test_a_refusal_is_recognized_in_any_language() -> None:
     assert not is_refusal('FATAL: could not access file "passwordcheck"', LoginError("58P01"))
 
 
-def test_earlier_releases_receive_failed_logins_as_findings() -> None:
-    inspection = Inspection(probes=(ProbeResult(Need.REPLICATION, target="n2").conclude("refused"),))
-    document = json.decode(json.encode(inspection_document(inspection)))
-    assert [finding["degrades"] for finding in document["findings"]] == [True]
-    assert read_inspection(document) == inspection
-
-
-def test_logins_that_an_earlier_release_predicts_are_ignored() -> None:
-    findings = [{"check": check, "text": "", "remedy": ""} for check in ("pg_hba", "passwords")]
+def test_failed_logins_that_the_last_release_repeats_as_findings_are_ignored() -> None:
+    findings = [{"check": check, "text": "", "remedy": ""} for check in ("member logins", "passwords")]
     assert [finding.check for finding in read_inspection({"findings": findings}).findings] == ["passwords"]
 
 

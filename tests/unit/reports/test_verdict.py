@@ -271,14 +271,12 @@ def test_a_missing_result_ranks_between_health_and_a_known_fault() -> None:
 @pytest.mark.parametrize(
     ("need", "detail", "permanent", "state"),
     [
-        (Need.PRE_PROMOTE, "only a promotion may run the script", None, "healthy"),
+        (Need.PRE_PROMOTE, "only a promotion may run the script", True, "healthy"),
         (Need.PRE_PROMOTE, "only a promotion may run the script", False, "unknown"),
-        (Need.LIBRARIES, "the database z could not be queried", None, "healthy"),
-        (Need.LIBRARIES, UNFINISHED, None, "unknown"),
         (Need.POOLER, "timeout expired", None, "unknown"),
     ],
 )
-def test_only_the_reasons_of_an_earlier_release_are_parsed(need: Need, detail: str, permanent: Any, state: str) -> None:
+def test_a_skipped_probe_is_missing_unless_it_is_permanent(need: Need, detail: str, permanent: Any, state: str) -> None:
     assert report(strict(), ("db2", ProbeResult(need, detail=detail, permanent=permanent))).state == state
 
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
 from patroni_clone.ctl import ctl
-from patroni_clone.domain.events import Event, Report, Selection
+from patroni_clone.domain.events import Event
 from patroni_clone.domain.incidents import DONE, FAILED, IN_PROGRESS, UNKNOWN, Incident
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.reports._recording.recorder import Recorder
@@ -118,9 +118,8 @@ def test_the_messages_of_release_1_1_are_one_incident_for_each_failover(tmp_path
     lines = (json.dumps({**event.document(), "steps": [], "reasons": []}) for event in told)
     (tmp_path / "n0.journal.jsonl").write_text("\n".join(lines))
     recorder = Recorder(tmp_path, "n0")
-    stored, served = recorder.incidents(), event_poll.merge({"n0": Report(told)}, Selection()).incidents
+    stored = recorder.incidents()
     recorder.close()
-    assert stored == served
     assert [one.messages for one in stored] == [("at 0", "at 2", "at 3"), ("at 3600",)]
 
 

@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
@@ -22,7 +23,6 @@ from patroni_clone.domain.inspection import (
     Inspection,
     Need,
     ProbeResult,
-    inspection_document,
     merged,
 )
 from patroni_clone.domain.python310 import UTC
@@ -85,9 +85,7 @@ class Members:
         if self.fault[1] == "stalled":
             results.append(Inspection(stalled=dict.fromkeys(NAMES[1:], END)))
         parts = {"status": self.status(name, live=True), "remarks": []} if self.complete else {}
-        return inspection_document(merged(results)) | {
-            k: v for k, v in parts.items() if not self.fate(name, f"part {k}")
-        }
+        return to_builtins(merged(results)) | {k: v for k, v in parts.items() if not self.fate(name, f"part {k}")}
 
     def _result(
         self, name: str, topic: str, current: Inspection, needs: tuple[Need, ...] = (), target: str = ""
@@ -138,7 +136,7 @@ def members(monkeypatch: pytest.MonkeyPatch) -> Iterator[Members]:
 
 
 @pytest.mark.parametrize(("complete", "more"), [(True, set()), (False, {"patroni", "remarks"})])
-def test_only_an_earlier_release_is_asked_for_each_part(members: Members, complete: bool, more: set[str]) -> None:
+def test_only_missing_parts_are_requested(members: Members, complete: bool, more: set[str]) -> None:
     members.complete = complete
     found = members.report()
     assert (found.state, found.writable, found.survives, found.unchecked) == ("healthy", True, True, ())

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any
 
 import click
@@ -168,11 +167,7 @@ def _check_shared(dcs: Store, cluster: Cluster, stanza: str) -> None:
     """Check that the leader may use the stanza, and that all members can read it. Raises ClickException."""
     leader, marker = leader_of(cluster), secrets.token_hex(8)
     _ask(dcs, leader, CheckRequest("mark", stanza, marker))
-    try:
-        _check_members(dcs, cluster, stanza, marker)
-    finally:
-        with suppress(click.ClickException):  # An empty file that is left behind does no harm.
-            _ask(dcs, leader, CheckRequest("unmark", stanza, marker))
+    _check_members(dcs, cluster, stanza, marker)
 
 
 def disagreement(checks: Mapping[str, Check], leader: str) -> str:
@@ -183,7 +178,8 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
     if len({check.stanza for check in checks.values()}) > 1:
         shown = ", ".join(f"{name} {check.stanza}" for name, check in checks.items())
         return f"The members use different stanzas: {shown}. Remove backup.stanza from their configuration files"
-    if apart := [name for name, check in checks.items() if not _sees_same_stanza(check, checks[leader])]:
+    seen = {name: (check.marked, check.fingerprint) for name, check in checks.items()}
+    if apart := [name for name in checks if seen[name] != seen[leader]]:
         return (
             f"The repository of {', '.join(apart)} is not that of {leader}. Configure the same repository in "
             "pgBackRest's file on every member. A directory must be on a file system that all of them mount"
@@ -201,13 +197,6 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
                 "settings. Remove it there, with ALTER SYSTEM RESET if ALTER SYSTEM has set it, and reload the server"
             )
     return ""
-
-
-def _sees_same_stanza(check: Check, leader: Check) -> bool:
-    """Compare two members. A daemon of release 1.2.0 reports no fingerprint, and another meaning of `marked`."""
-    if bool(check.fingerprint) != bool(leader.fingerprint):
-        return check.state == leader.state
-    return (check.marked, check.fingerprint) == (leader.marked, leader.fingerprint)
 
 
 def _confirm_replacement(checks: Mapping[str, Check], force: bool) -> None:

@@ -48,7 +48,7 @@ def ask(
     except ApiError as error:
         raise click.ClickException(f"{member.name}: {error}") from None
     explain_denial(member, answer)
-    # Patroni and earlier releases answer an unknown POST with 501, and treat an unknown GET as a health check.
+    # Patroni answers an unknown POST with 501, and treats an unknown GET as a health check.
     unsupported = answer.status == 501 or (method == "GET" and answer.text.startswith("{"))
     if answer.status in (200, 202):
         try:
