@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
-import locale
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
-from typing import Any
+from contextlib import closing, contextmanager
+from typing import Any, BinaryIO
 
 import click
 from msgspec import Struct
@@ -71,7 +69,7 @@ def run(
     target: Target,
     *,
     command: str | None,
-    file: Any,
+    file: BinaryIO | None,
     output: str,
     delimiter: str,
     watch: bool,
@@ -84,7 +82,7 @@ def run(
         raise click.ClickException("--file and --command are mutually exclusive options")
     if not file and not command:
         raise click.ClickException("You need to specify either --command or --file")
-    sql = _decode(file.read()) if file else str(command)
+    sql = _read_sql(file) if file else str(command)
     if "\0" in sql:  # libpq would run the text before the NUL, which may lack its WHERE clause.
         raise click.ClickException("The SQL contains a NUL character. Save the file in UTF-8")
     if "\0" in (target.password or ""):
@@ -112,17 +110,14 @@ def _report_failure(row: tuple[str, str], output: str, delimiter: str) -> str:
     return render(Rows((), [()]), output)
 
 
-def _decode(content: bytes) -> str:
-    """Decode a file that is in UTF-8, in UTF-16 as Windows saves it, or in the locale's encoding.
-
-    Raises ClickException.
-    """
+def _read_sql(file: BinaryIO) -> str:
+    """Return the content of a file in UTF-8. Raises ClickException."""
     try:
-        return content.decode(json.detect_encoding(content)).removeprefix("\ufeff")
+        return file.read().decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        with suppress(UnicodeDecodeError, LookupError):
-            return content.decode(locale.getpreferredencoding(False))
-        raise click.ClickException(f"The file is not in UTF-8: {error.reason} at byte {error.start + 1}") from error
+        raise click.ClickException(
+            f"{file.name} is not in UTF-8: {error.reason} at byte {error.start + 1}. Convert it, for example with iconv"
+        ) from error
 
 
 def _run_query(dcs: Store, target: Target, sql: str) -> Rows:

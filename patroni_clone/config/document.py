@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
@@ -136,15 +135,22 @@ class Document:
         self.retyped = {path: found for path, found in self.retyped.items() if path not in other.places} | other.retyped
 
 
+class _Decoder(yaml.reader.Reader):
+    """PyYAML's choice between UTF-8 and UTF-16 with a byte-order mark."""
+
+    def check_printable(self, data: str) -> None:
+        """Leave control characters to the parser, so that `parse_document` can name their line."""
+
+
 def decode(content: bytes, source: str) -> str:
-    """Decode a file that is in UTF-8, or in UTF-16 as Windows saves it. Raises ConfigError with the position."""
+    """Decode a YAML file as PyYAML does. Raises ConfigError with the position."""
     if len(content) > MAX_BYTES:
         raise ConfigError(f"invalid config file {source}: it is larger than {MAX_BYTES >> 20} MB.")
     try:
-        return content.decode(json.detect_encoding(content)).removeprefix("\ufeff")
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        column = error.start - content.rfind(b"\n", 0, error.start)
+        return content.decode(str(_Decoder(content).encoding)).removeprefix("\ufeff")
+    except yaml.reader.ReaderError as error:
+        line = content.count(b"\n", 0, error.position) + 1
+        column = error.position - content.rfind(b"\n", 0, error.position)
         problem = "this is not UTF-8. Save the file in UTF-8, for example with: iconv -f WINDOWS-1252 -t UTF-8"
         raise NotYaml(source, problem, f"line {line}, column {column}") from None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import os
 import shlex
@@ -104,16 +103,16 @@ def _read_secret(path: str, source: str, value: object, warnings: list[_Warning]
     return _run_command(path, value, deadline)
 
 
-def _first_line(path: str, content: bytes) -> str:
-    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+def _first_line(path: str, content: bytes, source: str) -> str:
+    not_utf8 = SettingError(path, f"{source} is not valid UTF-8. Convert it, for example with iconv.")
     try:
-        line = content.decode(encoding).partition("\n")[0].rstrip("\r")
+        line = content.decode("utf-8-sig").partition("\n")[0].rstrip("\r")
     except UnicodeDecodeError:
-        raise SettingError(path, "its content is not valid UTF-8.") from None
+        raise not_utf8 from None
     if not line:
         raise SettingError(path, "its first line is empty.")
     if "\0" in line:  # UTF-16 without a byte-order mark
-        raise SettingError(path, "its content is not valid UTF-8.")
+        raise not_utf8
     return line
 
 
@@ -128,7 +127,7 @@ def _read_file(path: str, file: str, warnings: list[_Warning]) -> str:
         raise SettingError(path, f"cannot read {file}: {getattr(error, 'strerror', None) or error}.") from None
     if stat.S_ISREG(mode) and mode & stat.S_IROTH:
         warnings.append((path, f"{file} is world-readable. Protect it with: chmod o-rwx {shlex.quote(str(file))}"))
-    return _first_line(path, content)
+    return _first_line(path, content, file)
 
 
 def _run_command(path: str, command: str, deadline: Deadline) -> str:
@@ -154,4 +153,4 @@ def _run_command(path: str, command: str, deadline: Deadline) -> str:
         raise SettingError(path, f"the command did not finish within {COMMAND_SECONDS:g} seconds.") from None
     if process.returncode:
         raise SettingError(path, f"the command exited with code {process.returncode}. Run it manually to see why.")
-    return _first_line(path, output[:_MAX_BYTES])
+    return _first_line(path, output[:_MAX_BYTES], "its output")

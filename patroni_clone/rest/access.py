@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import hmac
 import ipaddress
 import logging
@@ -160,7 +159,7 @@ class Access:
         given = request.headers.get("authorization")
         if given is None:
             return text(401, "no auth header received", challenge)
-        matches = hmac.compare_digest(_as_utf8(given[6:]), credentials)
+        matches = hmac.compare_digest(given[6:].encode(), credentials)
         if not given.startswith("Basic ") or not matches:
             return text(401, WRONG_PASSWORD, challenge)
         return None
@@ -223,18 +222,6 @@ def _may_be_rebinding(request: HttpRequest, view: Cluster | None) -> bool:
     host = _host(f"//{request.headers.get('host', '')}") or ""
     known = {"localhost", socket.gethostname().lower(), *(name.lower() for name in _member_hosts(view))}
     return _address(host) is None and host.lower() not in known
-
-
-def _as_utf8(encoded: str) -> bytes:
-    """Return the client's Base64 credentials, re-encoded if necessary. Many clients use Latin-1 instead of UTF-8."""
-    try:
-        text = base64.b64decode(encoded, validate=True)
-        text.decode()
-    except UnicodeDecodeError:
-        return base64.b64encode(text.decode("latin-1").encode())
-    except ValueError:
-        return b""
-    return encoded.encode()
 
 
 def _address(value: str) -> Address | None:

@@ -77,9 +77,8 @@ def test_query_goes_where_it_is_sent(cluster: TestCluster, tmp_path: Path) -> No
     file = tmp_path / "q.sql"
     file.write_text("SELECT 1 AS a, 2 AS b")
     assert query(cluster, "-f", str(file), "--delimiter", ";") == "a;b\n1;2\n"
-    for encoding in ("utf-8-sig", "utf-16"):
-        file.write_text("SELECT 'ö' AS a\r\n", encoding)
-        assert query(cluster, "-f", str(file)) == "a\nö\n", "as Windows saves it"
+    file.write_text("SELECT 'ö' AS a\r\n", "utf-8-sig")
+    assert query(cluster, "-f", str(file)) == "a\nö\n", "as Windows saves it"
 
 
 def test_formats_of_query(cluster: TestCluster) -> None:

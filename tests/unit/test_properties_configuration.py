@@ -86,7 +86,7 @@ def test_a_text_is_read_as_by_pyyaml(source: str) -> None:
         assert alike(ours.data, theirs or {}, source)
 
 
-@given(st.dictionaries(NAMES, TREES, max_size=4), STYLES, st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"]))
+@given(st.dictionaries(NAMES, TREES, max_size=4), STYLES, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]))
 def test_what_a_program_writes_is_read_with_its_locations(
     data: dict[str, Any], style: dict[str, Any], encoding: str
 ) -> None:

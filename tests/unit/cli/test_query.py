@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-import locale
+from pathlib import Path
 
 import click
 import pytest
 
-from patroni_clone.cli.query import Rows, _decode, render
+from patroni_clone.cli.query import Rows, _read_sql, render
 
 STATEMENT = "SELECT 'Müller'"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
-def test_a_file_as_windows_saves_it(encoding: str) -> None:
-    assert _decode(STATEMENT.encode(encoding)) == STATEMENT
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_file_in_utf8_is_read(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "q.sql").write_text(STATEMENT, encoding)
+    with (tmp_path / "q.sql").open("rb") as file:
+        assert _read_sql(file) == STATEMENT
 
 
-def test_a_file_in_the_encoding_of_the_locale(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locale, "getpreferredencoding", lambda *_: "latin-1")
-    assert _decode(STATEMENT.encode("latin-1")) == STATEMENT
-    monkeypatch.setattr(locale, "getpreferredencoding", lambda *_: "utf-8")
-    with pytest.raises(click.ClickException, match=r"not in UTF-8: .* at byte 10"):
-        _decode(STATEMENT.encode("latin-1"))
+@pytest.mark.parametrize(("encoding", "byte"), [("latin-1", 10), ("utf-16", 1)])
+def test_another_encoding_is_refused_with_the_remedy(tmp_path: Path, encoding: str, byte: int) -> None:
+    (tmp_path / "q.sql").write_text(STATEMENT, encoding)
+    message = rf"q\.sql is not in UTF-8: .* at byte {byte}\. Convert"
+    with (tmp_path / "q.sql").open("rb") as file, pytest.raises(click.ClickException, match=message):
+        _read_sql(file)
 
 
 def test_null_differs_from_an_empty_string_as_in_patroni() -> None:

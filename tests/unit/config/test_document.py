@@ -154,11 +154,17 @@ def test_numbers_and_switches_stay_what_they_are(tmp_path: Path) -> None:
     }  # fmt: skip
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_files_of_windows(tmp_path: Path, encoding: str, end: str) -> None:
     content = TEXT.replace("secret", "gehöim€").replace("\n", end).encode(encoding)
     assert load(tmp_path, content).effective["postgresql"]["authentication"]["superuser"]["password"] == "gehöim€"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
+def test_an_encoding_that_yaml_does_not_recognize_is_refused(tmp_path: Path, encoding: str) -> None:
+    with pytest.raises(ConfigError, match="Is it a text file in UTF-8"):
+        load(tmp_path, TEXT.encode(encoding))
 
 
 def test_tabs_after_a_colon_and_at_the_end_of_a_line(tmp_path: Path) -> None:

@@ -55,10 +55,17 @@ def test_from_a_file(tmp_path: Path, secret: Path) -> None:
     assert login == {"username": "postgres", "password": "hunter2"}, "nothing else needs to know where it came from"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_from_a_file_of_windows(tmp_path: Path, secret: Path, encoding: str) -> None:
     secret.write_bytes("gehöim\r\nsecond line\r\n".encode(encoding))
     assert password(Config.load(write(tmp_path, password_file=str(secret)), {})) == "gehöim"
+
+
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-16", "utf-16-le"])
+def test_a_file_in_another_encoding_is_refused(tmp_path: Path, secret: Path, encoding: str) -> None:
+    secret.write_bytes("gehöim\r\n".encode(encoding))
+    with pytest.raises(ConfigError, match=rf"{secret.name} is not valid UTF-8\. Convert it"):
+        Config.load(write(tmp_path, password_file=str(secret)), {})
 
 
 def test_from_a_command(tmp_path: Path) -> None:
@@ -144,7 +151,7 @@ def test_a_reload_reads_them_again_without_a_file(tmp_path: Path, secret: Path) 
         ({"password_command": "/nonexistent/program hunter2"}, "password_command: the command cannot be run: No such"),
         ({"password_command": "echo 'open"}, "password_command: the command cannot be run: No closing quotation"),
         ({"password_command": "true"}, "password_command: its first line is empty"),
-        ({"password_command": r"printf 'a\0b\0'"}, "password_command: its content is not valid UTF-8"),
+        ({"password_command": r"printf 'a\0b\0'"}, "password_command: its output is not valid UTF-8"),
     ],
 )
 def test_what_goes_wrong(tmp_path: Path, login: dict[str, Any], sentence: str | None) -> None:

@@ -429,9 +429,8 @@ def test_credentials_in_any_alphabet(node: GivenNode, password: str) -> None:
         assert ApiClient({"restapi": {"authentication": login}}).request("PATCH", url, {"a": 1}).status == 200
         wrong = {"username": "jürgen", "password": password + "!"}
         assert ApiClient({"ctl": {"authentication": wrong}}).request("PATCH", url, {"a": 1}).status == 401
-        if password.isascii() or "ö" in password:  # as many clients encode it
-            latin = "Basic " + base64.b64encode(f"jürgen:{password}".encode("latin-1")).decode()
-            assert call(port, "PATCH", "/config", CHANGE, Authorization=latin).status == 200
+        latin = "Basic " + base64.b64encode(f"jürgen:{password}".encode("latin-1", "replace")).decode()
+        assert call(port, "PATCH", "/config", CHANGE, Authorization=latin).status == 401, "as in Patroni"
 
 
 @pytest.fixture
