@@ -38,19 +38,9 @@ def processes(directory: str = "/proc") -> Iterator[tuple[int, str]]:
             yield int(process.name), os.path.normpath(path)
 
 
-def running(directory: str = "/proc") -> list[str]:
-    """Return the configuration files of the running daemons that this user can read."""
-    return [path for path in of_processes(directory) if os.access(path, os.R_OK)]
-
-
 def of_processes(directory: str = "/proc") -> list[str]:
     """Return the configuration files of the running daemons, readable or not."""
     return sorted({path for _, path in processes(directory)})
-
-
-def of_units(directories: Sequence[str] = UNIT_DIRECTORIES) -> list[str]:
-    """Return the readable configuration files that the units patroni*.service name."""
-    return [path for path in named_by_units(directories) if os.access(path, os.R_OK)]
 
 
 def named_by_units(directories: Sequence[str] = UNIT_DIRECTORIES) -> list[str]:

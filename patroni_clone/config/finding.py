@@ -52,8 +52,6 @@ class Finding(Struct, frozen=True):
     """The value makes the members refuse the whole configuration."""
     forcible: bool = True
     """False for a password or a value that cannot be printed. `edit-config` then shows no diff."""
-    misplaced: bool = False
-    """The key has no effect here, but it would have one in another place."""
     strict: bool = False
     """`--validate-config` reports an error even if the value is not refused, in many cases because Patroni does."""
     meant: str = ""

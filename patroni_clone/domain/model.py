@@ -633,7 +633,7 @@ class ServerOptions(Struct, frozen=True):
     keep_days: int = 0
     """How long a replaced data directory is kept; 0 means indefinitely."""
     standby_bootstrap: bool = False
-    """`bootstrap.dcs` has a section `standby_cluster`."""
+    """Unused. Recordings of earlier releases contain it."""
     founding_members: Mapping[str, str] = field(default_factory=dict)
     """The URL of the REST API of each member in `bootstrap.founding_members`, by name."""
     removed_members: tuple[str, ...] = ()

@@ -427,11 +427,11 @@ class Server(Protocol):
 
     def wal_ends_before(self, timeline: int, position: int) -> bool:
         """Return True if the WAL files certainly lack the record that ends at this position."""
-        return False
+        ...
 
     def has_record_after(self, timeline: int, position: int) -> bool:
         """Return True if this timeline has a complete record at or after this position, or if that is unknown."""
-        return False
+        ...
 
     def clean_end(self) -> ShutdownLsns | None:
         """Return where the WAL of a cleanly stopped primary ends, or None if it is running, crashed or was a
@@ -508,7 +508,7 @@ class Peers(Protocol):
         """Return True if a TCP connection to the member's server is refused, or is not answered within about a second.
 
         Return False if that cannot be tried, as when the host name is unknown."""
-        return False
+        ...
 
     def request_consent(self, members: Sequence[Member], ping: FailsafePing, *, seconds: float) -> dict[str, Consent]:
         """Send POST /failsafe to all members in parallel, and return an answer for each.
@@ -635,43 +635,6 @@ class HealthChecker(Protocol):
         released only if the result is empty.
         """
         ...
-
-
-class NoHealthChecks:
-    """A `HealthChecker` that runs no probes, so the server never counts as unhealthy."""
-
-    def look(self, watch: Watch | None) -> Vitals:
-        return Vitals()
-
-    def resume(self) -> None:
-        pass
-
-    def remove_reserve(self) -> None:
-        pass
-
-    def freeze(self) -> bool:
-        return False
-
-    def flushed(self) -> int:
-        return 0
-
-    def commits_after(self, timeline: int, position: int) -> bool:
-        return True
-
-    def flush_wal(self, timeline: int, position: int) -> int:
-        raise OSError("its WAL cannot be read")
-
-    def read_wal(self, timeline: int, start: int, end: int) -> bytes:
-        raise OSError("its WAL cannot be read")
-
-    def store_wal(self, timeline: int, start: int, content: bytes) -> None:
-        raise OSError("this server takes no WAL")
-
-    def thaw(self) -> None:
-        pass
-
-    def kill(self) -> Sequence[str]:
-        return ("this server cannot be killed",)
 
 
 SwitchoverCheck = Callable[[Cluster, Sequence[str]], str]

@@ -61,23 +61,17 @@ class Lease:
         failsafe: FailsafeState,
         changed: Callable[[], None],
         clean_end: Callable[[], Status | None],
-        *,
-        until: float = 0.0,
-        confirmed_at: float = 0.0,
-        handed_over: bool = False,
-        released: bool = False,
-        unreleased_since: float | None = None,
     ) -> None:
         self._parts, self._failsafe, self._changed, self._clean_end = parts, failsafe, changed, clean_end
         self._dcs: LeaderLock = parts.dcs
         self._mutex = parts.runtime.lock()
         self._last_renewal = RenewalTiming()
         self._granted_ttl: int | None = None
-        self._until, self._confirmed_at = until, confirmed_at
-        self._handed_over, self._released, self._unreleased_since = handed_over, released, unreleased_since
+        self._until = self._confirmed_at = 0.0
+        self._handed_over = self._released = False
+        self._unreleased_since: float | None = None
         # A primary that is already running when the daemon starts gets the time for one read and one renewal.
-        first = parts.runtime.monotonic() + 2 * parts.config.timing.retry_timeout + self._kill_seconds
-        self._relied_on_until = until or first
+        self._relied_on_until = parts.runtime.monotonic() + 2 * parts.config.timing.retry_timeout + self._kill_seconds
         self._final_status: Status | None = None
         """The position of the last clean stop, which the next release publishes. None once the primary runs again."""
         self._withheld = False
@@ -152,11 +146,6 @@ class Lease:
     def released(self) -> bool:
         """True if the DCS has confirmed the last release."""
         return self._released
-
-    @property
-    def unreleased_since(self) -> float | None:
-        """The time of the release that the DCS has not confirmed yet, or None."""
-        return self._unreleased_since
 
     @property
     def unreleased(self) -> bool:
@@ -365,10 +354,6 @@ class Lease:
         """Stop renewing the lock without releasing it, so that the watchdog resets this machine. False undoes that."""
         with self._mutex:
             self._withheld = withheld
-
-    @property
-    def withheld(self) -> bool:
-        return self._withheld
 
     def stopped_cleanly(self, status: Status | None) -> None:
         """Record the end of the WAL of the stopped primary. Every later release publishes it, even that of a daemon

@@ -12,7 +12,6 @@ from ..domain.ports import (
     DataNote,
     HealthChecker,
     KeptVerdict,
-    NoHealthChecks,
     Peers,
     Runtime,
     Server,
@@ -57,7 +56,7 @@ class Parts(Struct, frozen=True):
     watchdog: Watchdog
     runtime: Runtime
     identity: Callable[[], Identity]
-    fitness: HealthChecker = NoHealthChecks()
+    fitness: HealthChecker
     upgrader: object = None
     """The port of the upgrade feature. The core does not use it; see `features.upgrade.port`."""
     fellows: KnownPeers | None = None

@@ -590,7 +590,7 @@ class Postgresql:
 
 
 def _options(settings: PgSettings) -> ServerOptions:
-    initial, founders = settings.bootstrap.get("dcs"), settings.bootstrap.get("founding_members")
+    founders = settings.bootstrap.get("founding_members")
     return ServerOptions(
         use_slots=settings.use_slots,
         use_pg_rewind=settings.use_pg_rewind,
@@ -603,7 +603,6 @@ def _options(settings: PgSettings) -> ServerOptions:
         has_bootstrap_section=bool(settings.bootstrap.keys() - {"founding_members"}),
         prepares_archive=archive_hook(settings.raw),
         keep_days=Keeper(settings).days,
-        standby_bootstrap=isinstance(initial, Mapping) and bool(initial.get("standby_cluster")),
         founding_members={str(n): str(url) for n, url in founders.items()} if isinstance(founders, Mapping) else {},
         removed_members=settings.removed_members,
         dcs_on_members=settings.dcs_on_members,

@@ -21,10 +21,9 @@ because the server trusts what it reads (`hba_file`) or writes there what a clie
 _OLD_NAMES = {key.path: Dynamic.slots.key.path for key in Dynamic.slots.keys}
 
 
-def new_commands(content: Mapping[str, Any], current: Mapping[str, Any], path: str = "") -> Iterator[str]:
+def new_commands(content: Mapping[str, Any], current: Mapping[str, Any]) -> Iterator[str]:
     """Return the paths of the privileged settings that `content` sets to another value than `current` has."""
-    section = schema.find(path.rstrip("."), schema.DYNAMIC) if path else None
-    return _changed(content, current, path, section)
+    return _changed(content, current, "", None)
 
 
 def changes_backups(content: Mapping[str, Any], current: Mapping[str, Any], *, patch: bool) -> bool:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from ..domain.model import Upstream
 from ..domain.syncnames import parse_standby_names
 from ..domain.upgrading import Examination, Upgrade
-from ..features.upgrade.port import NoUpgrades, UpgradeError, Upgrader
+from ..features.upgrade.port import UpgradeError, Upgrader
 from .data import RECORD, Data
 from .ports import Node
 
@@ -21,10 +21,10 @@ def converted(data: Data, identifier: str) -> Data:
 _FAILURE_SHARE = 0.1  # the share of the runs of pg_upgrade that fail
 
 
-class SimUpgrader(NoUpgrades, Upgrader):
+class SimUpgrader(Upgrader):
     """Upgrades a simulated server. The converted data are kept next to the data directory and outlive the daemon.
 
-    It has no scripts, programs or logical slots, so it inherits the steps that concern them."""
+    It has no scripts, programs or logical slots, so the steps that concern them do nothing."""
 
     def __init__(self, node: Node, random_: random.Random) -> None:
         self._node, self._random = node, random_
@@ -129,6 +129,24 @@ class SimUpgrader(NoUpgrades, Upgrader):
             raise UpgradeError("there are no data from before the upgrade")
         self._node.server.data = data.kept
         self._node.world.note(f"{self._node.name}: has the old version back")
+
+    def announce(self, upgrade: Upgrade, moment: str) -> bool:
+        return moment != "archive"
+
+    def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
+        pass
+
+    def remove_old_data(self) -> None:
+        pass
+
+    def save_local_settings(self) -> None:
+        pass
+
+    def missing_binaries(self, version: str) -> str:
+        return ""
+
+    def logical_slots(self, system_identifier: str) -> list[str]:
+        return []
 
     def drop_logical_slots(self) -> None:
         self._sleep(0.0, 0.1)

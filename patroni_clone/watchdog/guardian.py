@@ -126,23 +126,6 @@ def postmasters(data: int | str, program: str) -> list[Server]:
     return found
 
 
-def postmaster(data: int, program: str) -> Server | None:
-    """Return the process that postmaster.pid names, if it is the server of this directory.
-
-    This reads the disk, so an armed guardian uses `postmasters` instead.
-    """
-    try:
-        descriptor = os.open("postmaster.pid", os.O_RDONLY | os.O_CLOEXEC, dir_fd=data)
-        try:
-            pid = int(os.read(descriptor, 64).split(b"\n")[0])
-        finally:
-            os.close(descriptor)
-        found = Server(pid) if pid > 0 else None
-    except (OSError, ValueError):
-        return None
-    return found if found is not None and belongs(pid, data, program) else None
-
-
 def parents() -> dict[int, int]:
     """Return the parent pid of every process."""
     found = {}
@@ -207,10 +190,9 @@ def kill_tree(server: Server) -> set[int]:
     return killed | {server.pid}
 
 
-def execute(data: int | str, program: str, known: Server | None = None) -> int:
-    """Kill every server of this directory, and `known` with its children. Return the number of killed processes."""
-    killed = kill_tree(known) if known is not None and not known.ended() else set()
-    return len(killed | kill_orphans(data, program))
+def execute(data: int | str, program: str) -> int:
+    """Kill every server of this directory. Return the number of killed processes."""
+    return len(kill_orphans(data, program))
 
 
 def kill_orphans(data: int | str, program: str) -> set[int]:
@@ -233,22 +215,8 @@ def value(memory: mmap.mmap, field: tuple[int, struct.Struct]) -> int:
     return int(field[1].unpack_from(memory, field[0])[0])
 
 
-def report(
-    descriptor: int,
-    memory: mmap.mmap | str | None = None,
-    directory: str | float = "",
-    late: float = 0.0,
-    count: int = 0,
-    *,
-    ordered: bool = False,
-) -> None:
-    """Write the reason for the kill to standard error, and to the file and `memory` for the next daemon.
-
-    The earlier form `(descriptor, directory, late, count)` is also accepted.
-    """
-    if isinstance(memory, str):
-        report(descriptor, None, memory, float(directory), int(late))
-        return
+def report(descriptor: int, memory: mmap.mmap, directory: str, late: float, count: int, *, ordered: bool) -> None:
+    """Write the reason for the kill to standard error, and to the file and `memory` for the next daemon."""
     text = (
         f"the leader lock was not renewed in time, and the daemon did not stop PostgreSQL in {directory}. The "
         f"guardian killed its {count} processes {late:.3f} seconds after the deadline, which comes before another "
@@ -261,8 +229,7 @@ def report(
         )
     stamp = time.strftime("%Y-%m-%d %H:%M:%S")
     reason = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"
-    if memory is not None:
-        memory[REASON_AT : REASON_AT + len(reason)] = reason
+    memory[REASON_AT : REASON_AT + len(reason)] = reason
     priority = "<2>" if "JOURNAL_STREAM" in os.environ else ""  # The systemd journal reads this prefix as "critical".
     say(f"{priority}{stamp} CRITICAL: guardian: {text}\n")
     os.pwrite(descriptor, reason, REASON_AT)

@@ -301,7 +301,7 @@ def test_a_release_without_an_answer_counts_although_an_earlier_one_had_none_eit
     monkeypatch.setattr(leader.dcs.backend, "release", lost)
     earlier = world.kernel.now - 2 * world.ttl
     state = LoopState(leader.loop._parts, leader.runtime.lock())
-    state.lease = Lease(state.parts, state.failsafe, state.publish, state.clean_end, unreleased_since=earlier)
+    state.lease._unreleased_since = earlier
     assert not state.lease.unreleased
     assert not state.lease.release(None)
     state.lease.end_hand_over()

@@ -20,7 +20,6 @@ from patroni_clone.domain.cluster import (
 from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import ChangeConfig, Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.state import LoopState
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
@@ -205,7 +204,7 @@ def test_a_late_release_leaves_the_status_of_the_next_leader_alone() -> None:
     assert former.loop is not None
     state = LoopState(former.loop._parts, former.runtime.lock())
     now = former.runtime.monotonic()
-    state.lease = Lease(state.parts, state.failsafe, state.publish, state.clean_end, unreleased_since=now)
+    state.lease._unreleased_since = now
     state.lease.stopped_cleanly(Status(1, clean_stop=CleanStop(1, 1, (former.name,))))
     state.lease.end_hand_over()
     assert "clean_stop" not in world.store.keys[STATUS].value

@@ -119,7 +119,7 @@ def test_the_lock_keeper_asks_for_no_consent_while_the_lock_is_withheld(primary:
     lease = state_of(primary).lease
     lease.withhold()
     call(primary, primary.loop._keeper._keep_by_consent)
-    assert (lease.withheld, lease.by_consent) == (True, False)
+    assert not lease.by_consent
 
 
 @settings(**CHOICES[10])
@@ -265,7 +265,7 @@ def test_the_only_copy_of_the_wal_repeats_an_unanswered_release(primary: SimNode
     primary.world.cut({primary.name}, store=False)
     lease = state_of(primary).lease
     assert shut_down(primary)
-    assert lease.unreleased_since is None
+    assert lease._unreleased_since is None
     assert (answers, leader(primary.world) is primary) == ([], False)
 
 

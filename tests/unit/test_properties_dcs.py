@@ -13,7 +13,7 @@ from pysyncobj.journal import createJournal
 
 from patroni_clone.dcs.etcd3 import wire
 from patroni_clone.dcs.etcd3.grpc_connection import Stream
-from patroni_clone.dcs.raft.journal import Record, decoded, new_file, truncate_torn_record
+from patroni_clone.dcs.raft.journal import END_FIELD_OFFSET, Record, decoded, encoded_end, new_file
 from patroni_clone.domain.timing import Deadline
 from tests.support.effort import LONG, in_proportion
 
@@ -128,7 +128,10 @@ def test_the_library_reads_what_is_left_of_a_journal(entries: list[tuple[bytes, 
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "journal"
         path.write_bytes(content[: max(len(new_file([])), len(content) - lost)])
-        truncate_torn_record(str(path))
+        with path.open("r+b") as file:  # The daemon corrects this field when it opens the journal.
+            end = decoded(file.read())[1]
+            file.seek(END_FIELD_OFFSET)
+            file.write(encoded_end(end))
         journal = createJournal(str(path))
         found = [journal[position] for position in range(len(journal))]
         assert [(bytes(command), index, term) for command, index, term in found] == log[: len(found)]

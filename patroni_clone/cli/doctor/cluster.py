@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from ...config.diagnosis import configuration
@@ -37,7 +37,7 @@ _SLOW_DCS = Topic("store").warning(
 )
 
 
-def store(target: Store, *, with_endpoints: bool = True) -> Iterator[CheckResult]:
+def store(target: Store) -> Iterator[CheckResult]:
     """Measure a linearizable read of the whole cluster, and check which DCS servers are reachable."""
     seconds = []
     for _ in range(_READS):
@@ -48,19 +48,17 @@ def store(target: Store, *, with_endpoints: bool = True) -> Iterator[CheckResult
     name, best, slowest = section_of(config), min(seconds), max(seconds)
     slow = _SLOW_DCS(name=name, best=best * 1000, slowest=slowest * 1000)
     yield slow if best > _SLOW_SECONDS else ok("store", slow.text)
-    if with_endpoints:
-        yield from endpoints(config, name)
+    yield from endpoints(config, name)
     yield from access.examine(config[name], name)
     with target.session.store_errors():
         yield from target.dcs.diagnose(cluster)
 
 
-def endpoints(config: Mapping[str, Any], name: str, reported: Collection[str] = ()) -> Iterator[CheckResult]:
-    """Report the servers of the DCS `name` that are unreachable from this machine, unless they are `reported`."""
+def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
+    """Report the servers of the DCS `name` that are unreachable from this machine."""
     found = dcs_servers(config[name], name)
     for host, port in found:
-        if (shown := join_host_port(host, port)) in reported:
-            continue
+        shown = join_host_port(host, port)
         try:
             socket.create_connection((host, port), 3.0).close()
         except OSError as problem:

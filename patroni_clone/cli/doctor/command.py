@@ -76,12 +76,6 @@ def run(session: Session, name: str | None, group: int | None, output: str, verb
     return worst.exit_code or (status.UNKNOWN if report and report.state is State.UNKNOWN else 0)
 
 
-def examine(session: Session, name: str | None, group: int | None) -> Iterator[CheckResult]:
-    """Yield the results of all checks, including those that pass. Raises ClickException if the DCS is unreachable."""
-    yield from machine.examine(session.config)
-    yield from _examine_cluster(session, name, group, ())[1]
-
-
 def _examine_cluster(
     session: Session, name: str | None, group: int | None, of_machine: Sequence[CheckResult]
 ) -> tuple[Overview, list[CheckResult]]:

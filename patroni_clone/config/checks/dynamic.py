@@ -44,10 +44,7 @@ def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
             text += ". It holds passwords, and every client of the DCS could read them"
         if whole:
             text += ". Only the section bootstrap.dcs of such a file belongs here"
-        labels = name == "tags" and isinstance(value, Mapping) and not any(f"tags.{t}" in schema.LOCAL for t in value)
-        yield Finding.at(
-            name, value, text, _BELONGS_IN_FILE, refused=secret or whole, forcible=not secret, misplaced=not labels
-        )
+        yield Finding.at(name, value, text, _BELONGS_IN_FILE, refused=secret or whole, forcible=not secret)
 
 
 def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding]:
@@ -112,7 +109,7 @@ def _unknown_key(path: str, value: object, suggest: schema.Suggestions) -> Itera
         return  # `member_sections` reports the whole section.
     if below in schema.LOCAL_ONLY_POSTGRESQL or path in schema.LOCAL:
         if below != "authentication":
-            yield Finding.at(path, value, _BELONGS_IN_FILE, _BELONGS_IN_FILE, refused=False, misplaced=True)
+            yield Finding.at(path, value, _BELONGS_IN_FILE, _BELONGS_IN_FILE, refused=False)
         return
     similar = suggest.nearest(path, schema.DYNAMIC)
     if similar and top == path and protects_data(similar) and not is_misspelling(path, similar):

@@ -7,7 +7,6 @@ file contains zeros after the last record, so that old data cannot be mistaken f
 
 from __future__ import annotations
 
-import os
 import struct
 from collections.abc import Iterable
 
@@ -73,14 +72,3 @@ def decoded(content: bytes) -> tuple[list[Record], int]:
         records.append((content[offset + 4 + _INDEX_AND_TERM_BYTES : after - 4], index, term))
         offset = after
     return records, offset
-
-
-def truncate_torn_record(path: str) -> None:
-    """Remove a torn record from the end of a journal, so that pysyncobj itself can read the file. Raises OSError."""
-    with open(path, "r+b") as file:
-        content = file.read()
-        if content:
-            file.seek(END_FIELD_OFFSET)
-            file.write(encoded_end(decoded(content)[1]))
-    if not content:
-        os.unlink(path)  # The file was created but never written.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol, cast
 
 from ...domain.model import Upstream
-from ...domain.upgrading import Examination, Finding, Upgrade
+from ...domain.upgrading import Examination, Upgrade
 from ...loop.parts import Parts
 
 
@@ -150,79 +150,6 @@ class UpgradeError(Exception):
     """An upgrade step has failed. The message says what is wrong and what was done about it."""
 
 
-class NoUpgrades:
-    """The `Upgrader` for a member that cannot be upgraded."""
-
-    def examine(self, to: int, bin_dir: str | None) -> Examination:
-        return Examination((Finding("members", "error", "this member cannot be upgraded"),))
-
-    def examine_again(self, to: int, bin_dir: str | None) -> Examination:
-        return self.examine(to, bin_dir)
-
-    def prepare(self, to: int, bin_dir: str | None) -> Examination:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def announce(self, upgrade: Upgrade, moment: str) -> bool:
-        return moment != "archive"
-
-    def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
-        pass
-
-    def convert(self, upgrade: Upgrade) -> str:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def undo(self) -> None:
-        pass
-
-    def switch_to_new_data(self, upgrade: Upgrade) -> None:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def analyze(self) -> str:
-        return ""
-
-    def remove_old_data(self) -> None:
-        pass
-
-    def save_local_settings(self) -> None:
-        pass
-
-    def catch_up(self, leader: Upstream) -> str:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def awaits_wal(self) -> bool:
-        return True
-
-    def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def read_upgrade_of(self, source: Upstream) -> Upgrade:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def switch_binaries(self, upgrade: Upgrade) -> None:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def has_kept_data(self, system_identifier: str) -> bool:
-        return False
-
-    def missing_binaries(self, version: str) -> str:
-        return ""
-
-    def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:
-        raise UpgradeError("this member cannot be upgraded")
-
-    def logical_slots(self, system_identifier: str) -> list[str]:
-        return []
-
-    def drop_logical_slots(self) -> None:
-        pass
-
-    def await_commit(self) -> bool:
-        return True
-
-
 def upgrader_of(parts: Parts) -> Upgrader:
-    """Return the `Upgrader` that the entry point has put into `parts`, or `NoUpgrades` if there is none."""
-    return NoUpgrades() if parts.upgrader is None else cast(Upgrader, parts.upgrader)
+    """Return the `Upgrader` that the entry point has put into `parts`."""
+    return cast(Upgrader, parts.upgrader)

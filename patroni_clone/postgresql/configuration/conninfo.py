@@ -28,11 +28,6 @@ _PAIR = re.compile(
 _DEFAULTS = {"sslmode": "prefer", "gssencmode": "prefer", "channel_binding": "prefer", "sslnegotiation": "postgres"}
 
 
-def known_to(major: int, conn: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the connection parameters that a server of this version knows."""
-    return known_keywords(major, conn)
-
-
 def _value(value: object) -> str:
     escaped = re.sub(r"([\\' \t\n\r\f\v])", r"\\\1", str(value))
     return escaped if escaped else "''"
@@ -71,10 +66,10 @@ def _parse_keywords(text: str) -> dict[str, str] | None:
     return None if text[position:].strip(" \t\n\r\f\v") else found
 
 
-def source_conn(source: Upstream, login: Credentials, major: int = 999999, **more: Any) -> dict[str, Any]:
+def source_conn(source: Upstream, login: Credentials, **more: Any) -> dict[str, Any]:
     """Return the parameters of a connection to another server: its address, the login, and `more`."""
     address = {key: value for key, value in source.conn_kwargs.items() if key in ("host", "port", "dbname") and value}
-    return {**address, **known_to(major, _for_link(source, login).conn_kwargs()), **more}
+    return {**address, **_for_link(source, login).conn_kwargs(), **more}
 
 
 def _for_link(source: Upstream, login: Credentials) -> Credentials:
@@ -96,7 +91,7 @@ def primary_conninfo(settings: PgSettings, upstream: Upstream, major: int, *, st
         conn["krbsrvname"] = settings.krbsrvname
     if standby_leader and "," in str(conn.get("host", "")):
         conn["target_session_attrs"] = "read-write"
-    return {key: str(value) for key, value in known_to(major, conn).items()}
+    return {key: str(value) for key, value in known_keywords(major, conn).items()}
 
 
 def same_conninfo(wanted: Mapping[str, str], running: Mapping[str, str], major: int) -> bool:

@@ -59,14 +59,14 @@ def planned_bytes(output: str) -> int:
     return int(plan[1]) * _MB if plan else 0
 
 
-def missing_space(data_dir: str, said: str, taken: int = 0) -> str:
+def missing_space(data_dir: str, said: str) -> str:
     """Return why the data cannot fit on the disk, or '' if they may.
 
-    `said` is the output of the dry run, and `taken` the number of bytes that will be used for something else first.
-    pg_rewind overwrites most files in place, so only the overall growth is certain to be needed.
+    `said` is the output of the dry run. pg_rewind overwrites most files in place, so only the overall growth is
+    certain to be needed.
     """
     plan = _PLAN.search(said)
-    free = max(0, shutil.disk_usage(data_dir).free - taken)
+    free = shutil.disk_usage(data_dir).free
     if not plan or free >= int(plan[1]) * _MB:
         return ""
     have = _size(data_dir)

@@ -34,28 +34,23 @@ def address(source: Upstream, login: Credentials) -> dict[str, Any]:
     return source_conn(source, login, connect_timeout=CONNECT_TIMEOUT)
 
 
-def is_standby(conn: Mapping[str, Any], limits: TimeLimits, sql_conn: Mapping[str, Any] | None = None) -> bool:
-    """Return True if the server is in recovery. Raises QueryError.
-
-    `conn` describes a replication connection, which also succeeds while applications use all ordinary connections.
-    PostgreSQL 9.6 has no SHOW there, and is asked through `sql_conn`."""
-    with open_writable_session(conn) as session:
-        return shows_recovery(session, limits, sql_conn)
-
-
 def open_writable_session(conn: Mapping[str, Any]) -> contextlib.closing[Connection]:
     """Like `open_session`, for a session that is read-only only if the server is in recovery."""
     return open_session({**conn, "options": "-c default_transaction_read_only=off"})
 
 
 def shows_recovery(session: Connection, limits: TimeLimits, sql_conn: Mapping[str, Any] | None = None) -> bool:
-    """Like `is_standby`, in a session from `open_writable_session`."""
+    """Return True if the server of a session from `open_writable_session` is in recovery. Raises QueryError.
+
+    The session is a replication connection, which also succeeds while applications use all ordinary connections.
+    PostgreSQL 9.6 has no SHOW there, and is asked through `sql_conn`."""
     try:
         return bool(session.query("SHOW transaction_read_only", timeout=limits.source_query)[0][0] == "on")
     except QueryError:
         if sql_conn is None or not 0 < session.server_version < 100000:
             raise
-    return is_standby(sql_conn, limits)
+    with open_writable_session(sql_conn) as ordinary:
+        return shows_recovery(ordinary, limits)
 
 
 def generate_wal(conn: Mapping[str, Any], limits: TimeLimits) -> None:

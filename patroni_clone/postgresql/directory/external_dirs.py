@@ -24,7 +24,6 @@ from msgspec.structs import replace
 
 from ...system.files import read_or_empty
 from ...system.threads import try_start_thread
-from ..server.settings import PgSettings
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from . import note_names
 from ._tablespace_use import missing_tablespace
@@ -170,9 +169,9 @@ class ExternalDirs:
             return _Record(math.inf, {})  # an unreadable note proves nothing
 
 
-def missing_external_dirs(data_dir: str, settings: PgSettings | None = None) -> str:
+def missing_external_dirs(data_dir: str) -> str:
     """Return why no server may run on these data (see `missing_tablespace`), or ''. First set aside what a killed
-    backup has left. Only callers of earlier releases pass `settings`."""
+    backup has left."""
     directories = ExternalDirs(data_dir)
     try:
         directories.settle()

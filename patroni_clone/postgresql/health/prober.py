@@ -23,7 +23,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from ...domain.health import MAX_LEADER_INTERVAL, Probe, Vitals, Watch
+from ...domain.health import Probe, Vitals, Watch
 from ...domain.model import PgState, Role
 from ...system._waits import waiting
 from ...system.threads import start_thread
@@ -37,7 +37,6 @@ from .postmaster_probe import PostmasterProbe
 
 logger = logging.getLogger(__name__)
 
-LEADER_SECONDS = MAX_LEADER_INTERVAL
 SETTLED_SECONDS = 30.0  # probes must succeed this long before they return to the normal interval
 _AGAIN_SECONDS = 1.0
 _FOREVER = 3600.0

@@ -48,7 +48,6 @@ class PidFile(Struct, frozen=True):
     port: int | None = None
     status: str = ""
     socket_dir: str = ""
-    listen_address: str = ""
 
 
 def read_pid_file(data_dir: str) -> PidFile | None:
@@ -61,7 +60,7 @@ def read_pid_file(data_dir: str) -> PidFile | None:
     lines += [""] * (8 - len(lines))
     started = float(lines[2]) if lines[2].strip().isdigit() else None
     port = int(lines[3]) if lines[3].strip().isdigit() else None
-    return PidFile(pid, lines[1], started, port, lines[7].strip(), lines[4].strip(), lines[5].strip())
+    return PidFile(pid, lines[1], started, port, lines[7].strip(), lines[4].strip())
 
 
 def remove_unusable_pid_file(data_dir: str) -> None:

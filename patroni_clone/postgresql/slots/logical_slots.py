@@ -26,7 +26,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 from msgspec import Struct
 
@@ -145,14 +145,12 @@ class LogicalSlots:
         runtime: ServerRuntime,
         wal_level: Callable[[], str | None],
         restart: Callable[[Callable[[], None], CriticalTask | None], StartResult],
-        *more: Any,
-        monitor: object = None,
     ) -> None:
         """`wal_level` returns the value for the next start. `restart` restarts the server and calls a function in
-        between. A program that was written for the first release passes the unused `monitor` as the second argument."""
+        between."""
         self._runtime = runtime
-        self._wal_level: Callable[[], str | None] = cast(Any, restart) if more else wal_level
-        self._restarted = more[0] if more else restart
+        self._wal_level = wal_level
+        self._restarted = restart
         self._lock = threading.Lock()
         self._thread: Thread | None = None
         self._halted = False

@@ -30,7 +30,6 @@ class Facts(Struct, frozen=True):
     * `age`: the seconds since the view was read. `silent` means that the DCS has not answered since.
     * `request`: a switchover or failover to evaluate instead of a failure of the leader.
     * `told_by`: the member whose view this is. `decided` is its last decision.
-    * `published_age`: it is ignored, and remains for programs that pass it.
     """
 
     scope: str
@@ -43,7 +42,6 @@ class Facts(Struct, frozen=True):
     silent: bool = False
     told_by: str = ""
     decided: str = ""
-    published_age: float | None = None
     trouble: tuple[str, ...] = ()
     """Why the server of `told_by` cannot serve, and what follows."""
     inspection: Inspection = Inspection()

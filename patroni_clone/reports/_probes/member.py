@@ -61,11 +61,6 @@ class ServerCertificate:
         return self._found
 
 
-def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, int]:
-    """Return the Unix time at which each certificate expires."""
-    return examine_certificates(config, member).certificates
-
-
 def examine_certificates(
     config: Mapping[str, Any],
     member: Member | None,

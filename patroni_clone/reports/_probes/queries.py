@@ -95,11 +95,9 @@ def local_committers(member: Member, login: Credentials) -> list[LocalCommitter]
     return []
 
 
-def query_server(
-    member: Member, known: Mapping[str, Credentials], local: Mapping[str, Any] | None = None
-) -> ServerFacts:
-    """Query a member's server, and try the logins. `local` replaces the superuser's connection options."""
-    superuser = local or _address(member, known["superuser"])
+def query_server(member: Member, known: Mapping[str, Credentials]) -> ServerFacts:
+    """Query a member's server, and try the logins."""
+    superuser = _address(member, known["superuser"])
     if not member.conn_kwargs.get("host"):
         return ServerFacts("the member has not published the address of its server")
     try:

@@ -45,14 +45,12 @@ def _without_gaps(lines: Sequence[HistoryLine], timeline: int) -> list[HistoryLi
     return result
 
 
-def rows(
-    lines: Sequence[HistoryLine], stored: History | None, me: str, keep: int, *, timeline: int, reason: str = ""
-) -> list[list[Any]]:
+def rows(lines: Sequence[HistoryLine], stored: History | None, me: str, keep: int, *, timeline: int) -> list[list[Any]]:
     """Return the new content of the key for a leader on `timeline`.
 
     The timelines, positions and reasons come from the local history file, as in Patroni. The newest row gets the time
     and the new leader, and older ones keep those that were stored for them. Only the last `keep` rows are returned, or
-    all if `keep` is 0. `reason` is ignored, and remains for callers that were written for release 1.1.0."""
+    all if `keep` is 0."""
     lines = _without_gaps(lines, timeline)
     known = {(parse_int(r[0]), parse_int(r[1])): r for r in stored.rows} if stored else {}
     result: list[list[Any]] = []

@@ -11,7 +11,7 @@ import click
 import pytest
 import yaml
 
-from patroni_clone.cli.daemons import config_of, named_by_units, of_units, running
+from patroni_clone.cli.daemons import config_of, named_by_units, of_processes
 from patroni_clone.cli.dcs_url import parse_dcs_url, with_dcs_url
 from patroni_clone.cli.endpoints import unreachable_message
 from patroni_clone.cli.listing import show_members
@@ -210,15 +210,14 @@ def test_daemons_are_found_by_process_and_by_unit(home: Path) -> None:
     write(home / "proc/17/cmdline", f"/usr/bin/python3\0/usr/bin/patroni\0{path}\0")
     write(home / "proc/18/cmdline", f"/usr/bin/python3\0/usr/bin/patroni\0{home}/gone.yml\0")
     write(home / "proc/19/cmdline", "bash\0")
-    assert running(str(home / "proc")) == [path]
+    assert of_processes(str(home / "proc")) == [path, f"{home}/gone.yml"]
     write(home / "units/patroni@.service", "[Service]\nExecStart=/usr/bin/patroni /etc/patroni/%i.yml\n")
     write(home / "units/patroni.service", f"[Service]\nExecStart=-/usr/bin/patroni {path}\nExecReload=/bin/kill\n")
     write(home / "units/other.service", f"[Service]\nExecStart=/usr/bin/patroni {home}/units\n")
     directories = [str(home / "none"), str(home / "units")]
-    assert of_units(directories) == [path]
+    assert named_by_units(directories) == [path]
     write(home / "units/patroni.service", f"[Service]\nExecStart=/usr/bin/patroni {home}/gone.yml\n")
     write(home / "units/b.target.wants/patroni@one.service", f"ExecStart=/usr/bin/patroni {home}/%i.yml\n")
-    assert of_units(directories) == []
     assert named_by_units(directories) == [f"{home}/gone.yml", f"{home}/one.yml"]
 
 

@@ -27,10 +27,11 @@ from patroni_clone.features.backup.restore.copying import copy_backup
 from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.upgrade.postgresql import kept, settle
-from patroni_clone.features.upgrade.postgresql.conversion import Conversion, forget_former
+from patroni_clone.features.upgrade.postgresql.conversion import Conversion
 from patroni_clone.postgresql import PgSettings, Postgresql
-from patroni_clone.postgresql.directory import directories, links, unfinished
+from patroni_clone.postgresql.directory import _replaced_version, directories, links, unfinished
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
+from patroni_clone.postgresql.directory.note_names import FORMER
 from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
 
 LAYOUTS = ("plain", "linked", "separate WAL", "shared tablespace")
@@ -124,14 +125,14 @@ def upgrade(machine: Machine, *, keep: bool = False) -> None:
         create_cluster(Path(new), "new", 18, wal, machine.space)
         conversion.completed()
         conversion.complete()
-    forget_former(machine.path())
+    _replaced_version.remove(machine.path(), FORMER)
 
 
 def roll_back(machine: Machine, *, keep: bool = False) -> None:
     settle(machine.path(), Upgrade("a", "18", "15", "n1", "back", old="18", new="15"))
     if rows_of(machine.path()) == "new":
         kept.restore_old_data(machine.path(), "15", keep=keep)
-    forget_former(machine.path())
+    _replaced_version.remove(machine.path(), FORMER)
 
 
 class Operation(NamedTuple):

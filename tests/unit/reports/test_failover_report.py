@@ -167,11 +167,11 @@ def test_a_request_is_named(keys: dict[str, Any], kind: str, reason: str) -> Non
 def test_the_history_has_the_reasons_of_postgresql_also_in_rows_of_release_1_1() -> None:
     lines = [HistoryLine(n, 100 * n, history.NO_REASON, "2030") for n in (1, 2, 3)]
     stored = History(((1, 100, "switchover from n3", "2029", "n2"), (2, 150, "failover from n2", "2029", "n3")))
-    assert history.rows(lines, stored, "n1", 0, timeline=5, reason="failover from n2") == [
+    assert history.rows(lines, stored, "n1", 0, timeline=5) == [
         [1, 100, history.NO_REASON, "2029", "n2"],
         [2, 200, history.NO_REASON],  # the stored row describes another end of this timeline
         [3, 300, history.NO_REASON],
         [4, 300, "timeline not used", "2030", "n1"],
     ]
     restored = [HistoryLine(1, 100, "before 2030-01-01", "2030")]
-    assert history.rows(restored, None, "n1", 0, timeline=2, reason="failover")[0][2] == "before 2030-01-01"
+    assert history.rows(restored, None, "n1", 0, timeline=2)[0][2] == "before 2030-01-01"

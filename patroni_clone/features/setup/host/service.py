@@ -30,7 +30,6 @@ from ..configuration import Layout
 from ..plan import RECOVER, Member, Plan, SetupError
 from . import running
 
-UNIT = "patroni.service"
 UNITS = Path("/etc/systemd/system")
 _REOPEN_SECONDS = 3.0
 _NO_START = "To write only the files, add --no-start"

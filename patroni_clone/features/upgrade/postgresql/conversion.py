@@ -387,11 +387,3 @@ def _for_old_server(major: int, connections: int) -> dict[str, str]:
 def _is_empty(directory: str) -> bool:
     """Return True for an empty directory, such as a separate WAL directory after its data were removed."""
     return os.path.isdir(directory) and not os.listdir(directory)
-
-
-def forget_former(data_dir: str) -> str:
-    """Remove the data that an upgrade has replaced, once the new server is running. Return their path, or ''.
-
-    They are hard links to the same files, and would keep a dropped table's disk space in use.
-    """
-    return _replaced_version.remove(data_dir, FORMER)[0]

@@ -96,11 +96,6 @@ def identifier(data_dir: str) -> str:
     )
 
 
-def forget(data_dir: str) -> None:
-    """Release the kept data, which are removed once the server is running. Raises OSError."""
-    _replaced_version.release(data_dir)
-
-
 def location(data_dir: str) -> str:
     """Return where the old data are, also after an interrupted `restore_old_data`; '' if none are kept."""
     directory = noted_place(data_dir, KEPT)

@@ -29,10 +29,9 @@ from patroni_clone.features.upgrade.postgresql.conversion import (
     FORMER,
     Conversion,
     ConversionError,
-    forget_former,
 )
 from patroni_clone.features.upgrade.postgresql.target import PROGRAMS, Target, sibling
-from patroni_clone.postgresql.directory import directories
+from patroni_clone.postgresql.directory import _replaced_version, directories
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.commands import Commands
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
@@ -143,7 +142,7 @@ def test_the_removal_of_released_data_spares_those_for_a_rollback(standby: Stand
     standby.configure(**standby.sections["18"])
     standby.upgrader.remove_old_data()
     assert rows_of(standby.old) == "rows"
-    kept.forget(str(standby.new))
+    _replaced_version.release(str(standby.new))
     standby.upgrader.remove_old_data()
     assert not standby.old.exists()
 
@@ -162,7 +161,7 @@ def test_a_rollback_drops_only_the_logical_slots(standby: Standby) -> None:
 def test_a_note_does_not_cause_the_removal_of_usable_data(tmp_path: Path) -> None:
     data, former = create_cluster(tmp_path / "18", "new", 18), create_cluster(tmp_path / "15", "old")
     Note(str(data), FORMER).write(str(former))
-    assert (forget_former(str(data)), rows_of(former)) == ("", "old")
+    assert (_replaced_version.remove(str(data), FORMER)[0], rows_of(former)) == ("", "old")
 
 
 def test_a_standby_fetches_nothing_without_its_own_directory_and_programs(standby: Standby) -> None:
