@@ -11,6 +11,7 @@ import subprocess
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from tests.support.data_files import write, write_program
+from tests.support.ports import free_ports
 from tests.support.postgres import eventually, member_config, settings_of, with_limits
 
 SEGMENT_BYTES = 1 << 20
@@ -84,6 +86,7 @@ class ImitatedServer:
         self.set_parameters(archive_mode="on", archive_command="cp %p ../archive/%f", wal_keep_size="0")
         self._config = member_config(
             top,
+            port=_port(),
             plain=True,
             parameters={"unix_socket_directories": str(top)},
             data_dir=str(self.data_dir),
@@ -238,6 +241,11 @@ class ImitatedServer:
         pid = self.start_program(["bash", "-c", 'exec -a "$0" sleep 60', title], self.data_dir).pid
         eventually(lambda: processes.title(pid) == title)
         return psutil.Process(pid)
+
+
+@cache
+def _port() -> int:
+    return free_ports(1)[0]
 
 
 def _control_file(state: str) -> bytes:

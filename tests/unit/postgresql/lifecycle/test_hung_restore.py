@@ -68,21 +68,22 @@ def test_the_command_of_the_archiver_is_no_restore_command(server: ImitatedServe
 
 
 @pytest.mark.parametrize(
-    ("role", "streaming", "answers", "killed"),
+    ("command", "role", "streaming", "answers", "killed"),
     [
-        pytest.param(Role.REPLICA, False, [True, True], True, id="the upstream has the WAL"),
-        pytest.param(Role.REPLICA, False, [False, True], False, id="the upstream is down"),
-        pytest.param(Role.REPLICA, False, [True, False], False, id="the upstream has just failed"),
-        pytest.param(Role.PROMOTED, False, [True, True], False, id="a promotion has begun"),
-        pytest.param(Role.REPLICA, True, [True, True], False, id="the standby is streaming"),
+        pytest.param(RESTORE, Role.REPLICA, False, [True, True], True, id="the upstream has the WAL"),
+        pytest.param("sleep 60 # 00000002.history", Role.REPLICA, False, [True, True], True, id="a history file"),
+        pytest.param(RESTORE, Role.REPLICA, False, [False, True], False, id="the upstream is down"),
+        pytest.param(RESTORE, Role.REPLICA, False, [True, False], False, id="the upstream has just failed"),
+        pytest.param(RESTORE, Role.PROMOTED, False, [True, True], False, id="a promotion has begun"),
+        pytest.param(RESTORE, Role.REPLICA, True, [True, True], False, id="the standby is streaming"),
     ],
 )
 def test_a_standby_interrupts_the_command_only_if_it_can_stream_instead(
-    server: ImitatedServer, role: Role, streaming: bool, answers: list[bool], killed: bool
+    server: ImitatedServer, command: str, role: Role, streaming: bool, answers: list[bool], killed: bool
 ) -> None:
     server.set_limits(restore_command=0.02)
     server.runtime.set_role(role)
-    program, answer = hang(server), iter(answers)
+    program, answer = hang(server, command), iter(answers)
     eventually(lambda: running_commands(server.runtime, 0.02))
     with awaiting_threads("restore watch"):
         watch = RestoreWatch(server.runtime, lambda _: next(answer, False))

@@ -114,8 +114,12 @@ def test_a_failed_start_publishes_no_line_of_the_log(
 ) -> None:
     (server.data_dir / "log").mkdir()
     server.set_main("""case $* in *hba_file=/dev/null*) exit 1 ;; esac
+        until test -e $top/go; do sleep 0.01; done
         echo 'FATAL: a secret' >>$top/data/log/today; exit 1""")
-    assert starter.start(Role.PRIMARY, None, timeout=3600) is StartResult.FAILED
+    assert starter.start(Role.PRIMARY, None, timeout=0) is StartResult.STARTING
+    assert (postmaster := server.runtime.postmaster())
+    write(server.top / "go")
+    assert starter.await_ready(postmaster, 60) is StartResult.FAILED
     assert server.runtime.state is PgState.START_FAILED
     assert len(server.runtime.crashes) == 1
     assert "a secret" in caplog.text

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import psutil
 import pytest
 
 from patroni_clone.domain.model import PgState, ShutdownLsns, StopMode
@@ -15,6 +16,7 @@ from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, was_terminated
+from tests.support.postgres import eventually
 
 CLIENT, ARCHIVER, WALSENDER = (
     f"postgres: demo: {title}" for title in ("app app [local] CALL", "archiver", "walsender replicator [local]")
@@ -98,10 +100,7 @@ def test_a_single_user_server_is_not_stopped(primary: ImitatedServer) -> None:
 def test_only_a_clean_shutdown_of_a_primary_reports_its_last_position(
     primary: ImitatedServer, mode: StopMode, final_state: str, reported: list[int]
 ) -> None:
-    primary.set_control("shut down", CHECKPOINT)
-    printed = (primary.top / "controldata").read_text()
-    primary.set_control("in production")
-    write(primary.top / "controldata", printed)
+    primary.set_control("in production", {**CHECKPOINT, "Database cluster state": "shut down"})
     shut_down = f"{primary.entering(final_state)}; exit"
     primary.run(INT=shut_down, QUIT=shut_down)
     seen: list[ShutdownLsns] = []
@@ -232,3 +231,21 @@ def test_only_a_server_without_clients_may_finish_its_checkpoint_after_the_timeo
     postmaster = primary.run(*titles, WALSENDER, CHLD="exit")
     assert overdue(primary, postmaster, checkpoint_timeout=checkpoint_timeout).wait()
     assert primary.lines("signals") == ["CHLD" if spared else "QUIT"]
+
+
+@pytest.mark.parametrize(
+    ("version", "state", "stuck"),
+    [
+        pytest.param("14", "in crash recovery", True, id="the checkpointer was never signalled"),
+        pytest.param("14", "shutting down", False, id="it may be writing the shutdown checkpoint"),
+        pytest.param("13", "in crash recovery", False, id="its title does not show when it is busy"),
+    ],
+)
+def test_an_idle_checkpointer_is_stuck_only_in_recovery(
+    server: ImitatedServer, version: str, state: str, stuck: bool
+) -> None:
+    server.set_version(version)
+    server.set_control(state)
+    postmaster = server.run("postgres: checkpointer")
+    eventually(lambda: postmaster.children()[0].status() == psutil.STATUS_SLEEPING)
+    assert overdue(server, postmaster)._shutdown_is_stuck() is stuck

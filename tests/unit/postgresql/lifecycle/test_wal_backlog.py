@@ -126,6 +126,13 @@ def test_a_saved_segment_is_deleted_once_it_is_archived(standby: ImitatedServer)
     assert list(standby.saved.iterdir()) == []
 
 
+def test_a_saved_segment_stays_while_archiving_is_off(standby: ImitatedServer) -> None:
+    saved = standby.add_segment(1, directory=standby.saved)
+    standby.set_parameters(archive_mode="off")
+    WalBacklog(standby.runtime).attempt()
+    assert saved.exists()
+
+
 @pytest.mark.parametrize("evidence", ["the archive", "a receipt"])
 def test_a_saved_segment_is_not_archived_twice(standby: ImitatedServer, evidence: str) -> None:
     standby.add_segment(1, directory=standby.saved)
