@@ -136,7 +136,7 @@ def configuration() -> Iterator[str]:
     yield "defaults, some of which `patronictl setup` overrides. A reload applies a new value, unless the key is"
     yield "marked *restart* (it needs a restart of the daemon), *server* (a restart of PostgreSQL) or *once* (it is"
     yield "used only when the cluster is created). The value of a *secret* is never shown, and can come"
-    yield "[from a file or command](../configuration.md#secrets)."
+    yield "[from a file or command](../configuration.md#secrets). A number may be negative only if its row says so."
     yield ""
     entries = list(filterfalse(is_repetition, schema.documented()))
     for section, keys in grouped(filterfalse(is_old, entries), section_of).items():
@@ -176,7 +176,8 @@ def meaning_of(entry: schema.Entry) -> str:
 def type_name(entry: schema.Entry) -> str:
     if entry.range.startswith("one of "):
         return entry.range
-    return ", ".join(filter(None, ("string" if entry.type == "text" else entry.type, entry.unit, entry.range)))
+    limits = "" if entry.range == "at least 0" else entry.range
+    return ", ".join(filter(None, ("string" if entry.type == "text" else entry.type, entry.unit, limits)))
 
 
 def section_of(entry: schema.Entry) -> str:
