@@ -1,6 +1,7 @@
 """Measures the throughput after a promotion, and the cost of warm_cache. It needs root, and cgroup version 1.
 
-docs/development/benchmarks.md describes the method.
+`cluster` defines the databases and the limits of the members, and `events` the measurements. Patroni does not warm its
+standbys, so its rounds wait only 20 seconds until the promotion.
 """
 
 from __future__ import annotations
