@@ -15,24 +15,24 @@ def _nest(config: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("etcd", [True, False], ids=["etcd3", "raft"])
-def test_cluster_of_1_4_stays_together_in_an_upgrade_and_a_full_restart(etcd: bool) -> None:
+def test_the_keys_of_1_4_are_still_used_after_a_full_restart(etcd: bool) -> None:
     with running_cluster(etcd=etcd, plain=True, change=_nest) as cluster:
         for member in cluster.members:
             run_from(member, released_tree("1.4.0"))
         leader = cluster.bootstrap()
         first, second = cluster.replicas()
         with cluster.writing() as writer:
-            cluster.stop_daemon(first)
-            run_from(first, None)
-            first.start()
-            cluster.until_logged(first, "uses the reading of patroni_clone 1.4")
-            assert cluster.settle() is leader
             cluster.until_written(writer)
         for member in (first, second):
             cluster.until_replayed(writer, member)
         for member in (first, leader, second):
             cluster.stop_daemon(member)
             run_from(member, None)
+        cluster.start()
+        cluster.settle()
+        cluster.until_logged(first, "uses the reading of patroni_clone 1.4")
+        for member in cluster.members:
+            cluster.stop_daemon(member)
         if cluster.etcd:
             cluster.etcd.kill()
         cluster.start()

@@ -1,4 +1,4 @@
-"""A rolling upgrade: a member of the released code and one of today's in one cluster, each of which leads."""
+"""A rolling upgrade: a member of the last release and one of today's code in one cluster, each of which leads."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone import RELEASE
 from tests.support.cluster import TestCluster, running_cluster
-from tests.support.released import released_tree, run_from
+from tests.support.released import RELEASES, released_tree, run_from
 
 
 def replaceable(cluster: TestCluster, successor: str) -> None:
@@ -52,27 +52,8 @@ def test_released_and_new_members_lead_in_turn_and_lose_no_row(etcd: bool) -> No
             successor = cluster.settle()
         assert writer.missing(successor.pg_port) == []
         cluster.until_replayed(writer, new)
-
-
-def test_a_member_of_release_1_0_and_a_new_one_are_each_promoted_and_lose_no_row() -> None:
-    tree = released_tree("1.0.0")
-    dynamic = {"synchronous_mode": True, "failsafe_mode": True, "loop_wait": 1}
-    with running_cluster(plain=True, etcd=True, count=2, dynamic=dynamic) as cluster:
-        released, new = cluster.members
-        run_from(released, tree)
-        first = cluster.bootstrap()
-        second = new if first is released else released
-        assert released.process
-        assert os.path.samefile(f"/proc/{released.process.pid}/cwd", tree)
-        with cluster.writing() as writer:
-            for member in (second, first):
-                cluster.until_written(writer)
-                lead(cluster, member.name)
-            cluster.until_written(writer)
-        assert writer.missing(first.pg_port) == []
-        cluster.until_replayed(writer, second)
         versions = cluster.ctl("version", cluster.scope, "--release").splitlines()
-        for member, release in ((released, "1.0.0"), (new, RELEASE)):
+        for member, release in ((released, RELEASES[-1]), (new, RELEASE)):
             [line] = [line for line in versions if line.startswith(f"{member.name}: ")]
             assert line.endswith(f"(patroni_clone {release})")
 

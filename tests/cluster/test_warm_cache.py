@@ -10,10 +10,11 @@ import psutil
 import pytest
 
 from patroni_clone.features.warm_cache._budget import read_by_sessions
+from tests.support.cluster import foreign_launcher, running_cluster
+from tests.support.kubernetes import patroni_program
 from tests.support.own_disks import cluster_on_own_disks, may_hang
 from tests.support.page_cache import ON_DISK, cached_blocks, evict
 from tests.support.postgres import ended
-from tests.support.released import released_tree, run_from
 from tests.support.setup_cluster import setup_cluster
 from tests.support.upgrades import upgradable
 
@@ -206,15 +207,16 @@ def test_a_major_upgrade():
         assert progress(leader) == {}
 
 
-def test_a_primary_of_an_earlier_release_offers_no_list():
-    with setup_cluster(etcd=True, count=2) as cluster:
-        old, new = cluster.members
-        run_from(old, released_tree("1.5.0"))
-        if cluster.bootstrap() is not old:
-            cluster.ctl("switchover", "--candidate", old.name, "--force")
-        cluster.wait(lambda: "offers no list" in (progress(new) or {}).get("problem", ""), 60, "the problem")
-        assert not children(new)
-        assert cluster.settle() is old
+def test_a_primary_that_runs_patroni_offers_no_list():
+    with running_cluster(plain=True, etcd=True, count=2, dynamic={"warm_cache": FAST}) as cluster:
+        patroni, ours = cluster.members
+        patroni.launcher = foreign_launcher(patroni_program())
+        patroni.start()
+        cluster.leader()
+        ours.start()
+        cluster.wait(lambda: "offers no list" in (progress(ours) or {}).get("problem", ""), 60, "the problem")
+        assert not children(ours)
+        assert cluster.settle() is patroni
 
 
 @pytest.mark.skipif(not may_hang(), reason="a disk that hangs needs access to /dev/fuse")

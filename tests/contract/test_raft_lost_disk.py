@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.domain.timing import Timing
 from tests.support.etcd import wait_until
-from tests.support.raft import released_voter
+from tests.support.raft import patroni_voter
 from tests.support.raft_voters import members
 
 
@@ -19,7 +19,7 @@ def test_a_lock_has_one_holder_although_a_majority_has_lost_what_it_had_confirme
 ) -> None:
     """The voter that knows better starts long after the others, and must not go on with a state of its own.
 
-    The voter without a disk votes at once, as one of an earlier release does."""
+    The voter without a disk votes at once, because it is Patroni's."""
     timing = Timing(60, 10, 2)
     with members(tmp_path) as cluster:
         _, n2, n3 = cluster.start(0, 1, 2, timing=timing)
@@ -36,7 +36,7 @@ def test_a_lock_has_one_holder_although_a_majority_has_lost_what_it_had_confirme
         cluster.stop()
         shutil.rmtree(tmp_path / "raft0")
 
-        with released_voter(tmp_path, cluster.addresses, 0):
+        with patroni_voter(tmp_path, cluster.addresses, 0):
             (n3,) = cluster.start(2, timing=timing)
             assert n3.renew_lock(n3.get_cluster().leader)
         cluster.start(0, timing=timing)

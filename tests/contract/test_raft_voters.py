@@ -21,7 +21,7 @@ from patroni_clone.domain.timing import Timing
 from tests.support.disk import Disk
 from tests.support.etcd import wait_until
 from tests.support.overview import lasting_errors
-from tests.support.raft import addresses, released_voter, section, voter
+from tests.support.raft import addresses, patroni_voter, section, voter
 from tests.support.raft_voters import Members, admin, config, full_disks, members, raft_store_of
 
 PASSWORD = "secret"
@@ -111,17 +111,17 @@ def test_three_empty_voters_of_five_wait_for_the_newest_log(tmp_path: Path, stac
     assert [stored_config(node) for node in nodes] == [{"state": "latest"}] * 4
 
 
-def test_a_new_voter_and_one_of_an_earlier_release_found_a_cluster(cluster: Members) -> None:
-    with released_voter(cluster.directory, cluster.addresses, 0):
+def test_a_new_voter_and_one_of_patroni_found_a_cluster(cluster: Members) -> None:
+    with patroni_voter(cluster.directory, cluster.addresses, 0):
         (second,) = cluster.start(1)
         assert second.set_config_value({"state": "new"})
 
 
-def test_an_empty_voter_waits_beside_a_survivor_of_an_earlier_release(
+def test_an_empty_voter_waits_beside_a_survivor_that_runs_patroni(
     cluster: Members, stack: ExitStack, caplog: pytest.LogCaptureFixture
 ) -> None:
     leave_first_voter_stale(cluster)
-    stack.enter_context(released_voter(cluster.directory, cluster.addresses, 0))
+    stack.enter_context(patroni_voter(cluster.directory, cluster.addresses, 0))
     empty = start_voter(stack, cluster, 2)
     wait_until(lambda: "without its raft log" in caplog.text or empty.entries(), 60)
     start_voter(stack, cluster, 1)

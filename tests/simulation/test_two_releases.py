@@ -1,4 +1,4 @@
-"""A rolling upgrade under faults: members of the released code and of today's form one cluster, and change places."""
+"""A rolling upgrade under faults: members of the last release and new ones form one cluster, and change places."""
 
 from __future__ import annotations
 
@@ -21,21 +21,24 @@ def test_no_invariant_breaks_while_daemons_are_upgraded_and_downgraded(
     check_history(Plan(mode=mode), seed)
 
 
+@pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 @pytest.mark.parametrize("mode", [False, True, "quorum"])
-def test_while_paused_a_leader_of_the_released_version_is_replaced(
-    mode: bool | str, monkeypatch: pytest.MonkeyPatch
+def test_while_paused_the_leader_is_replaced_by_a_member_of_the_other_release(
+    released: bool, mode: bool | str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That release does not publish where it has stopped, so the candidate could mistake it for a running primary."""
     two_releases.mix(monkeypatch, released_tree())
-    monkeypatch.setattr(two_releases, "_RELEASED_SHARE", 2.0)
+    monkeypatch.setattr(two_releases, "_RELEASED_SHARE", float(released))
     monkeypatch.setattr(two_releases, "_CHANGE_SHARE", 0.0)
     world, first = settled(0, untagged=True, dynamic={"synchronous_mode": mode})
     rest = others(world, first)
     for node in rest:
         node.kill_daemon()
-        node.released = False  # type: ignore[attr-defined]
+        node.released = not released  # type: ignore[attr-defined]
         node.start_daemon()
         world.run(10.0)
     paused(world, rest[0])
     submit(first, WriteFailover(first.name, candidate(world, first)))
-    assert until_led(world, 100, but=first) is not None
+    successor = until_led(world, 100, but=first)
+    assert successor is not None
+    packages = [type(node.dcs).__module__.partition(".")[0] for node in (first, successor)]
+    assert [package == two_releases.RELEASED for package in packages] == [released, not released]

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+import psutil
+import pysyncobj
 
 from patroni_clone.dcs import Dcs, DcsSettings, OnChange
 from patroni_clone.dcs.raft import Raft
 from patroni_clone.dcs.raft.node import RaftNode
 from patroni_clone.dcs.raft.settings import RaftSettings
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import LONG_TIMEOUTS
+from tests.support.etcd import LONG_TIMEOUTS, wait_until
+from tests.support.kubernetes import patroni_program
 from tests.support.ports import free_ports
-from tests.support.released import released_tree
 
 QUICK: Mapping[str, float] = {
     "append_entries_period": 0.05,
@@ -47,13 +49,18 @@ def voter(directory: Path, addresses: list[str], index: int, **more: Any) -> Raf
 
 
 @contextmanager
-def released_voter(directory: Path, addresses: list[str], index: int) -> Iterator[None]:
-    """Run the `patroni_raft_controller` of an earlier release as voter `index`."""
-    file = directory / f"released{index}.yml"
+def patroni_voter(directory: Path, addresses: list[str], index: int) -> Iterator[None]:
+    """Run Patroni's `patroni_raft_controller` as voter `index`."""
+    file = directory / f"patroni{index}.yml"
     file.write_text(json.dumps({"raft": section(directory, addresses, index)}))
-    command = [sys.executable, "-m", "patroni_clone.scripts.raft_controller", str(file)]
-    with subprocess.Popen(command, cwd=released_tree(), stderr=subprocess.DEVNULL) as process:
+    command = [patroni_program("patroni_raft_controller"), str(file)]
+    library = directory / f"library{index}"  # Patroni is installed without the raft library.
+    library.mkdir()
+    (library / "pysyncobj").symlink_to(Path(pysyncobj.__file__).parent)
+    with subprocess.Popen(command, env={"PYTHONPATH": str(library)}) as process:
         try:
+            wait_until(lambda: process.poll() is not None or psutil.Process(process.pid).net_connections(), 60)
+            assert process.poll() is None
             yield
         finally:
             process.terminate()

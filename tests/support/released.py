@@ -20,8 +20,10 @@ def releases_since(first: str) -> tuple[str, ...]:
     return RELEASES[RELEASES.index(first) :]
 
 
-def released_tree(release: str = "pre-1.0") -> Path:
-    """Return the directory with the package of a release. Skip the test if the git history is not available."""
+def released_tree(release: str = RELEASES[-1]) -> Path:
+    """Return the directory with the package of a release. Skip the test if the git history is not available.
+
+    A rolling upgrade is promised only from the last release. Name an older one only to read what it has stored."""
     for tree in map(Path, _TREES.split(":")):
         if tree.name == f"released-{release}":
             return tree

@@ -1,6 +1,6 @@
 """`python -m tools.chaos.mixed_cluster`: move a cluster from another program to patroni_clone and back.
 
-Some of the three members run the other program: Patroni itself, or the released version of this one. Before each round
+Some of the three members run the other program: Patroni itself, or the last release of this one. Before each round
 of the catalog's events, a member may change its program, as `systemctl restart` does after an upgrade. Commands of
 both programs' `patronictl` are events, too. When a round has ended, all members must tell the same of the cluster.
 """

@@ -11,8 +11,9 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from tests.support.backup import Backups, backed_up_cluster
+from tests.support.cluster import foreign_launcher
+from tests.support.kubernetes import patroni_program
 from tests.support.postgres import bin_dir
-from tests.support.released import released_tree
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -98,10 +99,9 @@ def test_a_missing_program_is_refused(backups: Backups) -> None:
     restart_daemon(backups, standby)
 
 
-def test_a_member_of_an_earlier_release_is_refused(backups: Backups) -> None:
-    released = str(released_tree("1.1.0"))
+def test_a_member_that_runs_patroni_is_refused(backups: Backups) -> None:
     standby = backups.cluster.replicas()[0]
-    standby.launcher = ["env", "-C", released, f"PYTHONPATH={released}"]
+    standby.launcher = foreign_launcher(patroni_program())
     restart_daemon(backups, standby)
     standby.launcher = ()
     with nothing_changes(backups):

@@ -198,12 +198,11 @@ def test_a_replaced_cluster_stays_out_of_the_stanza_even_after_a_switchover() ->
 
 
 @pytest.mark.parametrize("stanza", ["batman", "custom"])
-@_WITH_RELEASE_1_2
-def test_a_rolling_upgrade_from_release_1_2_leaves_no_gap(stanza: str) -> None:
+def test_a_rolling_upgrade_from_the_last_release_leaves_no_gap(stanza: str) -> None:
     with backed_up_cluster(schedule={**SCHEDULE, "stanza": stanza}) as backups:
         cluster = backups.cluster
         for member in cluster.members:
-            run_from(member, released_tree("1.2.0"))
+            run_from(member, released_tree())
         leader = backups.bootstrap()
         label = backups.until_backed_up(leader)["label"]
         for member in (*cluster.replicas(), leader):

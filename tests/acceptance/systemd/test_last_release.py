@@ -1,4 +1,7 @@
-"""A cluster that an earlier release has set up is upgraded by the manual and the changelog, while a client writes."""
+"""A cluster that an earlier release has set up is upgraded by the manual and the changelog, while a client writes.
+
+A cluster of an older release than the last one goes through the last one, and keeps what the older one has stored.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, VIRTUAL_IP
 from tests.support.life.assertions import assert_fails_over, assert_healthy, assert_intact
 from tests.support.life.cluster import OPTIONS, SCHEMA, Cluster, blocks, build_template
 from tests.support.life.operations import OPERATIONS
-from tests.support.released import released_tree
+from tests.support.released import RELEASES, released_tree
 from tests.support.systemd import PACKAGE, Machine, Machines, on_all
 
 pytestmark = pytest.mark.needs("released-packages", "newer-servers")
@@ -28,7 +31,6 @@ _KEPT = "find /var/lib/postgresql/batman -path '*.kept-*' -type f | sort | xargs
 """A major upgrade moves the kept directories, so the paths omit the version's directory."""
 _LOGIN = "dbname=shop user=shop password=robin sslmode=verify-full sslrootcert=/share/ca.pem"
 _SERVERS = "pgrep --oldest -x postgres; pgrep -x etcd; pgrep pgbouncer"
-_UNARCHIVED_SEGMENTS = 14
 _LONGEST_PAUSE = 5.0
 """The seconds that may pass between two commits on a busy host. A failover would take longer."""
 
@@ -120,12 +122,13 @@ def poolers_that_accept_md5(cluster: Cluster) -> list[str]:
     return accepting
 
 
-def upgrade(cluster: Cluster) -> None:
+def install_package(cluster: Cluster, package: str, release: str) -> None:
+    """Install a package on all machines, and restart the daemons while the cluster is paused."""
     pause, restart, show, resume = blocks("maintenance.md", "Upgrade patroni_clone")
     cluster.wait_for("patronictl status")
     cluster.run(pause)
     # The machines' dpkg flushes nothing by itself.
-    on_all(cluster.servers, f"apt-get install -y {PACKAGE}; sync --file-system /", 900)
+    on_all(cluster.servers, f"apt-get install -y {package}; sync --file-system /", 900)
     cluster.run("test -e /etc/patroni/keepalived-check.sh || patronictl setup apply")
     for machine in cluster.members.values():
         machine.run(restart)
@@ -133,7 +136,18 @@ def upgrade(cluster: Cluster) -> None:
         cluster.witness.run("systemctl restart 'patroni-witness*'")
     cluster.wait_for(f"[ $({show} | grep -c streaming) = {len(cluster.members) - 1} ]")
     versions = cluster.run(resume)
-    assert all(re.search(f"{name}: .*{RELEASE}", versions) for name in cluster.members), versions
+    assert all(re.search(f"{name}: .*{release}", versions) for name in cluster.members), versions
+
+
+def install_last_release(cluster: Cluster) -> None:
+    [package] = released_tree().glob("*.deb")
+    shutil.copy(package, cluster.machines.share / "last-release.deb")
+    install_package(cluster, "/share/last-release.deb", RELEASES[-1])
+
+
+def upgrade(cluster: Cluster) -> None:
+    install_last_release(cluster)
+    install_package(cluster, PACKAGE, RELEASE)
     cluster.run("patronictl setup apply")
 
 
@@ -146,38 +160,6 @@ def upgrade_standby(cluster: Cluster, name: str, left: int) -> None:
         assert_healthy(cluster)
     versions = cluster.run("patronictl version batman --release")
     assert len(re.findall(rf"db\d: .*{re.escape(RELEASE)}", versions)) == len(cluster.members) - left
-
-
-def upgrade_with_moved_wal(cluster: Cluster, name: str, successor: str) -> None:
-    """Let release 1.8.0 move unarchived WAL aside on a full disk. After the upgrade, that WAL must be archived."""
-    machine, saved = cluster.members[name], f"{cluster.data_dir}.unarchived"
-
-    def missing(segments: list[str]) -> list[str]:
-        listing = cluster.members[successor].run("find /backup/archive -type f")
-        return [segment for segment in segments if f"/{segment}-" not in listing]
-
-    make_primary(cluster, name)
-    machine.run("mv /usr/bin/pgbackrest /root; ln -s /bin/false /usr/bin/pgbackrest")
-    for _ in range(_UNARCHIVED_SEGMENTS):
-        cluster.sql(machine, "CHECKPOINT; SELECT pg_switch_wal()")
-        for standby in cluster.members.values():
-            cluster.sql(standby, "CHECKPOINT")  # Otherwise the successor could archive these segments itself.
-    machine.run(f"rm -rf {cluster.data_dir}/pg_wal/pgsql_tmp.upgrade")  # The daemon would free this space itself.
-    machine.run("fallocate --length $(($(df --output=avail -B1 /var | tail -n 1) - (100 << 20))) /var/filler")
-    cluster.run(f"patronictl switchover --candidate {successor} --force")
-    machine.wait_for("journalctl -u patroni | grep 'unarchived WAL segments .* were moved'", 60)
-    machine.run("rm /var/filler")
-    moved = machine.run(f"ls {saved} | grep -v '[.]'").split()
-
-    machine.run(f"apt-get install -y {PACKAGE}; sync --file-system /", 900)
-    with undisturbed_application(cluster):
-        machine.run("systemctl restart patroni")
-        cluster.wait_for(f"patronictl version batman --release | grep '{name}: .*{RELEASE}'")
-        cluster.note(f"The archive lacks {len(missing(moved))} of the {len(moved)} segments that were moved.")
-        assert missing(moved)
-        machine.run("mv /root/pgbackrest /usr/bin")
-        wait_until(lambda: not missing(moved), 180, "the moved WAL in the archive", interval=1)
-        machine.wait_for(f'[ -z "$(ls -A {saved} 2>/dev/null)" ]')
 
 
 def make_primary(cluster: Cluster, name: str) -> None:
@@ -270,7 +252,7 @@ def survive_dcs_outage(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(2400)
-@pytest.mark.parametrize("release", ["1.6.0", "1.7.0", "1.8.0", "1.8.1"])
+@pytest.mark.parametrize("release", ["1.6.0", RELEASES[-1]])
 def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_upgraded_in_turn(release: str) -> None:
     with released_template(release) as template, Machines() as machines:
         cluster = Cluster(machines, template, 1)
@@ -287,6 +269,8 @@ def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_
         kept, backup = cluster.members[keeper].run(old_data), cluster.take_backup()
         second, last = sorted(cluster.members.keys() - {keeper})
 
+        if release != RELEASES[-1]:
+            install_last_release(cluster)
         make_primary(cluster, last)
         upgrade_standby(cluster, keeper, 2)
         for primary in (last, keeper):
@@ -294,11 +278,8 @@ def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_
             survive_crash(cluster)
             make_primary(cluster, primary)
             assert_fails_over(cluster)
-        if release == "1.8.0":
-            upgrade_with_moved_wal(cluster, second, keeper)
-        else:
-            make_primary(cluster, keeper)
-            upgrade_standby(cluster, second, 1)
+        make_primary(cluster, keeper)
+        upgrade_standby(cluster, second, 1)
         upgrade_standby(cluster, last, 0)
 
         if release == "1.6.0":
@@ -317,8 +298,8 @@ def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_
 
 
 @pytest.mark.timeout(2400)
-def test_a_cluster_of_1_5_survives_failures_while_its_members_are_upgraded_in_turn() -> None:
-    with released_template("1.5.0") as template, Machines() as machines:
+def test_a_cluster_survives_failures_while_its_members_are_upgraded_in_turn() -> None:
+    with released_template(RELEASES[-1]) as template, Machines() as machines:
         cluster = Cluster(machines, template, 1)
         cluster.set_up("new-etcd")
         old, backup = cluster.primary(), cluster.take_backup()
@@ -341,7 +322,6 @@ def test_a_cluster_of_1_5_survives_failures_while_its_members_are_upgraded_in_tu
         cluster.wait_for("! patronictl list | grep nofailover")
         assert_healthy(cluster)
         cluster.run("patronictl setup apply")
-        assert "missing_wal" not in cluster.run("patronictl show-config")
         assert backup in cluster.run(f"patronictl backup verify --backup {backup}")
         assert_intact(cluster)
 
