@@ -401,7 +401,8 @@ def findings() -> Iterator[str]:
         severities = grouped(found, lambda each: "degrading " * each.is_degrading_warning + each.severity.name.lower())
         warnings = severities.pop("warning", [])
         for severity, same in sorted(severities.items()):
-            rows = ((finding_name(each), code(re.sub(r"{(\w+)[^}]*}", r"<\1>", each.text))) for each in same)
+            messages = grouped(same, lambda each: re.sub(r"{(\w+)[^}]*}", r"<\1>", each.text))
+            rows = ((", ".join(map(finding_name, alike)), code(text)) for text, alike in messages.items())
             yield from table((severity, "message"), *rows)
         if warnings:
             groups = sorted(grouped(warnings, lambda each: each.group).items())
