@@ -551,7 +551,6 @@ class HaLoop:
                 dcs_last_seen=state.dcs_last_seen,
                 store_silent=obs is not None and obs.dcs_error is not None,
                 dcs_error=(obs.dcs_error if obs else None) or "",
-                optime_since=state.memory.observed.optime_since,
                 lease_until=state.lease.until,
                 next_run_at=max(self._scheduler.next_run, self._keeper.acted_at),
                 dynamic=self._dynamic,

@@ -56,7 +56,6 @@ class MemberStatus(dict[str, Any]):
         self.dcs_error, self.dcs_last_seen = _string(get("dcs_error")), _number(get("dcs_last_seen"))
 
         self.state, self.role = _string(get("state")), _string(get("role"))
-        self.failover_from = _string(get("failover_from"))
         self.promotion_lossless = is_true(get("promotion_lossless"))
         self.start_time = _string(get("postmaster_start_time"))
         self.server_version, self.installed_version = _number(get("server_version")), _number(get("installed_version"))

@@ -40,7 +40,7 @@ class NodeStatus(Struct, frozen=True):
 
     Fields that end in `_at` or `_until` are monotonic seconds. `dcs_last_seen` is the Unix time of the last successful
     read. `cluster` is the last view, and is valid for ttl seconds after `cluster_at`. `store_silent` means that the DCS
-    did not answer in the last cycle. `optime_since` is when the leader's position in the DCS was last seen to advance.
+    did not answer in the last cycle.
     """
 
     name: str
@@ -52,7 +52,6 @@ class NodeStatus(Struct, frozen=True):
     cluster_at: float = 0.0
     dcs_last_seen: int = 0
     store_silent: bool = False
-    optime_since: float | None = None
     lease_until: float = 0.0
     next_run_at: float = 0.0
     dynamic: Dynamic = field(default_factory=Dynamic)

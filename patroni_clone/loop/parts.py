@@ -41,8 +41,6 @@ class LoopConfig(Protocol):
 
     def reload_local(self) -> bool: ...
 
-    def save_cache(self) -> None: ...
-
 
 class Parts(Struct, frozen=True):
     """The ports and the configuration of this member."""

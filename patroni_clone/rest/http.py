@@ -65,7 +65,6 @@ class HttpRequest(Struct, frozen=True):
     """The client's IP address. An IPv4 address has its usual notation, even on a dual-stack socket."""
     certified: bool = False
     """True if the client has presented a certificate that the TLS layer has validated."""
-    line: str = ""
 
     @property
     def segment(self) -> str:
@@ -217,7 +216,7 @@ class Head(Struct, frozen=True):
         if query:
             for name, value in parse_qsl(query, errors="replace", max_num_fields=None):
                 values.setdefault(name, value)
-        return HttpRequest(self.method, path, values, self.headers, body, client, certified, self.line)
+        return HttpRequest(self.method, path, values, self.headers, body, client, certified)
 
 
 def head_end(buffer: bytes | bytearray, start: int = 0) -> tuple[int, int] | None:

@@ -51,9 +51,6 @@ class SimConfig:
     def reload_local(self) -> bool:
         return False
 
-    def save_cache(self) -> None:
-        """Do nothing, because a simulated member keeps no local copy."""
-
 
 class SimPeers:
     """Implements `ports.Peers` by asking the other simulated members directly."""

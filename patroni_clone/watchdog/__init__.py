@@ -6,6 +6,6 @@ the guardian takes its place. The guardian is a separate process that kills Post
 """
 
 from .controller import Watchdog
-from .settings import GUARDIAN, Mode, Settings, seconds_to_give
+from .settings import seconds_to_give
 
-__all__ = ["GUARDIAN", "Mode", "Settings", "Watchdog", "seconds_to_give"]
+__all__ = ["Watchdog", "seconds_to_give"]

@@ -191,12 +191,7 @@ def kill_tree(server: Server) -> set[int]:
 
 
 def execute(data: int | str, program: str) -> int:
-    """Kill every server of this directory. Return the number of killed processes."""
-    return len(kill_orphans(data, program))
-
-
-def kill_orphans(data: int | str, program: str) -> set[int]:
-    """Kill every server process of this directory, including backends without a postmaster, and return their pids."""
+    """Kill every server process of this directory, including backends without a postmaster, and return their number."""
     killed: set[int] = set()
     for _ in range(ROUNDS):  # A process that starts in the meantime is found in the next round.
         servers = [server for server in postmasters(data, program) if not server.ended()]
@@ -208,7 +203,7 @@ def kill_orphans(data: int | str, program: str) -> set[int]:
         for server in servers:
             # A process that is blocked on the disk exits when the disk responds, and runs no code before that.
             server.ended(0.1)
-    return killed
+    return len(killed)
 
 
 def value(memory: mmap.mmap, field: tuple[int, struct.Struct]) -> int:

@@ -275,18 +275,6 @@ class RaftNode:
                 return status.address == self.settings.self_addr
         return True
 
-    def remove_voter(self, address: str, deadline: Deadline | None = None) -> bool:
-        """Ask the other voters to remove a voter, until it is gone. Return False if the deadline passes first."""
-        known = self.ask_members()
-        while address in (known or (address,)):
-            if self._closing.is_set() or (deadline is not None and deadline.passed):
-                return False
-            for partner in self.settings.partner_addrs:
-                self._admin_command(partner, ["remove", address], 2)
-            self._closing.wait(1)
-            known = self.ask_members()
-        return True
-
     # ---------------------------------------------------------------- the thread
 
     def _tick_until_closed(self) -> None:

@@ -1,6 +1,6 @@
 """The cluster as the DCS stores it: an immutable view, and the format of every key."""
 
-from ..member import EMPTY, Member
+from ..member import Member
 from .builder import ViewBuilder
 from .codec import (
     encode_failover,
@@ -8,9 +8,7 @@ from .codec import (
     encode_upgrade,
     only_moved,
     parse_config,
-    parse_datetime,
     parse_failover,
-    parse_failsafe,
     parse_history,
     parse_member,
     parse_sync,
@@ -36,7 +34,6 @@ from .raw import (
     RawKey,
     encode_often,
     parse_json,
-    unreadable,
 )
 from .status import CleanStop, FlushedWal, Followed, PublishedPrimary, Status, parse_status
 from .view import (
@@ -54,7 +51,6 @@ from .view import (
 __all__ = [
     "CONFIG",
     "DEEPEST_VALUE",
-    "EMPTY",
     "FAILOVER",
     "FAILSAFE",
     "HISTORY",
@@ -88,9 +84,7 @@ __all__ = [
     "encode_upgrade",
     "only_moved",
     "parse_config",
-    "parse_datetime",
     "parse_failover",
-    "parse_failsafe",
     "parse_history",
     "parse_json",
     "parse_member",
@@ -99,7 +93,6 @@ __all__ = [
     "parse_upgrade",
     "primary_role",
     "restore_document",
-    "unreadable",
     "upgrade_document",
     "valid_system_identifier",
 ]

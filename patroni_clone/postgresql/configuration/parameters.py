@@ -44,7 +44,6 @@ _RENAMED = {"force_parallel_mode": ("debug_parallel_query", 160000), "ssl_ecdh_c
 TRANSLATED = frozenset((*_RENAMED, *RECOVERY_PARAMETERS, "trigger_file", "sort_mem", "vacuum_mem"))
 """Names that a configuration may use even if the server's pg_settings lacks them."""
 _SET_BY_DAEMON = frozenset(("data_directory", "config_file"))
-_ADDRESS = frozenset(("listen_addresses", "port", "unix_socket_directories"))
 _EXEMPT = RECOVERY_PARAMETERS | {"hot_standby"}
 _ENUM_ALIASES = {"debug": "debug2"}  # values that PostgreSQL accepts but never reports
 _UNIT = re.compile(r"^(\d*)(ms|s|min|B|kB|MB)$")
@@ -311,12 +310,10 @@ class Changes(Struct, frozen=True):
 
     * `rewrite`: the file must be written and reloaded.
     * `restart`: these parameters need a restart.
-    * `address`: listen_addresses, port or the socket directories change. The old address applies until a restart.
     """
 
     rewrite: bool = False
     restart: Mapping[str, PendingChange] = field(default_factory=dict)
-    address: bool = False
 
 
 def changes(
@@ -330,7 +327,7 @@ def changes(
     running = {row.name.lower(): row for row in rows}
     new = {name.lower(): value for name, value in wanted.items()}
     old = {name.lower(): value for name, value in written.items()}
-    rewrite, address, custom = False, False, []
+    rewrite, custom = False, []
     restart: dict[str, PendingChange] = {}
     for name in sorted((new.keys() | old.keys()) - _EXEMPT):
         value = new.get(name)
@@ -353,7 +350,6 @@ def changes(
         if value is None or not _same(row, value, running):
             rewrite = True
             needs_restart = row.context == "postmaster"
-            address |= name in _ADDRESS
             hint = " (restart might be required)" if needs_restart else ""
             change = _without_secrets(name, shown(row), value or "")
             logger.info("Changed %s from '%s' to '%s'%s", name, change.old_value, change.new_value, hint)
@@ -363,7 +359,7 @@ def changes(
             rewrite = True  # changed back to the running value, but the file still has another one
     for line in abridged(custom, "changed parameters"):
         logger.info("%s", line)
-    return Changes(rewrite, restart, address)
+    return Changes(rewrite, restart)
 
 
 def _without_secrets(name: str, old: str, new: str) -> PendingChange:

@@ -315,10 +315,6 @@ class PgSettings:
     def pg_hba(self) -> tuple[str, ...] | None:
         return self._lines("pg_hba")
 
-    @property
-    def pg_ident(self) -> tuple[str, ...] | None:
-        return self._lines("pg_ident")
-
     def role_section(self, key: str, role: str) -> Any:
         """Return `parameters`, `pg_hba` or `pg_ident` for `primary`, `replica` or `standby_leader`, or None if
         unset."""

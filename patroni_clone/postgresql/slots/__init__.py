@@ -1,5 +1,5 @@
 """The replication slots of the local server."""
 
-from .reconciler import Query, Slots, ignored
+from .reconciler import Slots
 
-__all__ = ["Query", "Slots", "ignored"]
+__all__ = ["Slots"]

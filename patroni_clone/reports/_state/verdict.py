@@ -73,10 +73,6 @@ class Answer(Struct, frozen=True):
     def statement(self) -> str:
         return f"{self.effect}, because {self.cause}"
 
-    @property
-    def remedy(self) -> str:
-        return self.results[0].remedy if self.results else ""
-
     def is_accepted(self, accepted: Collection[str]) -> bool:
         """Return True if the operator has accepted all findings behind the cause."""
         return bool(self.results) and all(findings.is_accepted(result, accepted) for result in self.results)

@@ -208,7 +208,6 @@ def test_reload_and_restart(caplog):
     wanted = {"max_connections": "200", "work_mem": "8MB", "shared_buffers": "128MB", "listen_addresses": "*"}
     result = changes(ROWS, wanted, {})
     assert result.rewrite
-    assert result.address
     assert result.restart == {
         "max_connections": PendingChange("100", "200"),
         "listen_addresses": PendingChange("localhost", "*"),
