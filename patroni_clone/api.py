@@ -46,14 +46,12 @@ from .rest.listener import bind, look_up, wait_for_name_server
 from .rest.overview import Reporter
 from .rest.routes import CHECK, routes
 from .rest.server import Deferred, HttpServer
-from .rest.settings import RestConfigError, Settings, advertised_url, read_settings
+from .rest.settings import RestConfigError, Settings, read_settings
 from .rest.status import LogLoad
 from .rules.reason_codes import Code
 from .rules.steps import Decision, Reason, done
 from .system.remarks import log_failure
 from .system.worker_pool import WorkerPool
-
-__all__ = ["RestApi", "RestConfigError", "advertised_url"]
 
 logger = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import RELEASE, __version__
 from ._startup import dcs_reading
-from .api import RestApi, RestConfigError, advertised_url
+from .api import RestApi
 from .config import Config, ConfigError
 from .config.environment import drop_libpq, for_scripts
 from .dcs import ChangeKind, Dcs, DcsConfigError, DcsError, DcsRefused, create_dcs, section_of
@@ -39,7 +39,7 @@ from .reports import LeaderWatch, LoopReports, Recorder, guardian_kill, switchov
 from .rest.events import EventSource
 from .rest.listener import wait_for_name_server
 from .rest.overview import Reporter
-from .rest.settings import read_settings
+from .rest.settings import RestConfigError, advertised_url, read_settings
 from .rules._member_key import Identity
 from .rules.memory.rewind_memory import Rewind
 from .rules.reason_codes import Code

@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from types import TracebackType
 
-from ..api import advertised_url
 from ..config import Config, ConfigError
 from ..domain.dynamic import Dynamic
 from ..domain.model import FailsafePing, Role, StopMode
@@ -29,7 +28,7 @@ from ..postgresql import PgSettings, Postgresql
 from ..postgresql.directory import note_names
 from ..postgresql.directory.sidecar_notes import Note
 from ..postgresql.server import controldata, postmaster
-from ..rest.settings import RestConfigError
+from ..rest.settings import RestConfigError, advertised_url
 from ..rest.waiting import WaitingApi
 from ..system.peers import daemon_answers
 from ..system.threads import Thread

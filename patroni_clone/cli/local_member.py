@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from ..config import ConfigError
-from ..config.schema import lookup
 from ..config.versions import of_this_machine
+from ..domain.values import lookup
 from ..loop.known_peers import KnownPeers
 from ..postgresql.directory import note_names
 from ..postgresql.directory.sidecar_notes import Note

@@ -16,7 +16,7 @@ from ..domain.key import left_empty
 from ..domain.parameter import Catalogue
 from ..domain.tags import Tags
 from ..domain.timing import MINIMA, Timing, adjusted
-from ..domain.values import mapping_at, same_values
+from ..domain.values import lookup, mapping_at, same_values
 from ..system.files import replace_file
 from . import _losses, schema, versions
 from ._programs import command_obstacle
@@ -27,12 +27,12 @@ from .checks.spelling import retyped_message
 from .checks.storable import without_unstorable
 from .checks.unused import unused_keys
 from .dcs_readings import PATRONI, Reading, as_patroni_reads
-from .document import place_of, where_in
+from .document import ConfigError, place_of, where_in
 from .finding import MOST_NAMED, Finding, abridged
 from .merging import merge
 from .passwords import resolved, unreadable_files
 from .redact import changes
-from .sources import ConfigError, EmptyConfigError, Local, Source, with_current_keys
+from .sources import EmptyConfigError, Local, Source, with_current_keys
 from .usable import file_warnings, prepare_local, usable_dynamic, with_previous_values, without_invalid_values
 from .validation import mask_findings, validate_dynamic
 from .verification import with_verification_default
@@ -58,7 +58,7 @@ def _is_misplaced_protection(finding: Finding, local: Mapping[str, Any], initial
     """Return True if the file asks for a standby cluster or synchronous replication only outside `bootstrap.dcs`."""
     name = (finding.meant or finding.path).rpartition(".")[2]
     misplaced = replace(finding, path=name, meant=name)
-    return name not in initial and refuse_if_dangerous(misplaced, schema.lookup(local, finding.path), initial).refused
+    return name not in initial and refuse_if_dangerous(misplaced, lookup(local, finding.path), initial).refused
 
 
 class Config:
@@ -165,7 +165,7 @@ class Config:
                         if group != "parameters_default":
                             return place
                         default = place
-        shared = schema.lookup(self.dynamic, "postgresql.parameters") or {}
+        shared = lookup(self.dynamic, "postgresql.parameters") or {}
         known = any(str(given).lower() == name.lower() for given in shared)
         return "in the dynamic configuration: patronictl edit-config" if known else default
 
@@ -226,7 +226,7 @@ class Config:
             return "store"
         if cached and self.load_cache():
             return "cache"
-        first = schema.lookup(self.local, "bootstrap.dcs") or {}
+        first = lookup(self.local, "bootstrap.dcs") or {}
         try:
             check_dynamic(first)
         except ValueError as error:
@@ -238,7 +238,7 @@ class Config:
         wrong = [
             self._bootstrap_message(finding)
             for finding in result.refused
-            if protects_data(finding.meant or finding.path) and not _is_left_empty(schema.lookup(first, finding.path))
+            if protects_data(finding.meant or finding.path) and not _is_left_empty(lookup(first, finding.path))
         ]
         wrong += [
             f"{self._where(finding.path)}{finding.text}"
@@ -442,7 +442,7 @@ class Config:
         self._cached, self._cached_for = self.dynamic, started
 
     def _cache_path(self) -> str:
-        return os.path.join(str(schema.lookup(self.local, "postgresql.data_dir") or ""), CACHE)
+        return os.path.join(str(lookup(self.local, "postgresql.data_dir") or ""), CACHE)
 
     def _rebuild(self) -> None:
         local = as_patroni_reads(self.local) if self.dcs_reading == PATRONI else self.local
@@ -454,7 +454,7 @@ class Config:
         server, key = self.effective["postgresql"], "postgresql.recovery_conf"
         self._warn_once(
             f"{key}.{name} has no effect, because postgresql.parameters sets it too. Remove one"
-            for name in mapping_at(self._usable_dynamic if schema.lookup(local, key) is None else local, key)
+            for name in mapping_at(self._usable_dynamic if lookup(local, key) is None else local, key)
             if server["parameters"].get(name) is not None
         )
 
@@ -498,7 +498,7 @@ class Config:
     def _keep_restart_only_values(self, new: dict[str, Any]) -> dict[str, Any]:
         """Return a reloaded configuration with the old value of each key that needs a restart of the daemon."""
         for path in _RESTART_ONLY:
-            before, after = schema.lookup(self.local, path), schema.lookup(new, path)
+            before, after = lookup(self.local, path), lookup(new, path)
             self._set_unapplied(path, "")
             if not same_values(_or_empty(path, before), _or_empty(path, after)):
                 logger.warning("%s changed, but the change takes effect only when the daemon is restarted", path)
@@ -514,7 +514,7 @@ def _or_empty(path: str, value: object) -> object:
 
 
 def _initial_dynamic(local: Mapping[str, Any]) -> Any:
-    return schema.lookup(local, "bootstrap.dcs") or {}
+    return lookup(local, "bootstrap.dcs") or {}
 
 
 def _log_changes(line: str, found: list[tuple[str, str]]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..domain.timing import Deadline
+from ..domain.values import lookup
 from . import schema
 from .document import SettingError, Where, nowhere
 from .finding import Finding, warning
@@ -74,7 +75,7 @@ def dispensable_files(local: Mapping[str, Any]) -> Iterator[Finding]:
     The entry point of a container may read such a file as root, and pass on only the secret.
     """
     for path in unreadable_files(local, ()):
-        if path.startswith("bootstrap.") or schema.lookup(local, path.removesuffix("_file")):
+        if path.startswith("bootstrap.") or lookup(local, path.removesuffix("_file")):
             yield warning(path, None, "is ignored, because this OS user cannot read the file")
 
 

@@ -12,12 +12,11 @@ from typing import Any
 from msgspec import Struct
 
 from ..domain.key import Key, Kind, Reload, Scope
-from ..domain.values import lookup as lookup
 from ..domain.values import similar
 from .keys import member, server, shared, stores
 from .keys.stores import FOREIGN_SECTIONS, STORES
 
-__all__ = ["FOREIGN_SECTIONS", "STORES", "Entry", "Key", "Kind", "Reload", "Scope"]
+__all__ = ["FOREIGN_SECTIONS", "STORES", "Entry", "Key", "Kind"]
 
 
 def _with_alternatives(keys: Iterable[Key]) -> Iterator[Key]:

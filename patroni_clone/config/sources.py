@@ -14,14 +14,12 @@ from typing import Any
 
 from ..domain.key import SECRET_SOURCES
 from ..domain.timing import MINIMA
-from ..domain.values import patched
+from ..domain.values import lookup, patched
 from . import environment
 from .document import MAX_BYTES, ConfigError, Document, Place, Where, parse_document, where_in
 from .finding import Finding
 from .passwords import dispensable_files
-from .schema import STORES, lookup, without_all
-
-__all__ = ["ConfigError", "Document", "Local", "Place", "Source", "parse_document", "read_path", "with_current_keys"]
+from .schema import STORES, without_all
 
 
 class EmptyConfigError(ConfigError):

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Set
 from typing import Any
 
 from ..domain.parameter import Catalogue
-from ..domain.values import difference, patched, same_values
+from ..domain.values import difference, lookup, patched, same_values
 from . import _losses, schema
 from .checks import backup, dynamic, local, poolers
 from .checks.parameters import NO_SERVER
@@ -128,7 +128,7 @@ def restart_notes(
     before: Mapping[str, Any], after: Mapping[str, Any], catalogue: Catalogue = NO_SERVER
 ) -> Iterator[Finding]:
     """Yield a note for each changed parameter that PostgreSQL reads only at startup."""
-    old, new = (schema.lookup(data, "postgresql.parameters") or {} for data in (before, after))
+    old, new = (lookup(data, "postgresql.parameters") or {} for data in (before, after))
     if not isinstance(old, Mapping) or not isinstance(new, Mapping):
         return
     for name in (*new, *(name for name in old if name not in new)):

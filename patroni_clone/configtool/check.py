@@ -15,11 +15,11 @@ from ..config import _losses, versions
 from ..config.checks.fatal import local_errors, refusal_reason, unused_stores
 from ..config.checks.spelling import file_findings, variable_findings
 from ..config.checks.storable import has_nul
-from ..config.document import SettingError
+from ..config.document import ConfigError, SettingError
 from ..config.finding import Finding, error, warning
 from ..config.passwords import read_secrets
 from ..config.redact import redacted
-from ..config.sources import ConfigError, Local, Source, with_current_keys
+from ..config.sources import Local, Source, with_current_keys
 from ..config.usable import usable_dynamic
 from ..config.validation import validate_dynamic
 from ..domain.values import lookup

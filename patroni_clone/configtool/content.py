@@ -14,7 +14,7 @@ from ..config.keys.stores import KNOWN
 from ..config.sources import with_current_keys
 from ..config.validation import validate_dynamic, validate_local
 from ..domain.key import left_empty
-from ..domain.values import parse_bool, parse_int, split_host_port
+from ..domain.values import lookup, parse_bool, parse_int, split_host_port
 from .contradictions import contradictions
 from .effects import effects
 
@@ -49,8 +49,8 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
         required += ["citus.group", "citus.database"]
     for path in required:
         parent = path.rpartition(".")[0]
-        inside = not parent or schema.lookup(local, parent) is not None or parent.startswith("postgresql.auth")
-        if inside and schema.lookup(local, path) is None:
+        inside = not parent or lookup(local, parent) is not None or parent.startswith("postgresql.auth")
+        if inside and lookup(local, path) is None:
             yield error(path, None, "is not defined.")
     served = any(local.get(dcs) is not None for dcs in schema.STORES)
     foreign = [dcs for dcs in schema.FOREIGN_SECTIONS if local.get(dcs) is not None]
@@ -101,7 +101,7 @@ def _yaml_types(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix
 
 def _empty_names(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in ("scope", "name", "postgresql.data_dir"):
-        value = schema.lookup(local, path)
+        value = lookup(local, path)
         if isinstance(value, str) and not value.strip():
             yield error(path, value, "is an empty string")
     if "site" in local and (local["site"] is None or not str(local["site"]).strip()):
@@ -119,7 +119,7 @@ def _names(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
-    dynamic = schema.lookup(local, "bootstrap.dcs")
+    dynamic = lookup(local, "bootstrap.dcs")
     if isinstance(dynamic, Mapping):
         for finding in validate_dynamic(dynamic, citus=bool(local.get("citus"))).findings:
             yield finding.in_section("bootstrap.dcs.")
@@ -146,7 +146,7 @@ def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in _ADVERTISED:
-        value, remedy = schema.lookup(local, path), "use the address at which the other members reach this member"
+        value, remedy = lookup(local, path), "use the address at which the other members reach this member"
         host = _host(value)
         if host in _NOT_ADVERTISED:
             forbidden = ", ".join(f'"{name}"' for name in _NOT_ADVERTISED)
@@ -154,11 +154,11 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
         elif host is not None and not is_advertisable(host):
             yield warning(path, value, "is a loopback address, which other machines cannot reach", remedy)
     for path in ("restapi.listen", "postgresql.listen"):
-        value = schema.lookup(local, path)
+        value = lookup(local, path)
         hosts = (_host(value) or "").split(",")
         if len(hosts) > 1 and "*" in hosts:
             yield error(path, value, "expecting '*' alone")
-        advertised = schema.lookup(local, path.replace("listen", "connect_address"))
+        advertised = lookup(local, path.replace("listen", "connect_address"))
         no_tcp = path == "postgresql.listen" and hosts == [""]
         if value and (no_tcp or all(map(_is_loopback, hosts))) and is_advertisable(_host(advertised) or "*"):
             text = f"listens only on this machine, but the other members are told to connect to {advertised}"
@@ -166,7 +166,7 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
                 path, value, text, "add that address, unless a proxy on this machine forwards the connections"
             )
     for path in _WITH_PORT:
-        value = schema.lookup(local, path)
+        value = lookup(local, path)
         if isinstance(value, str) and _host(value) is not None and _host(value, port=None) is None:
             missing = [error(path, value, "contains a wrong value", "expected HOST:PORT: the port is missing")]
             yield from as_advisory(missing) if path == "restapi.connect_address" else missing

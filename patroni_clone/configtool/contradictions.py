@@ -37,23 +37,23 @@ def _secrets(local: Mapping[str, Any]) -> Iterator[Finding]:
         if key is not None and key.path in schema.ALTERNATIVES and value is not None:
             base = path.rpartition("_")[0]
             others = [f"{base}{end}" for end in ("", "_file", "_command")]
-            given = [name for name in others if name != path and schema.lookup(local, name) is not None]
+            given = [name for name in others if name != path and lookup(local, name) is not None]
             if given and path > max(given):
                 yield error(path, None, f"conflicts with {', '.join(given)}, because a secret can have only one source")
 
 
 def _tls(local: Mapping[str, Any]) -> Iterator[Finding]:
     for section, certificate, key, _ in TLS_FILES:
-        value = schema.lookup(local, f"{section}.{key}")
-        if value and not schema.lookup(local, f"{section}.{certificate}"):
+        value = lookup(local, f"{section}.{key}")
+        if value and not lookup(local, f"{section}.{certificate}"):
             yield error(f"{section}.{key}", value, f"has no effect without {section}.{certificate}")
-    if schema.lookup(local, "ctl.insecure") is True and schema.lookup(local, "ctl.cacert"):
-        yield warning("ctl.cacert", schema.lookup(local, "ctl.cacert"), "is not used while ctl.insecure is true")
+    if lookup(local, "ctl.insecure") is True and lookup(local, "ctl.cacert"):
+        yield warning("ctl.cacert", lookup(local, "ctl.cacert"), "is not used while ctl.insecure is true")
 
 
 def _logins(local: Mapping[str, Any]) -> Iterator[Finding]:
     for section in ("restapi", "ctl"):
-        login = schema.lookup(local, f"{section}.authentication")
+        login = lookup(local, f"{section}.authentication")
         if isinstance(login, Mapping):
             names = {"username": login.get("username")}
             names["password"] = next((v for k, v in login.items() if str(k).startswith("password") and v), None)
@@ -66,15 +66,15 @@ def _logins(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
-    verify = str(schema.lookup(local, "restapi.verify_client") or "none").lower()
+    verify = str(lookup(local, "restapi.verify_client") or "none").lower()
     for needed in ("certfile", "cafile"):
-        if verify in ("optional", "required") and not schema.lookup(local, f"restapi.{needed}"):
+        if verify in ("optional", "required") and not lookup(local, f"restapi.{needed}"):
             hint = f"restapi.verify_client: {verify} has no effect without it"
             yield error(f"restapi.{needed}", None, "is not defined.", hint)
     if isinstance(local.get("restapi"), Mapping) and _is_unprotected(local["restapi"]):
         text = "is not set, so every client that reaches the REST API can reconfigure the cluster"
         yield warning("restapi.authentication", None, text, "set username and password, the same on all members")
-    allowed = schema.lookup(local, "restapi.allowlist")
+    allowed = lookup(local, "restapi.allowlist")
     for number, entry in enumerate(allowed if isinstance(allowed, list) else ()):
         if isinstance(entry, str) and entry.replace(".", "").replace("/", "").isdigit() and not is_network(entry):
             yield error(f"restapi.allowlist.{number}", entry, "is neither an address nor a network")
@@ -91,7 +91,7 @@ def _ports(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in ("postgresql.listen", "restapi.listen", "raft.bind_addr", "raft.self_addr"):
         if path == "raft.self_addr" and "raft.bind_addr" in taken.values():
             continue
-        value = schema.lookup(local, path)
+        value = lookup(local, path)
         try:
             port = split_host_port(value, 5432 if path.startswith("post") else None)[1] if value else None
         except ValueError:
@@ -103,7 +103,7 @@ def _ports(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _log(local: Mapping[str, Any]) -> Iterator[Finding]:
-    form, kind = schema.lookup(local, "log.format"), str(schema.lookup(local, "log.type") or "plain").lower()
+    form, kind = lookup(local, "log.format"), str(lookup(local, "log.type") or "plain").lower()
     if isinstance(form, str):
         try:
             logging.Formatter(form)
@@ -111,10 +111,8 @@ def _log(local: Mapping[str, Any]) -> Iterator[Finding]:
             yield error("log.format", form, WRONG_VALUE, str(problem))
     elif isinstance(form, list) and kind == "plain":
         yield error("log.format", form, "is not a string", "a list of fields needs log.type: json")
-    if schema.lookup(local, "log.static_fields") and kind == "plain":
-        yield warning(
-            "log.static_fields", schema.lookup(local, "log.static_fields"), "has no effect with log.type: plain"
-        )
+    if lookup(local, "log.static_fields") and kind == "plain":
+        yield warning("log.static_fields", lookup(local, "log.static_fields"), "has no effect with log.type: plain")
 
 
 def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -122,7 +120,7 @@ def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
     if not isinstance(section, Mapping):
         return
     method = section.get("method") or "initdb"
-    if method != "initdb" and not schema.lookup(section, f"{method}.command"):
+    if method != "initdb" and not lookup(section, f"{method}.command"):
         yield error(f"bootstrap.{method}.command", None, "is not defined.", "without it initdb is used")
     options = section.get("initdb")
     for number, name in enumerate(_option_names(options)):
@@ -146,8 +144,8 @@ def _option_names(options: object) -> list[str]:
 def _sockets(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Report a socket in the data directory. pg_rewind reads every file of the source, and fails on a socket."""
     path = "postgresql.parameters.unix_socket_directories"
-    value = schema.lookup(local, path)
-    rewinds = [schema.lookup(local, where + "postgresql.use_pg_rewind") for where in ("", "bootstrap.dcs.")]
+    value = lookup(local, path)
+    rewinds = [lookup(local, where + "postgresql.use_pg_rewind") for where in ("", "bootstrap.dcs.")]
     if sockets_inside(str(value or "")) and any(parse_bool(flag) for flag in rewinds):
         yield warning(path, value, "is inside the data directory, so pg_rewind fails. Use an absolute path outside it")
 

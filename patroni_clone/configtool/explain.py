@@ -13,12 +13,13 @@ from msgspec import Struct
 
 from ..config import CACHE, schema, versions
 from ..config.checks.fatal import check_dynamic
+from ..config.document import ConfigError
 from ..config.readings import meaning
 from ..config.redact import redacted
-from ..config.sources import ConfigError, Local, Source, with_current_keys
+from ..config.sources import Local, Source, with_current_keys
 from ..config.validation import validate_dynamic
 from ..domain.timing import MINIMA, Timing
-from ..domain.values import mapping_at
+from ..domain.values import lookup, mapping_at
 from .stored import from_store
 
 _SHARED = "a cluster-wide setting; use patronictl edit-config"
@@ -78,7 +79,7 @@ def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
     if data:
         return Dynamic(data, "dynamic, store"), []
     notes = [problem or "The DCS has no dynamic configuration yet."]
-    cache = os.path.join(str(schema.lookup(local, "postgresql.data_dir") or ""), CACHE)
+    cache = os.path.join(str(lookup(local, "postgresql.data_dir") or ""), CACHE)
     try:
         with open(cache, encoding="utf-8") as file:
             kept = json.load(file)

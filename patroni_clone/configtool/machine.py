@@ -29,7 +29,7 @@ from ..config.keys.stores import KNOWN
 from ..config.redact import is_secret
 from ..config.sources import read_path, with_current_keys
 from ..config.versions import program_version
-from ..domain.values import format_major, join_host_port, mapping_at, split_host_port
+from ..domain.values import format_major, join_host_port, lookup, mapping_at, split_host_port
 from ..postgresql.configuration.guc import Correction, GucCheck
 from ..postgresql.configuration.parameters import TRANSLATED
 from ..postgresql.configuration.parameters import text as written
@@ -94,12 +94,12 @@ def _permissions(files: Sequence[str]) -> Iterator[Finding]:
 def _created_directories(local: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
     """Yield the path and the value of each setting for which the daemon creates a directory, and that directory."""
     for path in ("postgresql.data_dir", "raft.data_dir"):
-        value = str(schema.lookup(local, path) or "")
+        value = str(lookup(local, path) or "")
         yield path, value, value
-    passfile = str(schema.lookup(local, "postgresql.pgpass") or "")
+    passfile = str(lookup(local, "postgresql.pgpass") or "")
     yield "postgresql.pgpass", passfile, os.path.dirname(passfile)
     path = "postgresql.parameters.unix_socket_directories"
-    value = str(schema.lookup(local, path) or "")
+    value = str(lookup(local, path) or "")
     for directory in value.split(","):
         yield path, value, directory.strip() if directory.strip().startswith("/") else ""
 
@@ -118,7 +118,7 @@ def _creatable(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
     yield from _creatable(local)
-    log_dir = schema.lookup(local, "log.dir")
+    log_dir = lookup(local, "log.dir")
     if isinstance(log_dir, str) and log_dir:
         if not os.path.lexists(log_dir):  # Installers validate the file before they create the directory.
             yield warning("log.dir", log_dir, "is not a directory", "create it before the daemon starts")
@@ -127,33 +127,31 @@ def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
         elif not os.access(log_dir, os.W_OK | os.X_OK):
             yield error("log.dir", log_dir, "is not writable by this user")
     yield from _decision_log(local)
-    if str(schema.lookup(local, "log.type") or "").lower() == "json" and not importlib.util.find_spec(
-        "pythonjsonlogger"
-    ):
+    if str(lookup(local, "log.type") or "").lower() == "json" and not importlib.util.find_spec("pythonjsonlogger"):
         yield warning("log.type", "json", "needs a library that is missing", "pip install python-json-logger")
-    passfile = os.path.expanduser(str(schema.lookup(local, "postgresql.pgpass") or "~/pgpass"))
+    passfile = os.path.expanduser(str(lookup(local, "postgresql.pgpass") or "~/pgpass"))
     if os.path.exists(passfile) and not os.path.isfile(passfile):
         yield error("postgresql.pgpass", passfile, "is not a file")
-    elif not schema.lookup(local, "postgresql.krbsrvname"):
+    elif not lookup(local, "postgresql.krbsrvname"):
         parent = os.path.dirname(os.path.abspath(passfile))
         if os.path.isdir(parent) and not os.access(parent, os.W_OK | os.X_OK):
             yield error("postgresql.pgpass", passfile, "cannot be written by this user", f"{parent} is not writable")
-    device = schema.lookup(local, "watchdog.device") or "/dev/watchdog"
-    required = str(schema.lookup(local, "watchdog.mode")).lower() in ("required", "require")
-    if required and schema.lookup(local, "watchdog.driver") != "guardian" and not os.path.exists(device):
+    device = lookup(local, "watchdog.device") or "/dev/watchdog"
+    required = str(lookup(local, "watchdog.mode")).lower() in ("required", "require")
+    if required and lookup(local, "watchdog.driver") != "guardian" and not os.path.exists(device):
         # The systemd units of installers load the driver only when the daemon starts.
         yield warning("watchdog.device", device, "does not exist", "watchdog.mode is required")
 
 
 def _decision_log(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Check the directory of the decision log. A problem would otherwise go unnoticed until the log is needed."""
-    given, text = schema.lookup(local, "journal_dir"), "decisions are not recorded"
+    given, text = lookup(local, "journal_dir"), "decisions are not recorded"
     if given:
         if not (os.path.isdir(str(given)) and os.access(str(given), os.W_OK | os.X_OK)):
             yield error("journal_dir", given, f"is not a directory that this user can write to: {text}")
         return
-    above = os.path.dirname(os.path.abspath(str(schema.lookup(local, "postgresql.data_dir") or "")))
-    if not schema.lookup(local, "log.dir") and os.path.isdir(above) and not os.access(above, os.W_OK | os.X_OK):
+    above = os.path.dirname(os.path.abspath(str(lookup(local, "postgresql.data_dir") or "")))
+    if not lookup(local, "log.dir") and os.path.isdir(above) and not os.access(above, os.W_OK | os.X_OK):
         hint = "name a directory that the daemon's OS user can write to"
         yield warning("journal_dir", None, f"is not set, and {above} cannot be written by this user: {text}", hint)
 
@@ -198,7 +196,7 @@ def _load_certificate(path: str, file: str, key: str | None, password: str | Non
 
 def _listen(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in ("restapi.listen", "postgresql.listen"):
-        value = schema.lookup(local, path)
+        value = lookup(local, path)
         try:
             hosts, port = split_host_port(value, 5432 if path.startswith("post") else None) if value else ("", 0)
         except ValueError:
@@ -279,7 +277,7 @@ def _addresses(section: Mapping[str, Any], prefix: str, default: int) -> Iterato
 
 def _programs(local: Mapping[str, Any]) -> Iterator[Finding]:
     path = "postgresql.bin_dir"
-    directory = str(schema.lookup(local, path) or "")
+    directory = str(lookup(local, path) or "")
     if directory and not os.path.exists(directory):
         yield error(path, directory, f"Directory '{directory}' does not exist.")
     elif directory and not os.path.isdir(directory):
@@ -299,9 +297,9 @@ def _commands(local: Mapping[str, Any]) -> Iterator[Finding]:
     paths = [f"postgresql.callbacks.{name}" for name in mapping_at(local, "postgresql.callbacks")]
     paths += ["postgresql.pre_promote", "postgresql.before_stop", "bootstrap.post_bootstrap", "bootstrap.post_init"]
     paths += [f"postgresql.{method}.command" for method in replica_methods(local)]
-    paths.append(f"bootstrap.{schema.lookup(local, 'bootstrap.method')}.command")
+    paths.append(f"bootstrap.{lookup(local, 'bootstrap.method')}.command")
     for path in paths:
-        command = schema.lookup(local, path)
+        command = lookup(local, path)
         try:
             program = shlex.split(command)[0] if isinstance(command, str) else ""
         except (ValueError, IndexError):
@@ -319,7 +317,7 @@ def _parameters(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Report the parameters that the installed `postgres` rejects. The shared parameters are checked without it."""
     program = shutil.which(_program(local, "postgres"), path=_bin_dir(local) or None)
     for prefix in ("bootstrap.dcs.postgresql", "postgresql") if program else ():
-        section = schema.lookup(local, prefix)
+        section = lookup(local, prefix)
         for group, given in section.items() if isinstance(section, Mapping) else ():
             if str(group).startswith("parameters") and isinstance(given, Mapping):
                 corrections: list[Correction] = []
@@ -352,12 +350,12 @@ def _bin_dir(local: Mapping[str, Any]) -> str:
 
 
 def _program(local: Mapping[str, Any], name: str) -> str:
-    return str(schema.lookup(local, f"postgresql.bin_name.{name}") or name)
+    return str(lookup(local, f"postgresql.bin_name.{name}") or name)
 
 
 def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
     path = "postgresql.data_dir"
-    value = schema.lookup(local, path)
+    value = lookup(local, path)
     if not isinstance(value, str) or not value.strip():
         return
     directory = Path(os.path.expanduser(value))

@@ -17,7 +17,7 @@ from ..config import environment, schema
 from ..config.checks.fatal import FIXME
 from ..config.keys import server
 from ..config.versions import program_version
-from ..domain.values import join_host_port, mapping_at, patched
+from ..domain.values import join_host_port, lookup, mapping_at, patched
 from ..system import programs
 from ..system.console import prints_unicode
 from .content import is_advertisable
@@ -47,7 +47,7 @@ _DCS_COMMENT = """\
 def generate(path: str | None, environ: MutableMapping[str, str]) -> int:
     """Write a sample to `path` or stdout, and return the exit code."""
     variables = environment.read(environment.take(environ)).data
-    role = schema.lookup(variables, "postgresql.authentication.replication.username") or "replicator"
+    role = lookup(variables, "postgresql.authentication.replication.username") or "replicator"
     config = patched(defaults(server_version(variables), str(role)), variables)
     _complete_login(config)
     for section in (config["restapi"], config["postgresql"]):
@@ -61,8 +61,8 @@ def _complete_login(config: Mapping[str, Any]) -> None:
 
     Members call each other with the REST API password, so it must be the same on all, as the replication password is.
     """
-    login = schema.lookup(config, "restapi.authentication")
-    shared = schema.lookup(config, "postgresql.authentication.replication.password")
+    login = lookup(config, "restapi.authentication")
+    shared = lookup(config, "postgresql.authentication.replication.password")
     if login["password"] == FIXME and shared not in (None, FIXME):
         secret = hashlib.pbkdf2_hmac("sha256", str(shared).encode(), str(config["scope"]).encode(), 200_000)
         login["password"] = secret.hex()[:32]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ..config.document import ConfigError
 from ..config.passwords import resolved
-from ..config.sources import ConfigError
 from ..dcs import DcsConfigError, DcsError, create_dcs
 from ..dcs.location import located
 from ..domain.timing import Timing

@@ -175,7 +175,7 @@ class CheckResult(Struct, frozen=True):
 
     @property
     def consequence(self) -> Effect:
-        """The effect in the definition. The field `effect` has another, released meaning."""
+        """The effect in the definition. The field `effect` has another meaning."""
         return self.definition.effect if self.definition else Effect.NONE
 
     @property

@@ -8,8 +8,7 @@ from urllib.parse import urlencode
 
 from msgspec import Struct, field
 
-from .incidents import IN_PROGRESS, INCIDENT_KINDS, PRIMARY_KINDS, Incident
-from .incidents import Moment as Moment
+from .incidents import IN_PROGRESS, INCIDENT_KINDS, PRIMARY_KINDS, Incident, Moment
 from .values import parse_real, similar
 
 DEFAULT_LIMIT, MAX_LIMIT = 100, 1000

@@ -28,8 +28,8 @@ class MemberStatus(dict[str, Any]):
     """The status of a member that runs Patroni or any release of this daemon.
 
     Any JSON value is accepted. A field that is absent or malformed reads as empty, 0 or False, and the status itself is
-    false if there was no response. Read the attributes. The class is also the original mapping, because released
-    functions return that.
+    false if there was no response. Read the attributes. The class is also the original mapping, for the few
+    callers that copy fields from it.
     """
 
     def __init__(self, document: object = None) -> None:

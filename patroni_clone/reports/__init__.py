@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from ._findings.threats import certificates as certificate_findings
     from ._findings.threats import fencing as fencing_findings
     from ._findings.threats import server_findings
-    from ._forecast.explain import AwaitedLines, explain
-    from ._forecast.explanation import Explanation, Facts
+    from ._forecast.explain import explain
+    from ._forecast.explanation import AwaitedLines, Explanation, Facts
     from ._forecast.outages import DCS_ELECTION_SECONDS
     from ._forecast.outages import expected as expected_outages
     from ._forecast.risks import for_program as outages_for_program
@@ -96,7 +96,7 @@ _DEFINED_IN = {
     "certificate_findings": "_findings.threats:certificates",
     "fencing_findings": "_findings.threats:fencing",
     "server_findings": "_findings.threats:server_findings",
-    "AwaitedLines": "_forecast.explain:AwaitedLines",
+    "AwaitedLines": "_forecast.explanation:AwaitedLines",
     "explain": "_forecast.explain:explain",
     "Explanation": "_forecast.explanation:Explanation",
     "Facts": "_forecast.explanation:Facts",

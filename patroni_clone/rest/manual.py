@@ -51,8 +51,7 @@ from ..rules.failover._eligibility import find_bar
 from ..rules.reason_codes import Code
 from . import fields
 from .explain import explain_view
-from .fields import REMARKS as REMARKS
-from .fields import as_header, check_fields
+from .fields import REMARKS, as_header, check_fields
 from .http import HttpRequest, Reply, Response, error_page, json_object, json_response, refuse, text
 
 logger = logging.getLogger(__name__)

@@ -10,9 +10,9 @@ from functools import cache
 
 from . import schemas as s
 from .endpoint import ACCESS, EVENTS, INSPECTION, OPERATION, OVERVIEW, STATUS, STORE, WAL, Answer, Body, Endpoint, text
+from .fields import REMARKS
 from .handlers import Handlers
 from .http import Response, json_response
-from .manual import REMARKS
 from .openapi import description
 
 

@@ -14,8 +14,9 @@ from importlib import import_module
 from typing import Any
 
 from .. import __version__
+from ..config.document import ConfigError
 from ..config.passwords import resolved
-from ..config.sources import ConfigError, Source
+from ..config.sources import Source
 from ..dcs import DcsConfigError, DcsError
 from ..domain.timing import Timing
 from ..domain.values import mapping_at

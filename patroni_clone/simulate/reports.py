@@ -21,6 +21,7 @@ from ..domain.syncnames import parse_standby_names
 from ..reports._events import incident_reports, story
 from ..reports._events.signs_of_life import LeaderContact, may_block_commits
 from ..reports._forecast import explain
+from ..reports._forecast.explanation import Facts
 from ..reports._forecast.outages import Outage
 from ..reports._state import overview, timers
 from ..rest import checks as rest_checks
@@ -319,7 +320,7 @@ class Auditor:
         if evidence is None or leader is None or own is None:
             return
         answers = {each.name: parse_answer(each.name, 200, each.status) for each in evidence.facts}
-        facts = explain.Facts("sim", evidence.cluster, excuses.settings(world), answers, evidence.wall)
+        facts = Facts("sim", evidence.cluster, excuses.settings(world), answers, evidence.wall)
         facts = replace(facts, inspection=own.inspection, members=evidence.facts)
         forecast = explain.explain(facts, features=()).guarantees
         world.note(f"the forecast is {forecast.takeover_seconds} s, and {leader.name} loses power")

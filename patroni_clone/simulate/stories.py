@@ -22,8 +22,7 @@ from .batch import MODES, TIMERS
 from .history import captured
 from .kernel import EPOCH
 from .machine import SimNode
-from .narrator import LEGEND, Narrator
-from .narrator import OUTSIDE as OUTSIDE
+from .narrator import LEGEND, OUTSIDE, Narrator
 from .world import World
 
 Tell = Callable[[str], None]

@@ -15,7 +15,7 @@ def sources() -> dict[str, str]:
     package = Path(patroni_clone.__file__).parent
     paths = sorted(package.rglob("*.py"))
     found = {".".join(p.relative_to(package.parent).with_suffix("").parts): p.read_text("utf-8") for p in paths}
-    return {name: text for name, text in found.items() if re.search(r"\.(diagnosis|results|inspection) import", text)}
+    return {name: text for name, text in found.items() if re.search(r"\.(diagnosis|inspection) import", text)}
 
 
 def definitions() -> list[Definition]:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from patroni_clone.domain.cluster import LEADER, Failover
-from patroni_clone.reports._forecast.explain import Explanation, text
+from patroni_clone.reports._forecast.explanation import Explanation, text
 from patroni_clone.rest.explain import explain_view
 from patroni_clone.rest.status import Facts
 from patroni_clone.simulate.machine import SimNode, SimNote

@@ -9,7 +9,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from patroni_clone.config.sources import parse_document
+from patroni_clone.config.document import parse_document
 from patroni_clone.ctl import ctl
 from patroni_clone.features.setup import bundle, configuration
 from patroni_clone.features.setup.changes import Changes

@@ -9,14 +9,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.cli.doctor import members
-from patroni_clone.cli.doctor.facts import MemberFacts, ServerFacts
-from patroni_clone.cli.doctor.results import Severity
 from patroni_clone.cli.members import remarks, render
+from patroni_clone.domain.diagnosis import MemberFacts, ServerFacts, Severity
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Outlook, Probe, ProbeState, Vitals
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
+from patroni_clone.reports._findings.checks import disk_space
 from patroni_clone.reports._probes import servers
 from patroni_clone.rest.checks import health
 from patroni_clone.rest.explain import describe_crashes
@@ -134,8 +133,8 @@ def test_explain_counts_crashes_also_of_a_server_that_is_up_again() -> None:
 
 def test_doctor_reports_what_a_member_has_gone_through() -> None:
     well = MemberFacts(member("n1"), {})
-    assert not list(members.disk_space([well], "n1"))
-    texts = [f.text for f in members.disk_space([MemberFacts(member("n1", crashes=[1.0, 2.0], gave_way=3), {})], "n2")]
+    assert not list(disk_space([well], "n1"))
+    texts = [f.text for f in disk_space([MemberFacts(member("n1", crashes=[1.0, 2.0], gave_way=3), {})], "n2")]
     assert "2 times" in texts[0]
     assert "stepped down" in texts[1]
 
@@ -151,16 +150,16 @@ def test_an_expendable_directory_does_not_make_a_disk_too_small(expendable: bool
     kept = [{"path": "/data.kept", "size": 35 << 30, "reason": "it is old", "expendable": expendable}]
     leader = MemberFacts(member("n1"), {"free": {"data": 65 << 30}, "size": {"data": 100 << 30}})
     standby = MemberFacts(member("n2", kept=kept), {"free": {"data": 30 << 30}, "size": {"data": 100 << 30}})
-    assert len(list(members.disk_space([leader, standby], "n1"))) == (0 if expendable else 1)
+    assert len(list(disk_space([leader, standby], "n1"))) == (0 if expendable else 1)
 
 
 def test_doctor() -> None:
     def found(name: str, **told: Any) -> MemberFacts:
         return MemberFacts(member(name), {"free": {"data": 50 << 30}, "size": {"data": 100 << 30}, **told})
 
-    assert not list(members.disk_space([found("n1"), found("n2")], "n1"))
+    assert not list(disk_space([found("n1"), found("n2")], "n1"))
     sick = [found("n1", unable={"why": "data disk full"}), found("n2", free={"data": 9 << 30}, reserve=False)]
-    findings = list(members.disk_space(sick, "n1"))
+    findings = list(disk_space(sick, "n1"))
     assert [f.severity for f in findings] == [Severity.ERROR, Severity.WARNING, Severity.WARNING, Severity.WARNING]
 
 

@@ -7,21 +7,17 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from ...config.diagnosis import configuration
 from ...config.keys.stores import KNOWN
 from ...dcs import section_of
 from ...domain._dcs_findings import DCS_SERVER_DOWN
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import Effect, MemberFacts, Topic
+from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok
 from ...domain.values import join_host_port
-from ...reports._findings.checks import leadership, server_state
+from ...reports._findings.checks import server_state
 from ...reports._probes.dcs import dcs_servers
 from ..feature import CliFeature
 from ..session import Store
 from . import access
-from .results import CheckResult, hint, ok
-
-__all__ = ["configuration", "dcs_servers", "down_on_purpose", "endpoints", "leadership", "replication", "store"]
 
 NO_DELAYS: Mapping[str, int] = {}
 _READS = 3

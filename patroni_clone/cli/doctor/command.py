@@ -9,10 +9,12 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from ...config.diagnosis import configuration
 from ...domain._hints import fitted
 from ...domain.cluster import Cluster
-from ...domain.diagnosis import Effect, Topic
+from ...domain.diagnosis import CheckResult, Effect, Severity, Topic, hint
 from ...reports._findings import findings, local_commits, unlogged
+from ...reports._findings.checks import disk_space, leadership, with_current_status
 from ...reports._probes import machine, queries, servers, sites
 from ...reports._state.overview import Evidence, Overview, State, overview_and_results
 from ...system import capacity
@@ -25,8 +27,7 @@ from ..wrapping import escaped, wrapped
 from . import cluster as cluster_checks
 from . import members
 from .cluster import down_on_purpose
-from .facts import collect, logins, with_current_status
-from .results import CheckResult, Severity, hint
+from .facts import collect, logins
 
 DOCUMENT_VERSION = 1
 _COLOURS = {Severity.OK: "green", Severity.HINT: None, Severity.WARNING: "yellow", Severity.ERROR: "red"}
@@ -123,9 +124,9 @@ def _own_checks(session: Session, dcs: Store, cluster: Cluster) -> Iterator[Chec
     settings, (known, complaints) = dynamic(cluster), logins(session.config)
     for sentence in complaints:
         yield _PASSWORD_SOURCE(problem=sentence)
-    yield from (result for result in cluster_checks.leadership(cluster) if result.severity is Severity.OK)
+    yield from (result for result in leadership(cluster) if result.severity is Severity.OK)
     yield from sites.examine(session.config, cluster)
-    yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster), citus=dcs.group is not None)
+    yield from configuration(cluster, server_catalogue(session, cluster), citus=dcs.group is not None)
     facts = collect(session, cluster, known, dcs.name)
     leader = next(
         (f.member for f in facts if f.name == cluster.leader_name and f.server and not f.server.problem), None
@@ -138,7 +139,7 @@ def _own_checks(session: Session, dcs: Store, cluster: Cluster) -> Iterator[Chec
     yield from (result for result in states if result.severity is Severity.HINT)
     yield from members.examine(facts, settings)
     yield from machine.sizes(session.config, facts, capacity.memory())
-    yield from members.disk_space(facts, cluster.leader_name)
+    yield from disk_space(facts, cluster.leader_name)
     yield from members.clocks({f.name: f.clock for f in facts if f.clock})
     stopped = {f.name for f in facts if down_on_purpose(cluster, cluster.member(f.name), session.features)}
     up = [f for f in facts if f.name not in stopped]

@@ -13,27 +13,17 @@ from msgspec.structs import replace
 
 from ...config.passwords import resolved
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import MemberFacts, Offset, ServerFacts, wrong_member_message
+from ...domain.diagnosis import MemberFacts, Offset, wrong_member_message
 from ...domain.inspection import read_inspection
 from ...domain.member_status import MemberStatus
 from ...domain.timing import Deadline
 from ...domain.values import lookup
 from ...postgresql.server.settings import Credentials
-from ...reports._findings.checks import with_current_status
 from ...reports._probes.queries import SQL_SECONDS, measure_clock, query_server
 from ...system.worker_pool import map_in_parallel
 from ..session import ApiError, Session
 
-__all__ = [
-    "SQL_SECONDS",
-    "MemberFacts",
-    "Offset",
-    "ServerFacts",
-    "collect",
-    "logins",
-    "with_current_status",
-    "wrong_member_message",
-]
+__all__ = ["SQL_SECONDS", "collect", "logins"]
 
 REST_SECONDS = 3.0
 _HEALTH_SECONDS = 1.0

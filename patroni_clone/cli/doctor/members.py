@@ -7,20 +7,16 @@ from datetime import datetime
 from urllib.parse import urlsplit
 
 from ... import RELEASE
-from ...domain.diagnosis import Effect, Topic
+from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Offset, Topic, hint, ok
 from ...domain.dynamic import Dynamic
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_major, format_version
 from ...reports._findings import threats
-from ...reports._findings.checks import CLOCK_SECONDS, daemon_state, disk_space, remarks
+from ...reports._findings.checks import CLOCK_SECONDS, daemon_state, remarks
 from ...reports._findings.problems import MEMBER_UNREACHABLE
 from ...reports._probes import tls
 from ...reports._probes.machine import certificate
 from ...system.worker_pool import map_in_parallel
-from .facts import MemberFacts, Offset
-from .results import CheckResult, hint, ok
-
-__all__ = ["CLOCK_SECONDS", "clocks", "disk_space", "examine"]
 
 _OPEN = (
     "accepts changes from every OS user of this machine without a password. In a pod, or with "

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ...domain.dynamic import Dynamic, kind_of_slot
 from ...domain.parameter import Catalogue
 from ...domain.timing import MINIMA, adjusted_by_timer
-from ...domain.values import parse_amount, parse_int
+from ...domain.values import lookup, parse_amount, parse_int
 from .. import schema
 from ..finding import WRONG_VALUE, Finding, describe_value
 from ..keys.server import SET_BY_DAEMON
@@ -31,12 +31,12 @@ _STANDBY_SOURCES = ("host", "port", "restore_command")
 def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
     """Report sections of a member's own file, which appear if that file is used as the dynamic configuration."""
     sections = [str(name) for name in data if name in schema.LOCAL and name not in schema.DYNAMIC]
-    login = schema.lookup(data, "postgresql.authentication")
+    login = lookup(data, "postgresql.authentication")
     if login is not None:
         sections.append("postgresql.authentication")
-    whole = schema.lookup(data, "bootstrap.dcs") is not None
+    whole = lookup(data, "bootstrap.dcs") is not None
     for name in sections:
-        value = schema.lookup(data, name)
+        value = lookup(data, name)
         secret = any(is_secret(path) and given for path, _, given in schema.walk({name: value}, schema.LOCAL))
         secret = secret or name == "postgresql.authentication"
         text = _BELONGS_IN_FILE
@@ -191,7 +191,7 @@ def wal_level(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding
     """Report logical slots that cannot be created because `wal_level` is too low."""
     if "effective_wal_level" in catalogue:
         return  # PostgreSQL 19 raises the level by itself.
-    slots, level = data.get("slots"), schema.lookup(data, "postgresql.parameters.wal_level") or "replica"
+    slots, level = data.get("slots"), lookup(data, "postgresql.parameters.wal_level") or "replica"
     logical = [
         str(name)
         for name, slot in (slots.items() if isinstance(slots, Mapping) else ())
@@ -211,7 +211,7 @@ def storable_values(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
 
 def server_parameters(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding]:
     """Check `postgresql.parameters`, and the sections with parameters for one role."""
-    findings = [*parameter_findings(schema.lookup(data, "postgresql.parameters"), catalogue)]
+    findings = [*parameter_findings(lookup(data, "postgresql.parameters"), catalogue)]
     server = data.get("postgresql")
     if isinstance(server, Mapping):
         findings += own_parameter_findings({k: v for k, v in server.items() if k != "parameters"}, catalogue)

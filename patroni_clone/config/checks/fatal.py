@@ -8,6 +8,7 @@ from typing import Any
 
 from ...domain.key import left_empty
 from ...domain.timing import Timing, adjusted
+from ...domain.values import lookup
 from .. import environment, schema
 from ..finding import Finding, describe_value, error
 
@@ -45,13 +46,13 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the path and the message of each fatal error."""
     stores = {*schema.STORES} - {*unused_stores(local)}
     for path, key in schema.LOCAL.items():
-        value = schema.lookup(local, path)
+        value = lookup(local, path)
         parent = path.rpartition(".")[0]
         if path in _PUBLISHED and (not value or re.search("://|:[0-9]+,", str(value))):
             continue  # Patroni or earlier versions start with such an address, so it is only left out.
         if value is None:
             needed = key.required and path != "postgresql.authentication"
-            if needed and (not parent or isinstance(schema.lookup(local, parent), Mapping)):
+            if needed and (not parent or isinstance(lookup(local, parent), Mapping)):
                 yield path, _missing_key_message(key)
         elif key.kind in _STRUCTURED and not key.is_valid(value):
             if key.section in stores or _INDISPENSABLE.fullmatch(path):
@@ -65,7 +66,7 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def creation_errors(local: Mapping[str, Any]) -> list[Finding]:
     """Return the errors that only prevent the creation of a cluster, which would keep their effects."""
-    used = ("dcs", "initdb", "pg_hba", f"{schema.lookup(local, 'bootstrap.method')}.recovery_conf")
+    used = ("dcs", "initdb", "pg_hba", f"{lookup(local, 'bootstrap.method')}.recovery_conf")
     wrong_types = [
         error(path, None, "has a wrong type", text=_wrong_type_message(path, key, value))
         for path, key, value in schema.walk(local, schema.LOCAL)
@@ -86,7 +87,7 @@ def placeholder_passwords(local: Mapping[str, Any]) -> list[Finding]:
 def missing_login(local: Mapping[str, Any]) -> list[Finding]:
     """Report that the replication role has no name. libpq then uses the name of the OS user."""
     path = "postgresql.authentication.replication.username"
-    if schema.lookup(local, path) not in (None, "", {}, []):
+    if lookup(local, path) not in (None, "", {}, []):
         return []
     return [error(path, None, "is not defined. Set it to the role that the members use for replication.")]
 
@@ -103,7 +104,7 @@ def _citus_errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     section = local.get("citus")
     for name in ("group", "database") if isinstance(section, Mapping) and section else ():
         key = schema.LOCAL[f"citus.{name}"]
-        value = schema.lookup(local, key.path)
+        value = lookup(local, key.path)
         if value is None or not str(value).strip():
             yield key.path, f"{_missing_key_message(key)} If this cluster does not use Citus, remove the section citus."
         elif not key.is_valid(value):
@@ -125,7 +126,7 @@ def check_dynamic(data: object) -> tuple[Timing, list[str]]:
     """
     if not isinstance(data, Mapping):
         raise ValueError("the dynamic configuration is not a JSON object")
-    parameters = schema.lookup(data, "postgresql.parameters")
+    parameters = lookup(data, "postgresql.parameters")
     if not (parameters is None or isinstance(parameters, Mapping) or left_empty(parameters)):
         raise ValueError("postgresql.parameters is not a dictionary")
     server = data.get("postgresql")

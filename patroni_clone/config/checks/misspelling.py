@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...domain.key import left_empty
-from ...domain.values import parse_bool, same_values
+from ...domain.values import lookup, parse_bool, same_values
 from .. import schema
 from ..finding import Finding
 
@@ -36,7 +36,7 @@ def refuse_if_dangerous(finding: Finding, value: object, data: Mapping[str, Any]
     meant = schema.DYNAMIC.get(finding.meant)
     if meant is None or not protects_data(meant.path) or not is_misspelling(finding.path, meant.path):
         return replace(finding, refused=False)
-    in_effect = schema.lookup(data, meant.path)
+    in_effect = lookup(data, meant.path)
     in_effect = meant.default if in_effect is None else in_effect
     both_off = all(each is None or left_empty(each) or parse_bool(each) is False for each in (value, in_effect))
     return replace(finding, refused=not (value is None or both_off or same_values(value, in_effect)))

@@ -9,8 +9,7 @@ from typing import Any
 
 from ...domain.key import mistake_in_address
 from ...domain.parameter import Catalogue
-from ...domain.values import similar
-from .. import schema
+from ...domain.values import lookup, similar
 from ..finding import Finding, error
 from ..redact import without_secrets
 
@@ -83,7 +82,7 @@ def _pgbouncer_mistakes(entry: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _entries(data: Mapping[str, Any]) -> list[Any]:
-    entries = schema.lookup(data, "poolers.list")
+    entries = lookup(data, "poolers.list")
     return entries if isinstance(entries, list) else []
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain.values import lookup
 from .. import schema
 from ..finding import Finding
 from ..keys.server import SET_BY_DAEMON
@@ -70,10 +71,10 @@ def is_unknown(
     if key.path == "postgresql.*":
         in_use = (*replica_methods(local), *_OLD_ROLES)
     elif key.path == "bootstrap.*":
-        in_use = (str(schema.lookup(local, "bootstrap.method")),)
+        in_use = (str(lookup(local, "bootstrap.method")),)
     else:
         return False
-    if name not in in_use and _describes_role(path, schema.lookup(local, path)):
+    if name not in in_use and _describes_role(path, lookup(local, path)):
         return True
     return name not in in_use and bool(_correct_path(path) or (compare or schema).nearest(path, schema.LOCAL))
 
@@ -109,6 +110,6 @@ def _correct_parameter_path(path: str, value: object, local: Mapping[str, Any]) 
 
 def replica_methods(local: Mapping[str, Any]) -> tuple[str, ...]:
     names = ("postgresql.create_replica_methods", "postgresql.create_replica_method")
-    given = next((value for name in names if (value := schema.lookup(local, name))), ())
+    given = next((value for name in names if (value := lookup(local, name))), ())
     items = given.split(",") if isinstance(given, str) else given if isinstance(given, list) else ()
     return tuple(str(item).strip() for item in items)

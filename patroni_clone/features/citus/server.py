@@ -11,8 +11,9 @@ import psycopg2
 from psycopg2.extensions import make_dsn, parse_dsn
 
 from ...domain.cluster import Member
+from ...domain.values import identifier
 from ...postgresql import PgSettings
-from ...postgresql.configuration.roles import execute_silently, identifier, literal
+from ...postgresql.configuration.roles import execute_silently, literal
 from ...postgresql.server.connection import Connection, QueryError, run_once
 from ...postgresql.server.controldata import run_tool
 from .context import Context, logger

@@ -15,11 +15,12 @@ from ...cli.doctor._before_migration import degrading_findings
 from ...cli.members import dynamic
 from ...cli.session import ApiError, Session
 from ...config.dcs_readings import Ambiguity, ambiguities
+from ...config.document import ConfigError
 from ...config.finding import Finding
 from ...config.passwords import resolved
 from ...config.readings import departures
 from ...config.schema import DYNAMIC
-from ...config.sources import ConfigError, Source
+from ...config.sources import Source
 from ...configtool.check import findings
 from ...dcs import DcsConfigError, section_of
 from ...domain.cluster import Cluster, Member

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from ...config.sources import ConfigError, parse_document
+from ...config.document import ConfigError, parse_document
 from . import configuration
 from .changes import read_text
 from .configuration import FURTHER_CLUSTERS, Layout

@@ -10,9 +10,6 @@ from typing import Any
 
 from msgspec import Struct, ValidationError, convert
 
-from ._list_messages import ListRequest as ListRequest
-from ._list_messages import ListResult as ListResult
-
 FIELD = "warm_cache"
 """The field of `GET /patroni` that contains the `Progress`."""
 IDLE_FACTOR = 125

@@ -14,8 +14,8 @@ from ...postgresql.server.runtime import ServerRuntime
 from ...system._memory import bytes_read
 from ...system.threads import Thread, try_start_thread
 from ._child import Child, ChildError
-from ._list_messages import from_fields
-from ._messages import IDLE_FACTOR, ListRequest, ListResult, Progress
+from ._list_messages import ListRequest, ListResult, from_fields
+from ._messages import IDLE_FACTOR, Progress
 
 _IDLE_INTERVALS = 4
 _IDLE_READ_BYTES = 1 << 20

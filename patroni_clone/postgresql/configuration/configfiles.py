@@ -12,12 +12,12 @@ import os
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
+from ...config._recovery import RECOVERY_PARAMETERS
 from ...domain.conf_syntax import assigned_name, format_settings, parse_line, quoted
 from ...system.addresses import resolve
 from ..server.controldata import major_version
 from ..server.permissions import file_mode, write_atomically, write_even_if_full
 from ..server.settings import PgSettings
-from .recovery import RECOVERY_PARAMETERS
 
 logger = logging.getLogger(__name__)
 

@@ -16,6 +16,7 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from ...config._recovery import RECOVERY_PARAMETERS
 from ...config.finding import abridged
 from ...config.keys.server import CONTROLLED_BY_NAME
 from ...config.redact import concealed
@@ -25,7 +26,6 @@ from ...domain.values import is_true, mapping_at, parse_bool, parse_int, parse_r
 from ..server.controldata import run_tool
 from ..server.settings import PgSettings, as_reported
 from .guc import SettingRow
-from .recovery import RECOVERY_PARAMETERS
 
 logger = logging.getLogger(__name__)
 

@@ -15,8 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from ...config._recovery import RECOVERY_PARAMETERS as RECOVERY_PARAMETERS
-from ...config._recovery import RECOVERY_TARGETS
+from ...config._recovery import RECOVERY_PARAMETERS, RECOVERY_TARGETS
 from ...domain.conf_syntax import format_settings, parse_settings, quoted
 from ...domain.model import RecoveryChange, Upstream
 from ...domain.syncnames import standby_name

@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from ...config.keys.server import ROLE_ATTRIBUTES
-from ...domain.values import identifier as identifier
+from ...domain.values import identifier
 from ..server.connection import LONG_SESSION_OPTIONS, Connection
 from ..server.settings import Credentials, PgSettings
 

@@ -7,7 +7,7 @@ import re
 import shutil
 
 from ...domain.diagnosis import WITHOUT_STANDBY
-from ..configuration.roles import identifier
+from ...domain.values import identifier
 from ..server.commands import Completed
 from ..server.connection import Connection
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits

@@ -17,10 +17,7 @@ from ...rules.steps import Reason
 from .._findings import gaps, threats
 from .._state import overview, verdict, waits
 from . import candidacy, replay_times, risks
-from .explanation import AwaitedLines, Candidacy, Explanation, Facts, Guarantees, text
-from .risks import POLL_SECONDS
-
-__all__ = ["POLL_SECONDS", "AwaitedLines", "Candidacy", "Explanation", "Facts", "Guarantees", "explain", "text"]
+from .explanation import AwaitedLines, Explanation, Facts
 
 
 def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:

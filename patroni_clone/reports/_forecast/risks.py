@@ -14,7 +14,6 @@ from ...domain.values import format_size, is_true
 from ...rules.reason_codes import Code
 from .._findings import local_commits, threats, unlogged
 from .._findings.situation import Situation, situation_of
-from .._findings.situation import hosts_of as hosts_of
 from .._state import verdict
 from . import outages
 from .explanation import Candidacy, Facts, Guarantees

@@ -9,8 +9,7 @@ from msgspec import ValidationError, convert
 from msgspec.structs import astuple
 
 from ...domain.diagnosis import WITHOUT_STANDBY, CheckResult, Effect, Topic
-from ...domain.values import mapping_at
-from ...postgresql.configuration.roles import identifier
+from ...domain.values import identifier, mapping_at
 from ...postgresql.copies import sort_order
 from ...postgresql.health import collations
 from ...postgresql.server._logins import SECONDS, Logins

@@ -14,10 +14,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...config.keys.stores import WITH_CERTIFICATE
-from ...config.schema import lookup
 from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Severity, Topic, hint, ok
 from ...domain.python310 import UTC
-from ...domain.values import is_true
+from ...domain.values import is_true, lookup
 from .._findings.checks import low_space
 from .._findings.threats import expiring
 from . import tls

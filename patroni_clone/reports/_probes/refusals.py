@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from ...domain.diagnosis import UNLESS_SETUP_IS_PENDING, WITHOUT_STANDBY
-from ...postgresql.configuration.roles import identifier
+from ...domain.values import identifier
 
 PASSWORD_REMEDY = (
     f"{UNLESS_SETUP_IS_PENDING} make the password of the role match postgresql.authentication on every member "

@@ -9,7 +9,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...config.schema import lookup
 from ...domain._hints import access_rules_of
 from ...domain.diagnosis import (
     UNLESS_SETUP_IS_PENDING,
@@ -24,8 +23,7 @@ from ...domain.diagnosis import (
 )
 from ...domain.dynamic import Dynamic
 from ...domain.inspection import Cause, Need
-from ...domain.values import format_size, is_true, slot_name, sockets_inside
-from ...postgresql.configuration.roles import identifier
+from ...domain.values import format_size, identifier, is_true, lookup, slot_name, sockets_inside
 from ...postgresql.server.settings import Credentials
 from ...rules.replication.slot_copies import TABLE_COPY
 from ...rules.replication.slot_limit import INVALIDATED, NEAR_LIMIT

@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain import incidents
-from ...domain.events import Event, Moment, Selection
-from ...domain.incidents import Incident
+from ...domain.events import Event, Selection
+from ...domain.incidents import Incident, Moment
 from ...domain.values import parse_int
 from ...loop.wire import clean
 from ...rules.reason_codes import Code

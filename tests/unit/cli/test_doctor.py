@@ -23,21 +23,25 @@ from patroni_clone import RELEASE
 from patroni_clone.cli.doctor import access, members
 from patroni_clone.cli.doctor import cluster as of_cluster
 from patroni_clone.cli.doctor.command import as_document, as_text
-from patroni_clone.cli.doctor.facts import (
+from patroni_clone.cli.doctor.facts import logins
+from patroni_clone.cli.settings import find
+from patroni_clone.config.diagnosis import configuration
+from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
+from patroni_clone.domain.demotion import Demotion
+from patroni_clone.domain.diagnosis import (
+    CheckResult,
     MemberFacts,
     Offset,
     ServerFacts,
-    logins,
-    with_current_status,
+    Severity,
+    hint,
+    ok,
     wrong_member_message,
 )
-from patroni_clone.cli.doctor.results import CheckResult, Severity, hint, ok
-from patroni_clone.cli.settings import find
-from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
-from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.postgresql.server.settings import Credentials
+from patroni_clone.reports._findings.checks import leadership, with_current_status
 from patroni_clone.reports._probes import extensions, machine, servers, tls
 from patroni_clone.reports._probes.member import examine_certificates
 
@@ -491,7 +495,7 @@ def test_the_servers_of_the_dcs_are_looked_for_where_the_daemon_finds_them() -> 
 
 def test_a_healthy_view() -> None:
     view = cluster()
-    for check in (of_cluster.leadership, of_cluster.configuration, partial(of_cluster.replication, features=())):
+    for check in (leadership, configuration, partial(of_cluster.replication, features=())):
         assert bad(check(view)) == []
 
 
@@ -524,7 +528,7 @@ def test_a_healthy_view() -> None:
     ],
 )
 def test_leadership(changes: dict[str, Any], expected: tuple[str, str, str]) -> None:
-    assert expected in bad(of_cluster.leadership(cluster(**changes)))
+    assert expected in bad(leadership(cluster(**changes)))
 
 
 @pytest.mark.parametrize(
@@ -538,7 +542,7 @@ def test_leadership(changes: dict[str, Any], expected: tuple[str, str, str]) -> 
     ],
 )
 def test_configuration(config: ClusterConfig | None, severity: str, check: str, part: str) -> None:
-    found = list(of_cluster.configuration(cluster(config=config)))
+    found = list(configuration(cluster(config=config)))
     [(found_severity, found_check, found_text)] = bad(found)
     assert not [f for f in found if (f.severity, f.check) == (Severity.OK, check)]
     assert config or not [f for f in found if "edit-config" in f.remedy], "it refuses to write the first one"

@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
+from patroni_clone.config.document import ConfigError
 from patroni_clone.config.keys.stores import STORES
-from patroni_clone.config.sources import ConfigError, Source
+from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings, validate
 from tests.support.config_files import VALID
 

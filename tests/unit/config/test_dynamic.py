@@ -13,6 +13,7 @@ import pytest
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.readings import meaning
 from patroni_clone.domain.timing import Timing
+from patroni_clone.domain.values import lookup
 from patroni_clone.postgresql.server.settings import PgSettings
 from tests.support.config_files import MINIMAL, load, postgresql, write
 
@@ -65,7 +66,7 @@ def test_a_daemon_starts_with_any_stored_value_and_uses_the_default(tmp_path: Pa
             data = {name: data}
         config.set_dynamic({"ttl": 30, **data})
         settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-        used = schema.lookup({"postgresql": settings.raw}, key.path)
+        used = lookup({"postgresql": settings.raw}, key.path)
         assert used == (meaning(key, value) or key.misread)
 
 

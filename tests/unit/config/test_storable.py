@@ -18,6 +18,7 @@ from patroni_clone.config.document import parse_document
 from patroni_clone.config.validation import validate_request
 from patroni_clone.configtool.check import validate
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.values import lookup
 from tests.support.config_files import VALID
 
 PASSWORD = "postgresql.authentication.replication.password"
@@ -97,7 +98,7 @@ def test_a_reload_keeps_the_previous_value_and_applies_the_rest(path: str, good:
     write(tmp_path, {path: bad, "log.level": "DEBUG"})
     for _ in range(2):
         config.reload_local()
-        assert (schema.lookup(config.effective, path), config.effective["log"]["level"]) == (good, "DEBUG")
+        assert (lookup(config.effective, path), config.effective["log"]["level"]) == (good, "DEBUG")
         [remark] = [text for text in config.remarks({}) if path in text]
         assert remark.endswith("The previous value stays in use")
         assert "hunter2" not in remark

@@ -16,15 +16,16 @@ import pytest
 import yaml
 
 from patroni_clone.cli import edit
-from patroni_clone.cli.doctor.cluster import configuration
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.checks.unused import unused_keys
+from patroni_clone.config.diagnosis import configuration
 from patroni_clone.config.sources import Source
 from patroni_clone.config.validation import validate_dynamic, validate_request
 from patroni_clone.configtool.check import findings
 from patroni_clone.domain.cluster import ClusterConfig, RawKey, ViewBuilder
 from patroni_clone.domain.node import Answer, ChangeConfig
 from patroni_clone.domain.parameter import Parameter
+from patroni_clone.domain.values import lookup
 from patroni_clone.rest.manual import as_header
 from tests.support.api import GivenNode, call, node_status, running, view
 from tests.support.config_files import MINIMAL, write
@@ -554,9 +555,9 @@ def test_a_member_and_its_validation_read_a_value_alike(
     """However it was given: at the start, after a reload, and by `--validate-config`."""
     file, variables = interface(tmp_path, path, typed)
     config = Config.load(file or None, dict(variables))
-    assert _meaning(path, schema.lookup(config.effective, path)) == meant
+    assert _meaning(path, lookup(config.effective, path)) == meant
     config.reload_local()
-    assert _meaning(path, schema.lookup(config.effective, path)) == meant
+    assert _meaning(path, lookup(config.effective, path)) == meant
     found = findings(Source(file or None, dict(variables)).read(), other_machine=True)
     wrong = [f for f in found if f.level == "error" and f.path in (path, VARIABLES.get(path))]
     wrong = [f for f in wrong if "it is read as" not in f.hint and "quotes" not in f.hint]  # refused by Patroni's alone

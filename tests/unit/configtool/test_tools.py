@@ -14,11 +14,12 @@ import pytest
 import yaml
 
 from patroni_clone.__main__ import main
-from patroni_clone.config import Config, schema
+from patroni_clone.config import Config
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
 from patroni_clone.configtool.explain import Dynamic, Explained, explained
 from patroni_clone.configtool.sample import defaults, generate, own_address, server_version
+from patroni_clone.domain.values import lookup
 from tests.support.book import TOP
 
 TEST_VARIABLES = {name for name in os.environ if name.startswith("PATRONI_TEST_")}
@@ -114,7 +115,7 @@ def test_what_is_explained_is_what_is_used(member: str) -> None:
         if row.used.origin not in ("default", "not set") and path not in ("loop_wait", "retry_timeout"):
             used = {k.lower(): v for k, v in config.effective["postgresql"]["parameters"].items()}
             name = path.removeprefix("postgresql.parameters.")
-            actual = used[name] if name != path else schema.lookup(config.effective, path)
+            actual = used[name] if name != path else lookup(config.effective, path)
             assert str(actual) == str(row.used.value), path
             compared += 1
     assert compared > 10

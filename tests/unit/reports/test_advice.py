@@ -15,7 +15,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.reports._events import outcome
 from patroni_clone.reports._findings.checks import with_current_status
 from patroni_clone.reports._forecast.candidacy import candidacies
-from patroni_clone.reports._forecast.explain import Facts
+from patroni_clone.reports._forecast.explanation import Facts
 from tests.support.rules import NOON, PRIMARY, cluster, member, observation, peer, peers
 
 

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._forecast.explain import Facts, explain, text
+from patroni_clone.reports._forecast.explain import explain
+from patroni_clone.reports._forecast.explanation import Facts, text
 from patroni_clone.reports._state.overview import Overview
 from patroni_clone.system.peers import parse_answer
 from tests.support.evidence import DETACHED, inspected, seen, view

@@ -21,7 +21,8 @@ from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.reports._forecast.candidacy import timeline_ends
-from patroni_clone.reports._forecast.explain import Explanation, Facts, explain, text
+from patroni_clone.reports._forecast.explain import explain
+from patroni_clone.reports._forecast.explanation import Explanation, Facts, text
 from tests.support import evidence
 from tests.support.api import MB, GivenNode, call, member, node_status, running, snapshot, view
 

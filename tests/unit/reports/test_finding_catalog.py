@@ -49,7 +49,7 @@ def test_ids_are_unique_and_in_lower_case() -> None:
 def test_no_warning_or_error_is_created_without_a_definition() -> None:
     found = set()
     for module, text in CATALOG["sources"]().items():
-        for source, names in re.findall(r"^ *from \S*\.(diagnosis|results|inspection) import (\([^)]*|.*)", text, re.M):
+        for source, names in re.findall(r"^ *from \S*\.(diagnosis|inspection) import (\([^)]*|.*)", text, re.M):
             found |= {(module, name) for name in re.findall(r"\b(?:warning|error|degrading)\b", names)}
             if source == "inspection" and re.search(r"\bFinding\b", names) and re.search(r"\bFinding\(", text):
                 found.add((module, "Finding"))

@@ -28,7 +28,8 @@ from patroni_clone.domain.python310 import UTC
 from patroni_clone.reports._findings.checks import settings_of
 from patroni_clone.reports._findings.threats import PASSWORD_FILE
 from patroni_clone.reports._forecast import site_loss
-from patroni_clone.reports._forecast.explain import Explanation, Facts, explain, text
+from patroni_clone.reports._forecast.explain import explain
+from patroni_clone.reports._forecast.explanation import Explanation, Facts, text
 from patroni_clone.reports._state.overview import Evidence, Overview, combined, overview
 from patroni_clone.reports._state.verdict import commits_with, switchover_refusal
 from patroni_clone.rest import status as rest_status

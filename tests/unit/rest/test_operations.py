@@ -22,6 +22,7 @@ from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, Wr
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.features.upgrade.requests import StartUpgrade
 from patroni_clone.rest import manual
+from patroni_clone.rest.fields import REMARKS
 from patroni_clone.rules.steps import Decision
 from tests.support.api import MB, GivenNode, Parsed, call, member, node_status, running, view
 
@@ -147,7 +148,7 @@ def test_an_old_file_does_not_make_a_standby_cluster_a_second_primary(api: Fixtu
         assert "patronictl promote-cluster" in got.text
     assert api.ask("PUT", "/config", {**before, "ttl": 40}).status == 200
     got = api.ask("PUT", "/config", {"ttl": 30, "standby_cluster": None})
-    assert (got.status, "maintenance mode ends" in str(got.header(manual.REMARKS))) == (200, True)
+    assert (got.status, "maintenance mode ends" in str(got.header(REMARKS))) == (200, True)
     assert api.ask("PATCH", "/config", {"standby_cluster": None}).status == 200
 
 

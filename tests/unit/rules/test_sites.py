@@ -13,7 +13,8 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.reports._forecast import site_loss
-from patroni_clone.reports._forecast.explain import Facts, explain
+from patroni_clone.reports._forecast.explain import explain
+from patroni_clone.reports._forecast.explanation import Facts
 from patroni_clone.rules import _member_key as member_key
 from patroni_clone.rules import _status as status
 from patroni_clone.rules.failover import candidates, election, leader_on_request

@@ -12,8 +12,9 @@ from functools import partial
 from pathlib import Path
 
 from patroni_clone.features.warm_cache import _ranges
+from patroni_clone.features.warm_cache._list_messages import ListRequest
 from patroni_clone.features.warm_cache._lister import list_cache
-from patroni_clone.features.warm_cache._messages import ListRequest, ReadRequest
+from patroni_clone.features.warm_cache._messages import ReadRequest
 from patroni_clone.features.warm_cache._reader import Reader
 
 from ..rounds import Figures

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
-from ....domain.values import format_lsn
+from ....domain.values import format_lsn, identifier
 from ....postgresql.configuration import Configuration, recovery, roles, wal_limits
 from ....postgresql.configuration.conninfo import public_conninfo
 from ....postgresql.lifecycle import promote
@@ -188,12 +188,12 @@ class PrivateServer:
         configuration.recovery = None
         arguments = configuration.write_for_start(controldata.read_control_data(settings))
         own, hba = self._path(DIRECTORY), self._path(f"{DIRECTORY}/pg_hba.conf")
-        admitted = roles.identifier(settings.superuser.username or getpass.getuser()) if self._scratch else "all"
+        admitted = identifier(settings.superuser.username or getpass.getuser()) if self._scratch else "all"
         with open(hba, "w", encoding="utf-8") as file:
             file.write(f"local all {admitted} trust\n")
         fits = len(os.fsencode(own)) <= _LONGEST_SOCKET_DIRECTORY
         self._sockets = own if fits else tempfile.mkdtemp(prefix=_SOCKET_PREFIX)
-        overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": roles.identifier(self._sockets)}
+        overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": identifier(self._sockets)}
         overrides |= {"archive_library": ""} if major >= 150000 else {}
         overrides |= values if major >= 120000 else {}
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}

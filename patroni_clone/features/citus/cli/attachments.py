@@ -9,9 +9,8 @@ from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster
 
 if TYPE_CHECKING:
-    from ....cli.doctor.facts import MemberFacts
-    from ....cli.doctor.results import CheckResult
     from ....cli.session import Store
+    from ....domain.diagnosis import CheckResult, MemberFacts
 
 
 def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
@@ -19,7 +18,7 @@ def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iter
     if store.group is None:
         return
     from ....cli.doctor.facts import logins
-    from ....config.schema import lookup
+    from ....domain.values import lookup
     from .checks import check_groups, check_servers, not_queried
     from .facts import collect
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from ....cli.doctor.results import CheckResult, hint, ok
 from ....cli.members import dynamic
 from ....domain.cluster import Cluster
-from ....domain.diagnosis import Effect, Topic
+from ....domain.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..rules import COORDINATOR, PRIMARY, SECONDARY, Address, Row, Wanted, wanted_rows
 from .facts import GroupFacts
 

@@ -6,15 +6,14 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from ....cli.doctor.results import CheckResult, hint, ok
 from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster
-from ....domain.diagnosis import Effect, Topic
+from ....domain.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..messages import hold_of
 
 if TYPE_CHECKING:
-    from ....cli.doctor.facts import MemberFacts
     from ....cli.session import Store
+    from ....domain.diagnosis import MemberFacts
 
 _POOLER_PAUSED = Topic("poolers").warning(
     "pooler_paused",

@@ -13,9 +13,8 @@ from msgspec import ValidationError, convert, to_builtins
 from ....cli.members import dynamic
 from ....cli.session import ApiError, Session, Store
 from ....cli.table import draw, dump_document
-from ....config.schema import lookup
 from ....domain.cluster import Cluster, Member
-from ....domain.values import join_host_port
+from ....domain.values import join_host_port, lookup
 from ....system.worker_pool import map_in_parallel
 from ..messages import LOCAL_POOLERS, Inspection, Problem, hold_of
 

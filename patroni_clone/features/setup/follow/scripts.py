@@ -9,7 +9,8 @@ from collections.abc import Mapping
 
 from msgspec.structs import asdict
 
-from ....postgresql.configuration.roles import REWIND_FUNCTIONS, SILENCE, identifier, literal
+from ....domain.values import identifier
+from ....postgresql.configuration.roles import REWIND_FUNCTIONS, SILENCE, literal
 from ..plan import Follow, Roles
 
 PREPARE, RELEASE = "prepare-source.sql", "release-source.sql"

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from ..bundle import Bundle
 from ..configuration import Layout
+from ..host.machine import run_as
 from ..plan import Member, SetupError
 from ..settings import _certificate, validation
-from . import requirements
 
 Step = Literal["trust", "switch", "forget"]
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
@@ -93,7 +93,7 @@ def _file_problems(wanted: _certificate.Files, user: pwd.struct_passwd) -> Itera
     for path in dict.fromkeys(filter(None, (wanted.certificate, wanted.key, *wanted.roots))):
         if not os.path.isfile(path):
             yield f"{path} is missing. Put the file on this machine, or correct the path"
-        elif requirements.run_as(user, "test", "-r", path).returncode:
+        elif run_as(user, "test", "-r", path).returncode:
             yield f"The OS user {user.pw_name} cannot read {path}. Give it access to the file and its directories"
         elif path == wanted.key:
             found = os.stat(path)

@@ -9,10 +9,11 @@ from pathlib import Path
 
 from ..changes import Changes, entries, read_text
 from ..host import service
+from ..host.machine import run_as
 from ..host.sizing import existing_parent
 from ..plan import SetupError
 from ..settings import validation
-from . import _wal_directory, requirements
+from . import _wal_directory
 from .job import Job
 
 _KEY = f"postgresql.basebackup.waldir in {validation.FILE}"
@@ -43,7 +44,7 @@ def _problem(wal: str, user: pwd.struct_passwd, *, new: bool) -> str:
         return f"{wal} is not empty. If no server needs its files, empty it. Otherwise name another directory"
     parent = os.path.dirname(os.path.normpath(wal))
     for path in map(existing_parent, (wal, parent)):
-        if requirements.run_as(user, "test", "-w", path).returncode:
+        if run_as(user, "test", "-w", path).returncode:
             return (
                 f"the OS user {user.pw_name} cannot write to {path}. Mount the volume, and run: install -d -o "
                 f"{user.pw_name} -m 700 {parent} {wal}"

@@ -16,7 +16,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from ....config.sources import parse_document
+from ....config.document import parse_document
 from .. import configuration
 from ..changes import Changes, read_text
 from ..configuration import Layout

@@ -25,7 +25,7 @@ from ..changes import entries
 from ..configuration import Layout
 from ..follow import access, parameters, scripts, source
 from ..host import _locales, machine
-from ..host.machine import run_as as run_as
+from ..host.machine import run_as
 from ..plan import Follow, SetupError
 from ..settings import validation
 from . import pgbackrest_file

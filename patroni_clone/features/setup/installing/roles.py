@@ -14,8 +14,8 @@ import psycopg2
 from msgspec.structs import asdict, astuple
 from psycopg2.extensions import encrypt_password
 
-from ....domain.values import lookup
-from ....postgresql.configuration.roles import SILENCE, identifier, literal
+from ....domain.values import identifier, lookup
+from ....postgresql.configuration.roles import SILENCE, literal
 from ....postgresql.server.connection import SAFE_OPTIONS
 from .. import probes
 from ..bundle import Bundle

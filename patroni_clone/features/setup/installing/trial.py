@@ -15,15 +15,15 @@ from typing import Any, NamedTuple
 from ....config import versions
 from ....domain.conf_syntax import quoted
 from ....domain.hba_fields import fields
-from ....domain.values import mapping_at, parse_bool
+from ....domain.values import identifier, mapping_at, parse_bool
 from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.configuration.parameters import text
-from ....postgresql.configuration.roles import identifier
 from ....postgresql.copies.source_inventory import Login
 from ....postgresql.server.connection import QueryError, run_once
 from .. import probes
 from ..changes import read_text
 from ..host import machine
+from ..host.machine import run_as
 from ..plan import SetupError
 from ..record import parse_config
 from ..settings import validation
@@ -122,7 +122,7 @@ def _try(job: Job, programs: Path, data_dir: str, variant: _Variant) -> Iterator
         logins = _create_roles(job, local)
         data, log = Path(local["host"], "data"), Path(local["host"], "restart.log")
         _write_files(job, data, variant._replace(parameters=dict(_for_start(job, given, data_dir))))
-        if requirements.run_as(job.user, programs / "pg_ctl", "restart", "-D", data, "-l", log).returncode:
+        if run_as(job.user, programs / "pg_ctl", "restart", "-D", data, "-l", log).returncode:
             reason = _start_error(log.read_text(errors="replace").replace(f"{data}/", ""), variant.pg_hba)
             yield f"PostgreSQL would not start: {reason}"
         elif variant.uses_socket:
@@ -134,7 +134,7 @@ def _log_directory_problems(job: Job, given: Mapping[str, str]) -> Iterator[str]
     path = Path(given.get("log_directory", ""))
     in_new_directory = job.before is None and path.is_relative_to(job.record.layout.data_dir)
     if parse_bool(given.get("logging_collector")) and path.is_absolute() and not in_new_directory:
-        done = requirements.run_as(job.user, "test", "-w", path if os.path.isdir(path) else path.parent)
+        done = run_as(job.user, "test", "-w", path if os.path.isdir(path) else path.parent)
         if done.returncode:
             yield f"PostgreSQL would not start: the OS user {job.user.pw_name} cannot write to the log_directory {path}"
 

@@ -12,10 +12,9 @@ from msgspec.structs import replace
 from ....config import schema, versions
 from ....config.checks.spelling import file_findings
 from ....config.checks.unused import unused_keys
-from ....config.document import MAX_BYTES, decode
+from ....config.document import MAX_BYTES, ConfigError, Document, decode, parse_document
 from ....config.finding import Finding, error
 from ....config.keys.stores import STORES
-from ....config.sources import ConfigError, Document, parse_document
 from ....configtool import content, machine
 from ....domain.values import lookup, patched
 from ....system.addresses import is_address

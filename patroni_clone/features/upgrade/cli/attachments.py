@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from ....cli.doctor.results import CheckResult, hint
 from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster, Member
+from ....domain.diagnosis import CheckResult, hint
 from ....domain.upgrading import Phase
 
 

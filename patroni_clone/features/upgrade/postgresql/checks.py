@@ -19,9 +19,8 @@ from msgspec.structs import replace
 
 from ....config import versions
 from ....domain.upgrading import Examination, Finding, Level
-from ....domain.values import format_major, format_version, mapping_at
+from ....domain.values import format_major, format_version, identifier, mapping_at
 from ....postgresql.configuration.pgpass import secret_environment
-from ....postgresql.configuration.roles import identifier
 from ....postgresql.server import postmaster
 from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import Commands
@@ -39,8 +38,6 @@ from .failure import explain
 from .kept import can_clone, can_copy
 from .target import Target
 from .trial import Trial
-
-__all__ = ["PG_UPGRADE_SECONDS", "QUERY_SECONDS", "Checker", "collation_versions"]
 
 QUERY_SECONDS = 60.0
 PG_UPGRADE_SECONDS = 1800.0

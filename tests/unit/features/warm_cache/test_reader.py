@@ -10,8 +10,9 @@ import pytest
 
 from patroni_clone.features.warm_cache import _budget, _reader
 from patroni_clone.features.warm_cache._child import Child, ChildError
+from patroni_clone.features.warm_cache._list_messages import ListRequest
 from patroni_clone.features.warm_cache._lister import list_cache
-from patroni_clone.features.warm_cache._messages import ListRequest, Progress, ReadRequest
+from patroni_clone.features.warm_cache._messages import Progress, ReadRequest
 from patroni_clone.features.warm_cache._ranges import Segment, decode, encode
 from patroni_clone.features.warm_cache._reader import Reader
 from tests.support.page_cache import ON_DISK, cached_blocks, evict
