@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -25,7 +26,8 @@ def leader_as_upstream(node: SimNode) -> Upstream:
 
 
 def run_procedure(node: SimNode, procedure: Procedure, task: CriticalTask | None = None) -> bool:
-    return call(node, procedures.run, procedure, state_of(node), task or CriticalTask())
+    run = partial(procedures.run, features=())
+    return call(node, run, procedure, state_of(node), task or CriticalTask())
 
 
 def record_calls(patch: pytest.MonkeyPatch, port: object, name: str) -> list[dict[Any, Any]]:
