@@ -1,6 +1,6 @@
 """The table of all configuration keys, and functions that look keys up in it or traverse a configuration with it.
 
-`KEYS` lists the keys in the order of their sections. `documented()` describes them for the reference page.
+`KEYS` lists the keys in the order of their sections.
 """
 
 from __future__ import annotations
@@ -9,14 +9,12 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Any
 
-from msgspec import Struct
-
-from ..domain.key import Key, Kind, Reload, Scope
+from ..domain.key import Key, Kind
 from ..domain.values import similar
 from .keys import member, server, shared, stores
 from .keys.stores import FOREIGN_SECTIONS, STORES
 
-__all__ = ["FOREIGN_SECTIONS", "STORES", "Entry", "Key", "Kind"]
+__all__ = ["FOREIGN_SECTIONS", "STORES", "Key", "Kind"]
 
 
 def _with_alternatives(keys: Iterable[Key]) -> Iterator[Key]:
@@ -51,42 +49,6 @@ LOCAL_ONLY_POSTGRESQL = (
     "authentication",
 )
 """The keys of `postgresql` that are ignored in the dynamic configuration."""
-
-
-class Entry(Struct, frozen=True):
-    """One row of the reference page. `environment` is the full name of the variable, or empty if there is none."""
-
-    path: str
-    type: str
-    default: str
-    unit: str
-    range: str
-    layer: Scope
-    environment: str
-    reload: Reload
-    secret: bool
-    required: bool
-    old: bool
-    description: str
-
-
-def documented() -> Iterator[Entry]:
-    """Yield an entry for every key and for every parameter that the members share, in the order of the sections."""
-    for key in (*KEYS, *server.CONTROLLED):
-        yield Entry(
-            key.path,
-            key.kind,
-            shown_default(key),
-            key.unit or "",
-            key.range,
-            key.scope,
-            f"PATRONI_{key.environment_name}" if key.environment else "",
-            key.reload,
-            key.secret,
-            key.required,
-            key.old,
-            key.description,
-        )
 
 
 def shown_default(key: Key) -> str:

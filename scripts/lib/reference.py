@@ -18,12 +18,15 @@ from typing import TypeVar
 
 import click
 from catalog import definitions
+from msgspec import Struct
 from msgspec.structs import replace
 
 from patroni_clone import __main__ as daemon
 from patroni_clone import ctl, replay
 from patroni_clone.config import schema
+from patroni_clone.config.keys.server import CONTROLLED
 from patroni_clone.domain.diagnosis import Definition
+from patroni_clone.domain.key import Reload, Scope
 from patroni_clone.features.backup import rest as backup_rest
 from patroni_clone.features.backup.restore import rest as restore_rest
 from patroni_clone.features.backup.verify import attachments as verify_rest
@@ -108,15 +111,53 @@ SHARED_ROWS = {
     rf"postgresql\.pg_(hba|ident){_ROLE}": f"Lines that replace `postgresql.pg_hba` or `pg_ident` {_WHILE}",
 }
 """Patterns for the keys that differ only in their names, and the meaning in their common row."""
-ENTRIES = {entry.path: entry for entry in schema.documented()}
 
 
-def is_source_of_secret(entry: schema.Entry) -> bool:
+class Entry(Struct, frozen=True):
+    """One row of the reference page. `environment` is the full name of the variable, or empty if there is none."""
+
+    path: str
+    type: str
+    default: str
+    unit: str
+    range: str
+    layer: Scope
+    environment: str
+    reload: Reload
+    secret: bool
+    required: bool
+    old: bool
+    description: str
+
+
+def documented() -> Iterator[Entry]:
+    """Yield an entry for every key and for every parameter that the members share, in the order of the sections."""
+    for key in (*schema.KEYS, *CONTROLLED):
+        yield Entry(
+            key.path,
+            key.kind,
+            schema.shown_default(key),
+            key.unit or "",
+            key.range,
+            key.scope,
+            f"PATRONI_{key.environment_name}" if key.environment else "",
+            key.reload,
+            key.secret,
+            key.required,
+            key.old,
+            key.description,
+        )
+
+
+ENTRIES = {entry.path: entry for entry in documented()}
+
+
+def is_source_of_secret(entry: Entry) -> bool:
     secret = ENTRIES.get(re.sub(r"_(file|command)$", "", entry.path), entry)
     return secret.secret and secret.path != entry.path
 
 
-def is_repetition(entry: schema.Entry) -> bool:
+def is_repetition(entry: Entry) -> bool:
     """Return True for the file or command of a secret, and for a key that is described under another section."""
     if is_source_of_secret(entry):
         return True
@@ -125,7 +166,7 @@ def is_repetition(entry: schema.Entry) -> bool:
     return other is not None and replace(other, path=entry.path, environment=entry.environment) == entry
 
 
-def is_old(entry: schema.Entry) -> bool:
+def is_old(entry: Entry) -> bool:
     return entry.old or entry.description.startswith("old location")
 
 
@@ -138,7 +179,7 @@ def configuration() -> Iterator[str]:
     yield "used only when the cluster is created). The value of a *secret* is never shown, and can come"
     yield "[from a file or command](../configuration.md#secrets). A number may be negative only if its row says so."
     yield ""
-    entries = list(filterfalse(is_repetition, schema.documented()))
+    entries = list(filterfalse(is_repetition, documented()))
     for section, keys in grouped(filterfalse(is_old, entries), section_of).items():
         yield from (f"## {section}", "")
         if section in ENTRIES and meaning_of(ENTRIES[section]) != f"Use {section} as the DCS.":
@@ -150,7 +191,7 @@ def configuration() -> Iterator[str]:
     yield from table(("key", "meaning"), *((", ".join(code(e.path) for e in same), text) for text, same in old.items()))
 
 
-def key_rows(entries: list[schema.Entry]) -> Iterator[tuple[str, ...]]:
+def key_rows(entries: list[Entry]) -> Iterator[tuple[str, ...]]:
     for row, same in grouped(entries, row_of).items():
         entry = same[0]
         marks = [entry.reload] * (entry.reload != "reload") + ["secret"] * entry.secret
@@ -159,12 +200,12 @@ def key_rows(entries: list[schema.Entry]) -> Iterator[tuple[str, ...]]:
         yield names, cell(type_name(entry)), default, meaning
 
 
-def row_of(entry: schema.Entry) -> str:
+def row_of(entry: Entry) -> str:
     """Return the pattern of the row that the key shares, or else the key's path."""
     return next((pattern for pattern in SHARED_ROWS if re.fullmatch(pattern, entry.path)), entry.path)
 
 
-def meaning_of(entry: schema.Entry) -> str:
+def meaning_of(entry: Entry) -> str:
     remarks = (
         "**Required.**" if entry.required else "",
         f"It has the same keys as `{SAME_KEYS[entry.path]}`." if entry.path in SAME_KEYS else "",
@@ -173,17 +214,17 @@ def meaning_of(entry: schema.Entry) -> str:
     return cell(" ".join(filter(None, (sentence(entry.description), *remarks))))
 
 
-def type_name(entry: schema.Entry) -> str:
+def type_name(entry: Entry) -> str:
     if entry.range.startswith("one of "):
         return entry.range
     limits = "" if entry.range == "at least 0" else entry.range
     return ", ".join(filter(None, ("string" if entry.type == "text" else entry.type, entry.unit, limits)))
 
 
-def section_of(entry: schema.Entry) -> str:
+def section_of(entry: Entry) -> str:
     """Its heading; keys that stand alone share one."""
     section, _, below = entry.path.partition(".")
-    return section if below or any(e.path.startswith(f"{section}.") for e in schema.documented()) else "Top level"
+    return section if below or any(e.path.startswith(f"{section}.") for e in documented()) else "Top level"
 
 
 def environment() -> Iterator[str]:
@@ -192,7 +233,7 @@ def environment() -> Iterator[str]:
     yield "variable's name ends with the [key](configuration.md) that it sets. To read a secret from a file or from a"
     yield "command's output, append `_FILE` or `_COMMAND` to the variable's name."
     yield ""
-    entries = [entry for entry in schema.documented() if entry.environment and not is_source_of_secret(entry)]
+    entries = [entry for entry in documented() if entry.environment and not is_source_of_secret(entry)]
     assert all(entry.environment.endswith(entry.path.rpartition(".")[2].upper()) for entry in entries)
     sections = grouped(entries, lambda entry: code(entry.path.rpartition(".")[0]) or "Top level")
     rows = ((section, ", ".join(code(entry.environment) for entry in same)) for section, same in sections.items())

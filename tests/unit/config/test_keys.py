@@ -10,6 +10,7 @@ from collections import Counter
 import pytest
 
 from patroni_clone.config import schema
+from patroni_clone.config.keys.server import CONTROLLED
 from patroni_clone.configtool.jsonschema import json_schema
 from patroni_clone.domain.key import Key
 from patroni_clone.rest.settings import read_settings
@@ -209,14 +210,16 @@ VARIABLES = {
     "CITUS": "GROUP DATABASE",
 }
 
-ENTRIES = {entry.path: entry for entry in schema.documented()}
+DOCUMENTED = (*schema.KEYS, *CONTROLLED)
+ENTRIES = {key.path: key for key in DOCUMENTED}
 
 
 @pytest.mark.parametrize("row", KNOWN.strip().splitlines(), ids=lambda row: row.partition(" |")[0])
 def test_keys(row: str) -> None:
     path, kind, default, layer, reload = (part.strip() for part in row.split("|"))
     entry = ENTRIES[path]
-    assert (entry.type, entry.default, entry.layer, entry.reload) == (kind, default, LAYERS[layer], RESTARTS[reload])
+    assert (entry.kind, schema.shown_default(entry)) == (kind, default)
+    assert (entry.scope, entry.reload) == (LAYERS[layer], RESTARTS[reload])
 
 
 @pytest.mark.parametrize("section", VARIABLES)
@@ -224,14 +227,14 @@ def test_variables(section: str) -> None:
     for suffix in VARIABLES[section].split():
         name = f"{section}_{suffix}" if section else suffix
         assert name in schema.ENVIRONMENT, name
-        assert ENTRIES[schema.ENVIRONMENT[name].path].environment == f"PATRONI_{name}"
+        assert ENTRIES[schema.ENVIRONMENT[name].path].environment_name == name
 
 
 def test_every_key_is_described() -> None:
     for entry in ENTRIES.values():
         assert len(entry.description) > 5, entry.path
         assert not entry.description.endswith("."), entry.path
-    assert [path for path, count in Counter(e.path for e in schema.documented()).items() if count > 1] == []
+    assert [path for path, count in Counter(e.path for e in DOCUMENTED).items() if count > 1] == []
 
 
 def test_every_secret_may_stand_elsewhere() -> None:
@@ -241,13 +244,14 @@ def test_every_secret_may_stand_elsewhere() -> None:
         for source in ("file", "command"):
             other = ENTRIES[f"{entry.path}_{source}"]
             assert not other.secret
-            assert other.environment == (f"{entry.environment}_{source.upper()}" if entry.environment else "")
+            assert bool(other.environment) == bool(entry.environment)
+            assert not entry.environment or other.environment_name == f"{entry.environment_name}_{source.upper()}"
 
 
 def test_one_default_of_the_request_queue() -> None:
     """Patroni's is 5; ours is larger on purpose."""
     backlog = read_settings({"listen": "127.0.0.1:8008"}).backlog
-    assert ENTRIES["restapi.request_queue_size"].default == str(backlog) == "1024"
+    assert ENTRIES["restapi.request_queue_size"].default == backlog == 1024
 
 
 @pytest.mark.parametrize(
@@ -274,9 +278,9 @@ def test_the_schema_for_editors_has_every_key() -> None:
         return here
 
     for entry in ENTRIES.values():
-        path = entry.path if entry.layer != "dynamic" else f"bootstrap.dcs.{entry.path}"
+        path = entry.path if entry.scope != "dynamic" else f"bootstrap.dcs.{entry.path}"
         assert at(path)["description"] == entry.description
-        if entry.layer == "both" and entry.path != "postgresql":
+        if entry.scope == "both" and entry.path != "postgresql":
             assert at(f"bootstrap.dcs.{entry.path}")["description"] == entry.description
     assert document["additionalProperties"] is False
     assert at("postgresql.authentication.superuser.password")["writeOnly"] is True
