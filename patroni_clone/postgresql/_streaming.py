@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from ..domain.inspection import Inspection
 from ..domain.model import Upstream
 from ..domain.values import format_lsn
+from ..domain.wal_names import segment_name, segment_start, without_timeline
 from .configuration.conninfo import parse_conninfo, primary_conninfo
 from .configuration.recovery import in_files
 from .lifecycle.obstacles import awaited_segment
@@ -66,10 +67,10 @@ def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[I
     if source is not None:  # The password file of the WAL receiver covers only its own upstream.
         conn = primary_conninfo(settings, source, logins.runtime.known_major, standby_leader=False)
     control = read_control_data(settings)
-    if not control.segment_size:
+    if not (size := control.segment_size):
         return Inspection(), None
-    position = (int(segment[:8], 16) << 32) + int(segment[8:], 16) * control.segment_size
-    end = position + control.segment_size
+    position = segment_start(segment, size)
+    end = position + size
     if receive_lsn >= end:
         return Inspection(), None  # A delayed standby has this segment, but has closed it in order to read ahead.
     try:
@@ -80,7 +81,7 @@ def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[I
             timeline, slot = _timeline_at(session, int(newest), position), recovery.get("primary_slot_name", "")
             slot_error = _slot_error(session, slot)
             # The file of a segment in which a timeline begins belongs to the new timeline.
-            wanted = Segment(f"{_timeline_at(session, int(newest), end - 1):08X}{segment}", end)
+            wanted = Segment(segment_name(_timeline_at(session, int(newest), end - 1), position, size), end)
             removed = _request(logins, session, segment, position, timeline)
             return removed or Inspection(streaming_error=slot_error), wanted
     except QueryError as error:
@@ -101,7 +102,7 @@ def _request(logins: Logins, session: Connection, segment: str, position: int, t
     except QueryError as error:
         if error.sqlstate != _UNDEFINED_FILE:
             raise
-        if _awaited_segment(logins) == segment:  # The archive may have answered since.
+        if without_timeline(_awaited_segment(logins)) == without_timeline(segment):  # The archive may have answered.
             return Inspection(streaming_error=str(error), wal_removed=True)
     return None
 

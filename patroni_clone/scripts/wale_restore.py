@@ -20,6 +20,7 @@ import psycopg2
 from psycopg2.extensions import parse_dsn
 
 from ..domain.values import format_size, parse_bool, parse_lsn
+from ..domain.wal_names import segment_start
 from ..system import console
 from ..system.arguments import Parser
 
@@ -48,8 +49,7 @@ class Backup:
 
     def start(self, segment_size: int) -> int:
         """Return the WAL position at which the backup began."""
-        high, segment = int(self.start_segment[8:16], 16), int(self.start_segment[16:], 16)
-        return (high << 32) + segment * segment_size + self.start_offset
+        return segment_start(self.start_segment, segment_size) + self.start_offset
 
 
 def argument_parser() -> argparse.ArgumentParser:

@@ -15,11 +15,11 @@ import pytest
 
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
+from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.health.checker import HealthChecker
 from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, stored_commit_end
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.controldata import read_control_data
-from patroni_clone.postgresql.server.cut_off import segment_name
 from patroni_clone.postgresql.server.last_commit import WalReader
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.model import HistoryLine, LocalPosition, RemotePosition, RewindResult, Role, Upstream
 from patroni_clone.domain.values import format_lsn
+from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.copies import lineage
 from patroni_clone.postgresql.copies.backup_history import why_unusable
 from patroni_clone.postgresql.copies.replica import ReplicaBuilder
@@ -21,7 +22,6 @@ from patroni_clone.postgresql.directory.rewind_marker import mark, marked
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server.commands import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data
-from patroni_clone.postgresql.server.cut_off import segment_name
 from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
 from tests.support.postgres import (
     REPLICATION,

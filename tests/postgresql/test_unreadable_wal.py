@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import LocalPosition, RemotePosition, Role, StartResult, StopMode
+from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.health import _wal_tail
 from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, has_record_after, replayed_all, wal_end
-from patroni_clone.postgresql.server.cut_off import segment_name
 from tests.support.postgres import Member, member_config, primary
 
 pytestmark = pytest.mark.ci

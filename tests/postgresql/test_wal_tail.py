@@ -10,8 +10,8 @@ import pytest
 
 from patroni_clone.domain._wal_tail import MAX_TAIL_BYTES
 from patroni_clone.domain.model import Role, StartResult, StopMode
+from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.health import _wal_tail
-from patroni_clone.postgresql.server.cut_off import segment_name
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 from tests.support.versions import OLDER, ONLY, chosen
 

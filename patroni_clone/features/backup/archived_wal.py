@@ -11,10 +11,10 @@ from pathlib import Path
 
 from ...domain.restoring import RestorePlan
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import segment_name
 from ...postgresql.server.commands import Commands
-from ...postgresql.server.cut_off import segment_name
 from ...postgresql.server.settings import PgSettings
-from .archives import Archive, StoredFile, is_segment, read_archives, stored_files
+from .archives import Archive, StoredFile, is_segment_path, read_archives, stored_files
 from .pgbackrest import TIMEOUT, PgBackRest
 from .repository import Backup, BackupError
 
@@ -48,7 +48,7 @@ def damaged_segment(tool: PgBackRest, data_dir: str, plan: RestorePlan, position
                 break
             name = segment_name(segments[number][0], number * size, size)
             for file in listing(f"{path}/{name[:16]}"):
-                if is_segment(file.path) and file.segment == name and not _is_intact(tool, data_dir, file.path):
+                if is_segment_path(file.path) and file.segment == name and not _is_intact(tool, data_dir, file.path):
                     return file
     return None
 

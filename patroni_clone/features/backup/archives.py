@@ -12,15 +12,15 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ...domain.model import HistoryLine
-from ...postgresql.server.timelines import file_name, parse_history
+from ...domain.wal_names import SEGMENT, history_name, is_history, segment_start, timeline_of
+from ...postgresql.server.timelines import parse_history
 from .pgbackrest import PgBackRest
 from .repository import Backup, BackupError, Database, Repository
 
 LISTING_SECONDS = 600.0
 """The time limit for listing an archive. It may have a million files, and S3 returns a thousand per request."""
 
-_SEGMENT = re.compile(r"(?:.*/)?([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})-[0-9a-f]{40}(?:\.(?:gz|bz2|lz4|zst))?")
-_HISTORY = re.compile(r"([0-9A-F]{8})\.history")
+_SEGMENT = re.compile(rf"(?:.*/)?({SEGMENT})-[0-9a-f]{{40}}(?:\.(?:gz|bz2|lz4|zst))?")
 _SEGMENT_SIZES = (1 << 24, *(1 << bits for bits in range(20, 31)))  # The default comes first.
 _ARCHIVING_SECONDS = 300
 """The last segment of a backup reaches the archive within this time, or else the backup fails."""
@@ -46,7 +46,7 @@ class StoredFile(Struct, frozen=True):
         return not self.size or (bool(recorded) and self.identity in recorded)
 
 
-def is_segment(path: str) -> bool:
+def is_segment_path(path: str) -> bool:
     """Return True if this is the path of a complete WAL segment in the repository."""
     return bool(_SEGMENT.fullmatch(path))
 
@@ -189,13 +189,12 @@ def build_archive(
     damaged: set[tuple[int, int]] = set()
     for name, time in files.items():
         if match := _SEGMENT.fullmatch(name):
-            timeline, high, low = (int(part, 16) for part in match.groups())
-            segment = (high << 32) // size + low
+            timeline, segment = timeline_of(match[1]), segment_start(match[1], size) // size
             segments.setdefault(timeline, {})[segment] = time
             if name in damaged_paths:
                 damaged.add((timeline, segment))
-        elif match := _HISTORY.fullmatch(name):
-            archived_at[int(match[1], 16)] = time
+        elif is_history(name):
+            archived_at[timeline_of(name)] = time
     histories = _read_histories(archived_at, read)
     timelines = {
         number: Timeline(number, histories.get(number, ()), archived_at.get(number, math.inf), segments.get(number, {}))
@@ -210,10 +209,11 @@ def _read_histories(numbers: Iterable[int], read: Callable[[str], str]) -> dict[
     for number in sorted(numbers, reverse=True):
         if number in histories:
             continue
-        lines = parse_history(read(file_name(number)), file_name(number))
+        name = history_name(number)
+        lines = parse_history(read(name), name)
         chain = [*(line.timeline for line in lines), number]
         if chain != sorted(set(chain)):
-            raise BackupError(f"{file_name(number)} in the archive is damaged, because its timelines do not increase")
+            raise BackupError(f"{name} in the archive is damaged, because its timelines do not increase")
         if lines:  # A file without lines only reserves the number.
             for index, member in enumerate(chain):
                 histories[member] = histories.get(member) or effective_history(lines[:index])

@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 
 from ...domain.model import PgState, Role
+from ...domain.wal_names import SEGMENT, segment_start, status_directory
 from ...postgresql.copies.source_sessions import address, each_host, open_session
 from ...postgresql.server.connection import QueryError
 from ...rules.remote_cluster import remote
@@ -29,7 +30,7 @@ SELECT pg_catalog.current_setting('archive_mode') = 'on',
        (pg_catalog.{current_lsn}() - '0/0')::bigint
   FROM pg_catalog.pg_stat_archiver
 """
-_SEGMENT_STATUS = re.compile(r"[0-9A-F]{24}\.(ready|done)")
+_SEGMENT_STATUS = re.compile(rf"{SEGMENT}\.(ready|done)")
 
 
 class ArchiveWatch:
@@ -48,7 +49,7 @@ class ArchiveWatch:
         current_lsn = "pg_current_wal_lsn" if server.major >= 100000 else "pg_current_xlog_location"
         with suppress(QueryError, OSError):  # The core reports a server or a disk that fails.
             ((on, failed, timeout, size, lsn),) = self._context.query(_STATE.format(current_lsn=current_lsn))
-            directory = os.path.join(server.settings.wal_dir, "archive_status")
+            directory = status_directory(server.settings.wal_dir)
             names = sorted(os.listdir(directory))
             first = next((name.removesuffix(".ready") for name in names if name.endswith(".ready")), "")
             if first != self._first:
@@ -60,7 +61,7 @@ class ArchiveWatch:
             segments = list(filter(_SEGMENT_STATUS.fullmatch, names))
             waiting = next((name for name in segments if name.endswith(".ready")), "")
             done = max((name for name in segments if on and (not waiting or name < waiting)), default="")
-            self.position = _start_of(waiting, size) if waiting else lsn - lsn % size
+            self.position = segment_start(waiting, size) if waiting else lsn - lsn % size
             self.segment_size = size
             self.state = Archiving(
                 on=on,
@@ -78,10 +79,6 @@ class ArchiveWatch:
         elif since and not failed_wal:
             logger.info("WAL archiving works again")
         return (since or int(time.time())) if failed_wal else 0
-
-
-def _start_of(segment: str, size: int) -> int:
-    return (int(segment[8:16], 16) << 32) + int(segment[16:24], 16) * size
 
 
 def _status_time(directory: str, name: str) -> int:

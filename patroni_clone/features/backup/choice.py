@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.values import format_lsn
-from ...postgresql.server.cut_off import segment_name
+from ...domain.wal_names import segment_name
 from .archives import Archive
 from .repository import Backup
 from .target import Target, TargetError, format_time

@@ -9,10 +9,10 @@ from functools import cache
 
 from ...domain.model import HistoryLine
 from ...domain.python310 import from_iso
+from ...domain.wal_names import segment_name
 from ...postgresql.server.commands import Commands
-from ...postgresql.server.cut_off import segment_name
 from ...postgresql.server.settings import PgSettings
-from .archives import effective_history, is_segment, stored_files
+from .archives import effective_history, is_segment_path, stored_files
 from .pgbackrest import TIMEOUT, PgBackRest
 from .report import Gap
 from .repository import Backup, BackupError
@@ -35,7 +35,9 @@ def find_gap(
     @cache
     def listing(directory: str) -> dict[str, float]:
         files = stored_files(tool, f"{path}/{directory}") if directory in directories else []
-        return {file.segment: file.time for file in files if is_segment(file.path) and not file.is_damaged(damaged_wal)}
+        return {
+            file.segment: file.time for file in files if is_segment_path(file.path) and not file.is_damaged(damaged_wal)
+        }
 
     path = f"archive/{tool.settings.stanza}/{archive_id}"
     directories, lines = tool.list_files(path), effective_history(history)

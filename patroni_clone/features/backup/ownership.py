@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ...domain.restoring import Restore
-from ...postgresql.server.cut_off import segment_name
+from ...domain.wal_names import SEGMENT, segment_name
 from ...postgresql.server.settings import as_reported
 from .archives import Archive
 from .pgbackrest import PgBackRest, permission_file
@@ -79,7 +79,7 @@ def other_writer(tool: PgBackRest, ends: Sequence[str]) -> str:
         archive_id, _, segment = end.partition("/")
         path = f"archive/{settings.stanza}/{archive_id}"
         for directory in tool.list_files(path, f"^{segment[:8]}[0-9A-F]{{8}}$")[-1:]:
-            newest = max(tool.list_files(f"{path}/{directory}", "^[0-9A-F]{24}-"), default="")[:24]
+            newest = max(tool.list_files(f"{path}/{directory}", f"^{SEGMENT}-"), default="")[:24]
             if newest > segment:
                 return (
                     f"Another cluster is using the stanza {settings.stanza}: it has archived {newest} "

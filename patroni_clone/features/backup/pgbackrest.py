@@ -15,6 +15,7 @@ from typing import Any
 
 from ...domain._pgbackrest import without_warnings
 from ...domain.timing import Deadline
+from ...domain.wal_names import ABSENT_HISTORY
 from ...postgresql.configuration.pgpass import secret_environment
 from ...postgresql.server.commands import Commands, Completed
 from ...postgresql.server.orphans import marker_environment
@@ -131,7 +132,7 @@ class PgBackRest:
     def is_stopped(self) -> bool:
         """Return True if `pgbackrest stop` is in effect here. The test archives a file that cannot exist."""
         try:
-            self.run("archive-push", "--no-archive-async", f"{os.devnull}/7FFFFFFF.history")
+            self.run("archive-push", "--no-archive-async", f"{os.devnull}/{ABSENT_HISTORY}")
         except BackupError as error:
             return error.code == _STOP_FILE_EXISTS
         return False

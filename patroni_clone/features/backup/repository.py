@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.values import lookup, parse_lsn
+from ...domain.wal_names import timeline_of
 
 BackupType = Literal["full", "diff", "incr"]
 ANNOTATION = ("taken-by", "patroni")
@@ -198,7 +199,7 @@ def _backup(entry: Mapping[str, Any], damaged: set[str]) -> Backup:
         database=entry["database"]["id"],
         started=entry["timestamp"]["start"],
         stopped=entry["timestamp"]["stop"],
-        timeline=int(entry["archive"]["stop"][:8], 16),
+        timeline=timeline_of(entry["archive"]["stop"]),
         start_lsn=parse_lsn(lookup(entry, "lsn.start") or "0/0"),
         stop_lsn=parse_lsn(lookup(entry, "lsn.stop") or "0/0"),
         start_wal=entry["archive"]["start"],

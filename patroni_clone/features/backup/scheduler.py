@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ...domain.incidents import DONE, FAILED, Incident
 from ...domain.model import HistoryLine
 from ...domain.values import format_size
+from ...domain.wal_names import SEGMENT, history_name
 from ...loop.log import log_and_continue
 from ...postgresql.server import timelines
 from ...system.backoff import Backoff
@@ -42,7 +43,7 @@ _LOCKED_SECONDS = 10
 _KEPT_JOBS = 8
 _NOT_PRIMARY = "this member is no longer the primary"
 _NO_FULL = "There was no usable backup to build on."
-_SEGMENT_IDENTITY = re.compile(r"[0-9A-F]{24}-\d+-\d+")
+_SEGMENT_IDENTITY = re.compile(rf"{SEGMENT}-\d+-\d+")
 _NAMES = {"full": "a full", "diff": "a differential", "incr": "an incremental"}
 
 
@@ -425,7 +426,7 @@ class Scheduler:
         term.retry = kind
         self._context.state.wake()
         # The history is missing from the archive if archiving was turned on after the last promotion.
-        if os.path.exists(os.path.join(server.settings.wal_dir, history := timelines.file_name(term.timeline))):
+        if os.path.exists(os.path.join(server.settings.wal_dir, history := history_name(term.timeline))):
             try:
                 tool.archive(server.settings.data_dir, history)
             except BackupError:  # The failure of one repository must not prevent the backups in another.

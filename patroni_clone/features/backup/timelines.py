@@ -20,7 +20,7 @@ from ...domain.model import HistoryLine
 from ...domain.python310 import from_iso
 from ...domain.restoring import CommittedRestore
 from ...domain.values import parse_int
-from ...postgresql.server.cut_off import segment_name
+from ...domain.wal_names import segment_name
 from ...rules.failover.history import NO_REASON
 from .archives import Archive, Timeline, effective_history
 from .repository import Backup

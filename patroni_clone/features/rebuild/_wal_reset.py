@@ -8,14 +8,15 @@ from __future__ import annotations
 import os
 
 from ...domain.model import Upstream
+from ...domain.wal_names import SEGMENT
 from ...postgresql.copies.source_sessions import address
 from ...postgresql.server._logins import Logins
 from ._rules import WAL_HEADERS, shows_reset
 
 _SECONDS = 5.0
-_OLDEST_SEGMENT = """
+_OLDEST_SEGMENT = f"""
 SELECT pg_catalog.pg_read_binary_file(%s || '/' || name, 0, %s, false)
-FROM (SELECT name FROM pg_catalog.pg_ls_dir(%s, false, false) AS name WHERE name ~ '^[0-9A-F]{24}$'
+FROM (SELECT name FROM pg_catalog.pg_ls_dir(%s, false, false) AS name WHERE name ~ '^{SEGMENT}$'
       ORDER BY pg_catalog.substr(name, 9) COLLATE "C" LIMIT 1) AS oldest
 """
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import re
 
+from ...domain.wal_names import SEGMENT, segment_start, status_directory
 from ..server.controldata import wal_dir
 
-_COMPLETE = re.compile(r"[0-9A-F]{24}\.done")
+_COMPLETE = re.compile(rf"{SEGMENT}\.done")
 
 
 def restart_position(data_dir: str) -> int:
@@ -20,9 +21,9 @@ def restart_position(data_dir: str) -> int:
     That is the start of the last complete segment, because a standby requests a partly received record again."""
     directory = wal_dir(data_dir)
     try:
-        name = max(filter(_COMPLETE.fullmatch, os.listdir(os.path.join(directory, "archive_status"))), default="")
+        name = max(filter(_COMPLETE.fullmatch, os.listdir(status_directory(directory))), default="")
         if not name:
             return 0
-        return (int(name[8:16], 16) << 32) + int(name[16:24], 16) * os.path.getsize(os.path.join(directory, name[:24]))
+        return segment_start(name, os.path.getsize(os.path.join(directory, name.removesuffix(".done"))))
     except OSError:
         return 0

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ...domain.model import HistoryLine, RemotePosition
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import history_name, timeline_of
 from ..configuration.parameters import value_after_restart
 from ..directory.kept_copies import Keeper
 from ..directory.saved_wal import unshared_segments
@@ -14,7 +15,7 @@ from ..server.controldata import read_control_data
 from ..server.inventory import Inventory
 from ..server.last_commit import commits_after
 from ..server.settings import PgSettings
-from ..server.timelines import file_name, local_history
+from ..server.timelines import local_history
 from ..server.wal_budget import Unsaved, WalBudget, usable_space
 
 logger = logging.getLogger(__name__)
@@ -94,10 +95,9 @@ class DivergedWal:
         """Return the segments after the point, and the history files that their replay needs. Raises OSError."""
         history = local_history(self._settings.wal_dir, self._timeline)
         later = sorted(each for each in (*(line.timeline for line in history), self._timeline) if each > point.timeline)
-        own = {f"{timeline:08X}" for timeline in (point.timeline, *later)}
         unshared = unshared_segments(self._settings.data_dir, {point.timeline: point.lsn})
-        segments = [path for path in unshared if path.name[:8] in own]
-        histories = (Path(self._settings.wal_dir, file_name(timeline)) for timeline in later)
+        segments = [path for path in unshared if timeline_of(path.name) in (point.timeline, *later)]
+        histories = (Path(self._settings.wal_dir, history_name(timeline)) for timeline in later)
         return [*filter(Path.exists, histories), *segments] if segments else []
 
 

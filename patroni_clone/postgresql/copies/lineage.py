@@ -25,9 +25,9 @@ from typing import Any
 
 from ...domain.model import ControlData, HistoryLine, LocalPosition, RemotePosition
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import segment_name, timeline_of, without_timeline
 from ..server.connection import QueryError
 from ..server.controldata import read_control_data
-from ..server.cut_off import segment_name
 from ..server.last_commit import is_unreadable
 from ..server.settings import PgSettings
 from ..server.timelines import local_history, newest_segment
@@ -107,7 +107,7 @@ def same_wal(
         return True
     if here != bytes(there) and not local.was_primary and _has_later_copy(mine):
         # Recovery prefers the later timeline's copy, so this one may end before the replayed position.
-        last = last_received_record(settings, int(os.path.basename(mine)[:8], 16), start)
+        last = last_received_record(settings, timeline_of(os.path.basename(mine)), start)
         return bytes(there).startswith(here[: last + _HEADER_BYTES - start]) if last else None
     return here == bytes(there)
 
@@ -177,7 +177,7 @@ def _is_idle(read_page: Callable[[int], bytes], lsn: int, end: int, size: int, b
 def _has_later_copy(segment: str) -> bool:
     """Return True if the segment's directory also contains that segment of a later timeline."""
     path = Path(segment)
-    return any(other.name > path.name for other in path.parent.glob("?" * 8 + path.name[8:]))
+    return any(other.name > path.name for other in path.parent.glob("?" * 8 + without_timeline(path.name)))
 
 
 def _is_page(content: bytes, lsn: int) -> bool:

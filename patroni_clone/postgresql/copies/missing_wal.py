@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...domain.model import HistoryLine
+from ...domain.wal_names import SEGMENT, segment_name, segment_start, timeline_of, without_timeline
 from ...system.files import replacing
 from ..configuration.parameters import value_after_restart
 from ..configuration.recovery import as_configured, recovery_conf_rows
@@ -20,14 +21,13 @@ from ..lifecycle.archive import all_segments, run_command
 from ..server.commands import Commands
 from ..server.connection import QueryError
 from ..server.controldata import major_version, parse_version, read_control_data, run_tool
-from ..server.cut_off import segment_name
 from ..server.settings import PgSettings
 from ..server.timelines import local_history
 from .source_sessions import open_session
 
 logger = logging.getLogger(__name__)
 
-_MISSING_SEGMENT = re.compile(r'could not (?:open file "[^"]*/pg_(?:wal|xlog)/|restore file ")([0-9A-F]{24})"')
+_MISSING_SEGMENT = re.compile(rf'could not (?:open file "[^"]*/pg_(?:wal|xlog)/|restore file ")({SEGMENT})"')
 _ENDLESS = 1 << 64
 _PIECE = 4 << 20  # bytes read from the source per query
 _PIECE_SECONDS = 60.0
@@ -72,11 +72,11 @@ class MissingWal:
         data_dir, directory = self._settings.data_dir, self._settings.wal_dir
         size = read_control_data(self._settings).segment_size
         last = max(all_segments(directory), default=segment)
-        position = (int(segment[8:16], 16) << 32) + int(segment[16:], 16) * size
+        position = segment_start(segment, size)
         while size:
             position += size
-            name = segment_name(int(segment[:8], 16), position, size)
-            if name[8:] >= last[8:] or os.path.exists(os.path.join(directory, name)):
+            name = segment_name(timeline_of(segment), position, size)
+            if without_timeline(name) >= without_timeline(last) or os.path.exists(os.path.join(directory, name)):
                 break
             if not run_command(command, data_dir, name, self._commands).ok:
                 break
@@ -108,7 +108,7 @@ class MissingWal:
         """
         control = read_control_data(self._settings)
         size, directory = control.segment_size, self._settings.wal_dir
-        last, timeline = control.number("Latest checkpoint's TimeLineID"), int(segment[:8], 16)
+        last, timeline = control.number("Latest checkpoint's TimeLineID"), timeline_of(segment)
         end = common_wal(local_history(directory, last), last, theirs).get(timeline, 0)
         if not size or segment >= segment_name(timeline, end, size):
             return False

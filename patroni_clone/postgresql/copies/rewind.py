@@ -43,6 +43,7 @@ from ...domain.model import (
     Upstream,
 )
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import timeline_of
 from ..configuration.conninfo import public_conninfo
 from ..configuration.pgpass import secret_environment
 from ..directory.external_dirs import missing_external_dirs
@@ -489,7 +490,7 @@ class Rewinder:
 
         def checkpointed() -> bool:
             timeline, wal_file = session.query(sql, timeout=self._settings.limits.source_query)[0]
-            return bool(timeline == int(wal_file[:8], 16))
+            return bool(timeline == timeline_of(wal_file))
 
         if checkpointed():
             return True

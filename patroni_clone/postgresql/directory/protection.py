@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from ...domain.wal_names import HISTORY, SEGMENT
 from ..server.postmaster import runs_in
 from . import note_names
 from .sidecar_notes import Note, noted_place
@@ -24,8 +25,8 @@ _MISSING = (FileNotFoundError, NotADirectoryError)
 _VERSION_DIRECTORY = re.compile(r"PG_([0-9.]+)_\d+")
 _TEMPORARY = "pgsql_tmp"
 _WAL_ENTRY = re.compile(
-    r"""\.?([0-9A-F]{24} | [0-9A-F]{8}\.history)
-        (\.(partial | [0-9A-F]{8}\.backup | tmp | pgbackrest | patroni | new | [0-9a-f]{8}))*
+    rf"""\.?({SEGMENT} | {HISTORY})
+        (\.(partial | [0-9A-F]{{8}}\.backup | tmp | pgbackrest | patroni | new | [0-9a-f]{{8}}))*
     | archive_status | summaries | xlogtemp\.\w+ | RECOVERYXLOG | RECOVERYHISTORY
     | \.wal-[eg] | walg_data  # WAL-E and WAL-G keep prefetched segments and their archive status here.
     """,

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Mapping
 from pathlib import Path
 
+from ...domain.wal_names import is_segment, segment_start, timeline_of
 from .protection import WAL_LINKS
 
-_SEGMENT = re.compile(r"([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(\.partial)?")
 _PAGE_ADDRESS = struct.Struct("=8xQ")  # xlp_pageaddr in the header of a WAL page
 
 
@@ -17,11 +16,10 @@ def unshared_segments(data_dir: str, shared: Mapping[int, int]) -> list[Path]:
     """Return the segments that extend beyond the position which `shared` gives for their timeline. Raises OSError."""
     found = []
     for path in sorted(path for name in WAL_LINKS for path in Path(data_dir, name).glob("*")):
-        match = _SEGMENT.fullmatch(path.name)
-        if match is None or (size := path.stat().st_size) < _PAGE_ADDRESS.size:
+        if not is_segment(path.name.removesuffix(".partial")) or (size := path.stat().st_size) < _PAGE_ADDRESS.size:
             continue
-        start = (int(match[2], 16) << 32) + int(match[3], 16) * size
-        if start + size > shared.get(int(match[1], 16), 0) and _first_address(path) == start:
+        start = segment_start(path.name, size)
+        if start + size > shared.get(timeline_of(path.name), 0) and _first_address(path) == start:
             found.append(path)
     return found
 

@@ -16,10 +16,10 @@ from contextlib import suppress
 from ...domain._wal_tail import MAX_TAIL_BYTES, PIECE_BYTES
 from ...domain.model import Role
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import segment_name, status_path
 from ...system.files import fsync, fsync_directory
 from ..configuration.parameters import value_after_restart
 from ..server import conflicts, controldata
-from ..server.cut_off import segment_name
 from ..server.last_commit import WalReader
 from ..server.runtime import ServerRuntime
 from ..server.settings import PgSettings
@@ -110,7 +110,7 @@ def _write(settings: PgSettings, timeline: int, start: int, content: bytes) -> b
         fsync(file.fileno())
     if complete := (start + len(content)) % size == 0:  # A WAL receiver marks a complete segment in the same way.
         status = "ready" if value_after_restart(settings, "archive_mode") == "always" else "done"
-        marker = os.path.join(settings.wal_dir, "archive_status", f"{name}.{status}")
+        marker = status_path(settings.wal_dir, name, status)
         os.close(os.open(marker, os.O_WRONLY | os.O_CREAT, mode))
     return complete
 

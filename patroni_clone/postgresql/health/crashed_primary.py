@@ -9,6 +9,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ...domain.model import ServerSnapshot
+from ...domain.wal_names import status_directory
 from ..server.settings import PgSettings
 
 _STALLED_SECONDS = 60.0
@@ -24,7 +25,7 @@ def examine(snapshot: ServerSnapshot, settings: PgSettings) -> ServerSnapshot:
 
 
 def _archiving_stalled(wal_dir: str) -> bool:
-    directory = os.path.join(wal_dir, "archive_status")
+    directory = status_directory(wal_dir)
     segments = [name for name in os.listdir(directory) if name[24:] == ".ready"]
     with suppress(FileNotFoundError):  # The archiver has just finished this segment.
         if segments:

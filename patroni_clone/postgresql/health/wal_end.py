@@ -8,8 +8,8 @@ import struct
 from contextlib import suppress
 
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import SEGMENT, segment_name, segment_start
 from ..server import controldata, timelines
-from ..server.cut_off import segment_name
 from ..server.flushed_wal import wal_ends_before
 from ..server.last_commit import WalReader, commits_after, ends_before, final_commit_end
 from ..server.settings import PgSettings
@@ -17,9 +17,7 @@ from ..server.settings import PgSettings
 _SMALLEST_SEGMENT = 1 << 20
 _NO_RECORD = "could not find a valid record"
 _END = re.compile(r"invalid record length at ([0-9A-F]+/[0-9A-F]+): .*got 0")
-_UNWRITTEN_PAGE = re.compile(
-    r"(?:unexpected pageaddr \S+|invalid magic number 0000) in .*([0-9A-F]{24}),.* offset (\d+)"
-)
+_UNWRITTEN_PAGE = re.compile(rf"(?:unexpected pageaddr \S+|invalid magic number 0000) in .*({SEGMENT}),.* offset (\d+)")
 
 
 def wal_end(settings: PgSettings, since: int, timeout: float) -> int | None:
@@ -36,7 +34,7 @@ def wal_end(settings: PgSettings, since: int, timeout: float) -> int | None:
         name, offset = page.groups()
         with suppress(OSError):
             size = os.path.getsize(os.path.join(settings.wal_dir, name))
-            return max((int(name[8:16], 16) << 32) + int(name[16:], 16) * size + int(offset), since)
+            return max(segment_start(name, size) + int(offset), since)
     if _NO_RECORD in errors and wal_ends_before(settings, timeline, since + 1):
         return since  # The server was idle.
     return None

@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 from ...domain._waiver import Waiver
 from ...domain.model import ServerSnapshot
+from ...domain.wal_names import segment_name
 from ..configuration import Configuration
 from ..server import controldata
 from ..server.commands import Commands
-from ..server.cut_off import segment_name
 from ..server.runtime import ServerRuntime
 from . import archive
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 from ...domain.model import ControlData, PgState
 from ...domain.values import parse_lsn
+from ...domain.wal_names import position_digits, status_directory, without_timeline
 from ..configuration.parameters import value_after_restart
 from ..server.connection import QueryError, run_once
 from ..server.controldata import read_control_data
-from ..server.cut_off import segment_name
 from ..server.runtime import ServerRuntime
 from ..server.settings import PgSettings
 from .archive import all_segments
@@ -43,16 +43,17 @@ def first_needed(control: ControlData, readers: Iterable[int], kept_bytes: int) 
 def removable_segments(runtime: ServerRuntime) -> list[str]:
     """Return the segments that are archived and that nothing needs. Raises OSError, ValueError or struct.error."""
     settings, major = runtime.settings, runtime.major
-    statuses = set(os.listdir(os.path.join(settings.wal_dir, "archive_status")))
+    statuses = set(os.listdir(status_directory(settings.wal_dir)))
     archived = [name for name in all_segments(settings.wal_dir) if f"{name}.done" in statuses]
     archived = [name for name in archived if f"{name}.ready" not in statuses]
     if not archived or os.path.exists(os.path.join(settings.data_dir, "backup_label")):
         return []
     control = read_control_data(settings)  # It is read first, because a new slot begins at the last checkpoint.
-    name, unit = ("wal_keep_size", 1 << 20) if major >= 130000 else ("wal_keep_segments", control.segment_size)
+    size = control.segment_size
+    name, unit = ("wal_keep_size", 1 << 20) if major >= 130000 else ("wal_keep_segments", size)
     readers = [*_readers(runtime), *_summarized(settings)]
     position = first_needed(control, readers, int(value_after_restart(settings, name)) * unit)
-    return [name for name in archived if position and name[8:] < segment_name(0, position, control.segment_size)[8:]]
+    return [name for name in archived if position and without_timeline(name) < position_digits(position, size)]
 
 
 def _readers(runtime: ServerRuntime) -> list[int]:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from ...domain.wal_names import position_digits, status_path, without_timeline
 from ..configuration.parameters import value_after_restart
 from ..directory import directories, note_names
 from ..directory.disk_usage import CloneSpace, size_of
@@ -20,7 +21,6 @@ from ..directory.kept_copies import kept_directories
 from ..directory.protection import WAL_LINKS
 from ..directory.sidecar_notes import Note
 from ..server.controldata import read_head
-from ..server.cut_off import segment_name
 from ..server.inventory import Inventory
 from ..server.settings import PgSettings
 from ..server.wal_budget import Share, WalBudget, usable_space
@@ -37,7 +37,7 @@ def location(settings: PgSettings) -> Path:
 
 
 def status_file(settings: PgSettings, name: str, status: str) -> Path:
-    return Path(settings.wal_dir, "archive_status", f"{name}.{status}")
+    return Path(status_path(settings.wal_dir, name, status))
 
 
 def own_files(settings: PgSettings) -> Iterator[Path]:
@@ -57,7 +57,7 @@ def _is_own(settings: PgSettings, path: Path) -> bool:
     with path.open("rb") as file:
         position, identifier, size = _HEADER.unpack(file.read(_HEADER.size))
     whole = str(identifier) == read_head(settings.data_dir).system_identifier and 0 < size == path.stat().st_size
-    return whole and segment_name(0, position, size)[8:] == path.stem[8:]
+    return whole and position_digits(position, size) == without_timeline(path.stem)
 
 
 def is_linked(settings: PgSettings, name: str) -> bool:

@@ -13,22 +13,29 @@ from collections.abc import Callable
 from itertools import pairwise, takewhile
 
 from ...domain.model import ControlData
+from ...domain.wal_names import (
+    ABSENT_HISTORY,
+    HISTORY,
+    SEGMENT,
+    history_name,
+    is_segment,
+    segment_name,
+    status_directory,
+    status_path,
+    timeline_of,
+)
 from ..configuration.parameters import value_after_restart
 from ..directory.note_names import ARCHIVE_GAP
 from ..directory.sidecar_notes import Note
 from ..server.commands import Commands, Completed, Supervisor
 from ..server.controldata import major_version, read_head, wal_dir
-from ..server.cut_off import segment_name
 from ..server.permissions import script_umask
 from ..server.settings import PgSettings
-from ..server.timelines import file_name
 from ..server.wal_budget import Share, WalBudget
 
 logger = logging.getLogger(__name__)
 
-_READY = re.compile(r"^([0-9A-F]{24}(?:\.partial)?|[0-9A-F]{8}\.history)\.ready$")
-_ABSENT_FILE = "7FFFFFFF.history"
-_SEGMENT = re.compile(r"^[0-9A-F]{24}$")
+_READY = re.compile(rf"({SEGMENT}(?:\.partial)?|{HISTORY})\.ready")
 _QUICK_SECONDS = 5.0  # a reachable archive refuses or returns a file within this time
 _OLDEST_SEGMENT = "000000010000000000000001"
 _PRIMARY = ("in production", "shutting down", "shut down", "in crash recovery")  # states in pg_control
@@ -69,8 +76,8 @@ def run_command(
 
 def request_absent_file(settings: PgSettings, restore_command: str, timeout: float) -> bool:
     """Ask the archive for the history of a timeline that does not exist. Return True if the command ends in time."""
-    name = f"{_ABSENT_FILE}.patroni"
-    done = run_command(restore_command, settings.data_dir, _ABSENT_FILE, Commands(), timeout, name)
+    name = f"{ABSENT_HISTORY}.patroni"
+    done = run_command(restore_command, settings.data_dir, ABSENT_HISTORY, Commands(), timeout, name)
     with contextlib.suppress(OSError):
         os.unlink(os.path.join(settings.wal_dir, name))
     return done.code is not None
@@ -78,7 +85,7 @@ def request_absent_file(settings: PgSettings, restore_command: str, timeout: flo
 
 def _ready_segments(directory: str) -> list[str]:
     try:
-        found = sorted(match[1] for match in map(_READY.match, os.listdir(f"{directory}/archive_status")) if match)
+        found = sorted(match[1] for match in map(_READY.fullmatch, os.listdir(status_directory(directory))) if match)
     except OSError:
         return []
     return [segment for segment in found if os.path.exists(os.path.join(directory, segment))]
@@ -125,9 +132,8 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, budget: Wal
 
 def _mark_archived(settings: PgSettings, name: str) -> None:
     """Mark a ready file as done, and move the beginning of a reported gap past it. Raises OSError."""
-    status = os.path.join(settings.wal_dir, "archive_status", name)
     with contextlib.suppress(FileNotFoundError):  # The archiver was faster.
-        os.rename(f"{status}.ready", f"{status}.done")
+        os.rename(status_path(settings.wal_dir, name, "ready"), status_path(settings.wal_dir, name, "done"))
     note = Note(settings.data_dir, ARCHIVE_GAP)
     # A restartpoint that has removed this file meanwhile may have removed the following ones too.
     if note.read() == name and os.path.exists(os.path.join(settings.wal_dir, name)):
@@ -147,7 +153,7 @@ def _archived_by_successor(settings: PgSettings, path: str, commands: Commands, 
 
     That primary archives its history first. Without it, the file comes from a failed run on this member, which may
     have missed a second archive."""
-    next_history = file_name(int(os.path.basename(path)[:8], 16) + 1)
+    next_history = history_name(timeline_of(os.path.basename(path)) + 1)
     return _would_overwrite(settings, path, commands, command) and can_restore(settings, next_history, commands)
 
 
@@ -171,7 +177,7 @@ def mark_already_archived(
     """
     directory = settings.wal_dir
     for name in _ready_segments(directory):
-        if int(name[:8], 16) < timeline and go_on() and _is_archived(settings, os.path.join(directory, name), commands):
+        if timeline_of(name) < timeline and go_on() and _is_archived(settings, os.path.join(directory, name), commands):
             _mark_archived(settings, name)
 
 
@@ -207,7 +213,7 @@ def archive_file(settings: PgSettings, name: str, commands: Commands) -> bool:
 
 def all_segments(directory: str) -> list[str]:
     """Return the sorted names of the segments in a WAL directory. Raises OSError."""
-    return sorted(filter(_SEGMENT.match, os.listdir(directory)))
+    return sorted(filter(is_segment, os.listdir(directory)))
 
 
 def mark_copied_wal_archived(settings: PgSettings) -> None:
@@ -218,7 +224,7 @@ def mark_copied_wal_archived(settings: PgSettings) -> None:
     """
     if value_after_restart(settings, "archive_mode") == "always":
         return
-    status = os.path.join(settings.wal_dir, "archive_status")
+    status = status_directory(settings.wal_dir)
     try:
         for name in os.listdir(status):
             if name.endswith(".ready"):
@@ -244,11 +250,11 @@ def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> N
     directory = settings.wal_dir
     try:
         segments, unmarked = _without_status(directory)
-        left = [name for name in sorted(unmarked) if name[:8] < segments[-1][:8]]
+        left = [name for name in sorted(unmarked) if timeline_of(name) < timeline_of(segments[-1])]
         left += _complete_segments(directory, segments, unmarked) if copied else []
         if left and value_after_restart(settings, "archive_mode") in ("on", "off"):
             for name in left:
-                _set_status(directory, f"{name}.done")
+                _set_status(directory, name, "done")
                 logger.info(
                     "%s is not archived, because it is left over from an ended timeline or belongs to the leader", name
                 )
@@ -270,7 +276,7 @@ def mark_finished(settings: PgSettings) -> None:
         finished = _complete_segments(directory, *_without_status(directory))
         if finished and _archive_mode(settings):
             for name in finished:
-                _set_status(directory, f"{name}.ready")
+                _set_status(directory, name, "ready")
                 logger.info("WAL segment %s was not marked for archive_command, and has been marked now", name)
     except OSError as error:
         logger.error("WAL segments that are not marked for archive_command may be missing from the archive: %s", error)
@@ -280,7 +286,7 @@ def _complete_segments(directory: str, segments: list[str], unmarked: set[str]) 
     """Return the complete segments of the newest timeline that have no status. Raises OSError."""
     found = []
     for name, following in pairwise(segments):
-        if name in unmarked and name[:8] == segments[-1][:8]:
+        if name in unmarked and timeline_of(name) == timeline_of(segments[-1]):
             if not _was_written(os.path.join(directory, following)):
                 break
             found.append(name)
@@ -291,14 +297,14 @@ def _without_status(directory: str) -> tuple[list[str], set[str]]:
     """Return all segments, and the set of those that are marked neither ready nor done. Raises OSError."""
     found = all_segments(directory)
     try:
-        marked = {os.path.splitext(name)[0] for name in os.listdir(os.path.join(directory, "archive_status"))}
+        marked = {os.path.splitext(name)[0] for name in os.listdir(status_directory(directory))}
     except FileNotFoundError:
         return found, set()  # PostgreSQL creates the directory
     return found, set(found) - marked
 
 
-def _set_status(directory: str, name: str) -> None:
-    with open(os.path.join(directory, "archive_status", name), "a"):
+def _set_status(directory: str, name: str, status: str) -> None:
+    with open(status_path(directory, name, status), "a"):
         pass
 
 

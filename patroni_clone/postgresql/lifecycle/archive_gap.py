@@ -20,13 +20,14 @@ from functools import partial
 from itertools import takewhile
 
 from ...domain.model import Role
+from ...domain.wal_names import history_name, segment_start, status_path, timeline_of, without_timeline
 from ...system.threads import start_thread
 from ..configuration.parameters import value_after_restart
 from ..server.commands import Commands
 from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
 from ..server.settings import PgSettings
-from ..server.timelines import file_name, local_history, newest_segment, reserved_before
+from ..server.timelines import local_history, newest_segment, reserved_before
 from . import archive
 
 logger = logging.getLogger(__name__)
@@ -104,7 +105,7 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
         archive.mark_already_archived(settings, commands, newest, go_on)
     if not (checkable or skipped) or mode != "on":
         return []
-    own = file_name(newest)
+    own = history_name(newest)
     # The current history goes first. A standby that found only the history of a lost timeline would not start.
     if not wait_until(lambda: not (_is_ready(directory, own) and go_on()), settings.limits.history_archived, 0.1):
         return [own]
@@ -113,7 +114,7 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
             archive.archive_file(settings, name, commands)  # It may refuse because the archive has the real history.
         return []
     archive.mark_already_archived(settings, commands, newest, go_on)
-    histories = [file_name(number) for number in range(newest - 1, 1, -1)]
+    histories = [history_name(number) for number in range(newest - 1, 1, -1)]
     missing = []
     for names in (histories, _received(directory, newest)):
         missing += _missing(settings, commands, directory, takewhile(lambda _: go_on(), names))
@@ -154,7 +155,7 @@ def _is_whole(size: int, fetched: str) -> bool:
 
 def _is_ready(directory: str, name: str) -> bool:
     """Return True if the file is marked as ready, so that the server will archive it."""
-    return os.path.exists(os.path.join(directory, "archive_status", f"{name}.ready"))
+    return os.path.exists(status_path(directory, name, "ready"))
 
 
 def _received(directory: str, newest: int) -> list[str]:
@@ -164,9 +165,5 @@ def _received(directory: str, newest: int) -> list[str]:
         return []
     size = os.stat(os.path.join(directory, segments[-1])).st_size
     ends = {line.timeline: line.lsn // size for line in local_history(directory, newest)}
-
-    def number(name: str) -> int:
-        return int(name[8:16], 16) * (0x100000000 // size) + int(name[16:], 16)
-
-    found = [name for name in segments if number(name) < ends.get(int(name[:8], 16), 0)]
-    return sorted(found, key=lambda name: (number(name), name), reverse=True)
+    found = [name for name in segments if segment_start(name, size) // size < ends.get(timeline_of(name), 0)]
+    return sorted(found, key=lambda name: (without_timeline(name), name), reverse=True)

@@ -7,6 +7,7 @@ import logging
 import os
 import re
 
+from ...domain.wal_names import status_directory
 from ..configuration.recovery import remove_signals
 from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import marked, refusal
@@ -122,7 +123,7 @@ def _hide_done_files(directory: str) -> None:
 
     Segments that are marked as ready stay so, because PITR needs them.
     """
-    status = os.path.join(directory, "archive_status")
+    status = status_directory(directory)
     for entry in os.listdir(status):
         if entry.endswith(_DONE):
             os.rename(os.path.join(status, entry), os.path.join(status, entry.removesuffix(_DONE) + _ARCHIVED))
@@ -134,7 +135,7 @@ def recall_archived(directory: str) -> None:
     That server would otherwise archive these segments again. An archive_command that never overwrites would refuse
     them, and no later segment would be archived or removed.
     """
-    status = os.path.join(directory, "archive_status")
+    status = status_directory(directory)
     with contextlib.suppress(FileNotFoundError):
         for entry in os.listdir(status):
             if entry.endswith(_ARCHIVED):

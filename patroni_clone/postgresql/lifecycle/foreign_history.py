@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ...domain.model import ClusterWal, ControlData, HistoryLine
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import history_name
 from ..server import timelines
 from ..server.runtime import ServerRuntime
 from . import archive
@@ -32,7 +33,7 @@ def timeline_to_keep(runtime: ServerRuntime, wal: ClusterWal, control: ControlDa
         return 0  # PostgreSQL would refuse that number as its target.
     _report(
         runtime,
-        f"The archive has supplied {timelines.file_name(following)}, but this cluster has not begun timeline "
+        f"The archive has supplied {history_name(following)}, but this cluster has not begun timeline "
         f"{following}, so this standby stays on timeline {wal.timeline}. Turn archive_mode off in restored copies of "
         "the cluster. Then run patronictl switchover, so that restores to the latest timeline are correct again",
     )
@@ -49,7 +50,7 @@ def report_refused(runtime: ServerRuntime, control: ControlData) -> None:
     if lines and lines[-1].lsn < reached:
         _report(
             runtime,
-            f"PostgreSQL cannot follow {timelines.file_name(newest)}, because timeline {newest} begins at "
+            f"PostgreSQL cannot follow {history_name(newest)}, because timeline {newest} begins at "
             f"{format_lsn(lines[-1].lsn)}, before the end of this server's WAL. If a member was promoted to that "
             "timeline, start that member. If a restored copy of the cluster has archived the file, remove it from the "
             "archive and from each member's pg_wal",
@@ -76,5 +77,5 @@ def _history(runtime: ServerRuntime, timeline: int, control: ControlData) -> tup
         lines = timelines.parse_history(Path(path).read_text(encoding="utf-8", errors="replace"), path)
         return True
 
-    archive.can_restore(settings, timelines.file_name(timeline), runtime.commands, read)
+    archive.can_restore(settings, history_name(timeline), runtime.commands, read)
     return lines

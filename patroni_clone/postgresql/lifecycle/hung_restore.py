@@ -18,6 +18,7 @@ import psutil
 from ...domain._waiver import Waiver
 from ...domain.model import Role
 from ...domain.timing import Deadline
+from ...domain.wal_names import SEGMENT, without_timeline
 from ...system.threads import Thread, try_start_thread
 from ..configuration.conninfo import parse_conninfo
 from ..configuration.recovery import as_configured
@@ -31,9 +32,9 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.1
 _EXIT_SECONDS = 2.0
-_SEGMENT = re.compile(r"\b[0-9A-F]{8}([0-9A-F]{16})\b")
-_IS_REMOVED = """SELECT min(right(name, 16) COLLATE "C") > %s FROM pg_catalog.pg_ls_dir(%s, true, false) AS name
-    WHERE name ~ '^[0-9A-F]{24}$' AND right(name, 16) COLLATE "C" >= %s"""
+_SEGMENT = re.compile(rf"\b{SEGMENT}\b")
+_IS_REMOVED = f"""SELECT min(right(name, 16) COLLATE "C") > %s FROM pg_catalog.pg_ls_dir(%s, true, false) AS name
+    WHERE name ~ '^{SEGMENT}$' AND right(name, 16) COLLATE "C" >= %s"""
 _LATER_SHARE = 1 / 30
 """After one command has timed out, the next ones get this share of the timeout, because the archive may work again."""
 
@@ -111,7 +112,7 @@ def _is_removed(runtime: ServerRuntime, upstream: Mapping[str, str], command: st
         return False
     tls = {key: value for key, value in upstream.items() if key in ("sslmode", "sslrootcert")}
     conn = {**upstream, **settings.rewind_login(runtime.major).conn_kwargs(), **tls, "dbname": settings.database}
-    values = (segment[1], os.path.basename(settings.wal_dir), segment[1])
+    values = (without_timeline(segment[0]), os.path.basename(settings.wal_dir), without_timeline(segment[0]))
     try:
         return bool(run_once(conn, _IS_REMOVED, values, timeout=settings.limits.replication_query)[0][0])
     except QueryError:

@@ -9,12 +9,13 @@ from pathlib import Path
 
 import psutil
 
+from ...domain.wal_names import SEGMENT
 from ..server import controldata, processes
 from ..server._scratch import scratch_options
 from ..server.postmaster import Postmaster, wait_until
 
 STARTUP_TITLE = re.compile(r"postgres: (?:.*: )?startup\b")
-_SEGMENT = re.compile(r"\b[0-9A-F]{8}([0-9A-F]{16})$")
+_SEGMENT = re.compile(rf"\b{SEGMENT}$")
 _NO_RULES = "/dev/null"
 _DRY_START_SECONDS = 2.0
 
@@ -42,7 +43,7 @@ def fatal_error(argv: Sequence[str], data_dir: str) -> str:
 
 
 def awaited_segment(postmaster: Postmaster | None, seconds: float, *, waits_for_wal: bool = False) -> str:
-    """Return the name, without its timeline, of the segment that a standby can get only by streaming, or ''.
+    """Return the name of the segment that a standby can get only by streaming, or ''.
 
     A server that is starting answers no query, but the title of its startup process names the segment. That process
     keeps the file open while replay runs, is delayed or is paused. It sleeps without one only after pg_wal and the
@@ -58,7 +59,7 @@ def awaited_segment(postmaster: Postmaster | None, seconds: float, *, waits_for_
             found = _SEGMENT.search(processes.title(startup.pid).strip())
             replays = not waits_for_wal and any(_SEGMENT.search(file.path) for file in startup.open_files())
             if found and not replays and startup.status() == psutil.STATUS_SLEEPING and not startup.children():
-                return found[1]
+                return found[0]
     return ""
 
 

@@ -7,9 +7,9 @@ import os
 import re
 import signal
 
+from ...domain.wal_names import segment_name
 from . import controldata, processes, timelines
 from .connection import QueryError
-from .cut_off import segment_name
 from .postmaster import wait_until
 from .runtime import ServerRuntime
 from .settings import PgSettings

@@ -13,9 +13,9 @@ from msgspec import Struct
 
 from ...domain.model import ControlData, DataDir, Role, ShutdownLsns
 from ...domain.values import format_lsn, parse_lsn
+from ...domain.wal_names import segment_name
 from ...system.files import read_start
 from .commands import Completed, child_environment, missing_program, run_short
-from .cut_off import segment_name
 from .last_commit import commit_end
 from .settings import PgSettings
 

@@ -13,17 +13,15 @@ the old timeline changes, and the copy has every record that the new timeline in
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import tempfile
 
 from msgspec import Struct
 
+from ...domain.wal_names import is_history, is_segment, segment_name, timeline_of
 from ...system.files import fsync, fsync_directory
 from .timelines import local_history
 
-_SEGMENT = re.compile("[0-9A-F]{24}")
-_HISTORY = re.compile(r"([0-9A-F]{8})\.history")
 _PIECE = 1 << 20
 _FREE_SEGMENTS = 2  # segments that must be free for the copy
 
@@ -55,11 +53,11 @@ def find(wal_dir: str, replayed: int, received: int) -> CutOff | None:
     """
     try:
         names = os.listdir(wal_dir)
-        segments = [name for name in names if _SEGMENT.fullmatch(name)]
+        segments = list(filter(is_segment, names))
         size = os.stat(os.path.join(wal_dir, segments[0])).st_size if segments else 0
     except OSError:
         return None
-    newest = max((int(match[1], 16) for match in map(_HISTORY.fullmatch, names) if match), default=0)
+    newest = max(map(timeline_of, filter(is_history, names)), default=0)
     if not size or received // size <= replayed // size:
         return None
     lines = local_history(wal_dir, newest)
@@ -97,9 +95,3 @@ def repair(found: CutOff) -> None:
     finally:
         os.unlink(temporary)
     fsync_directory(found.wal_dir)
-
-
-def segment_name(timeline: int, lsn: int, size: int) -> str:
-    """Return the name of the WAL segment that contains a position."""
-    number, per_file = lsn // size, 0x100000000 // size
-    return f"{timeline:08X}{number // per_file:08X}{number % per_file:08X}"

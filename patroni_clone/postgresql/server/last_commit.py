@@ -14,7 +14,7 @@ import sys
 from contextlib import suppress
 from functools import lru_cache
 
-from .cut_off import segment_name
+from ...domain.wal_names import segment_name
 
 _HEADER = struct.Struct("=IIQBB6x")  # XLogRecord: length, transaction, previous record, info, resource manager
 _PAGE = struct.Struct("=8xQI")  # XLogPageHeaderData: address, remaining bytes of a record from the previous page

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ...domain.model import ServerSnapshot, SlotInfo, WalSender
 from ...domain.values import computed_once, parse_int
+from ...domain.wal_names import timeline_of
 from .conflicts import STARTUP_WAITS
 from .connection import with_xlog_names
 from .runtime import Positions
@@ -244,7 +245,7 @@ class StatusRow(Struct, frozen=True, dict=True):
             in_recovery=self.in_recovery,
             server_version=self.server_version,
             postmaster_start_time=str(self.started),
-            timeline=int(self.wal_file[:8], 16) if self.wal_file else received_timeline,
+            timeline=timeline_of(self.wal_file) if self.wal_file else received_timeline,
             flush_lsn=int(self.flush),
             redo_lsn=int(self.redo),
             receive_lsn=max(int(self.receive), int(receiver.get("written_lsn") or 0)) if self.in_recovery else 0,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from itertools import takewhile
@@ -17,20 +17,14 @@ from msgspec.structs import replace
 
 from ...domain.model import HistoryLine
 from ...domain.values import parse_lsn
+from ...domain.wal_names import history_name, is_history, is_segment, timeline_of
 from .permissions import file_mode, write_atomically
 
 logger = logging.getLogger(__name__)
 
-_SEGMENT = re.compile("[0-9A-F]{24}")
-_HISTORY = re.compile(r"[0-9A-F]{8}\.history")
 _RESERVED = "# This number is in use on another member\n"
 _LINE = re.compile(r"\s*([0-9]{1,10})\s+([0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8})(?:\s(.*))?", re.DOTALL)
 _MOST_UNKNOWN = 50  # the largest accepted gap; each number needs a file, which delays the promotion
-
-
-def file_name(timeline: int) -> str:
-    """Return the name of a timeline's history file."""
-    return f"{timeline:08X}.history"
 
 
 def parse_history(content: str, origin: str = "timeline history") -> tuple[HistoryLine, ...]:
@@ -49,17 +43,17 @@ def parse_history(content: str, origin: str = "timeline history") -> tuple[Histo
 
 def newest_segment(wal_dir: str) -> int:
     """Return the highest timeline of any local WAL segment, or 0 if unknown. No higher one has been replayed."""
-    return _newest(wal_dir, _SEGMENT)
+    return _newest(wal_dir, is_segment)
 
 
 def newest_history(wal_dir: str) -> int:
     """Return the highest timeline of any local history file, or 0 if there is none."""
-    return _newest(wal_dir, _HISTORY)
+    return _newest(wal_dir, is_history)
 
 
-def _newest(wal_dir: str, pattern: re.Pattern[str]) -> int:
+def _newest(wal_dir: str, is_wanted: Callable[[str], bool]) -> int:
     try:
-        return max((int(name[:8], 16) for name in os.listdir(wal_dir) if pattern.fullmatch(name)), default=0)
+        return max(map(timeline_of, filter(is_wanted, os.listdir(wal_dir))), default=0)
     except OSError:
         return 0
 
@@ -71,7 +65,7 @@ def local_history(wal_dir: str, timeline: int) -> tuple[HistoryLine, ...]:
     """
     if timeline <= 1:
         return ()
-    path = os.path.join(wal_dir, file_name(timeline))
+    path = os.path.join(wal_dir, history_name(timeline))
     try:
         with open(path, encoding="utf-8", errors="replace") as stream:
             lines = parse_history(stream.read(), path)
@@ -113,7 +107,7 @@ def reserve(wal_dir: str, data_dir: str, local: int, known: Sequence[HistoryLine
     known = _credible(local, known)
     newest = max((line.timeline + 1 for line in known), default=local)
     for timeline in range(local + 1, newest + 1):
-        path = os.path.join(wal_dir, file_name(timeline))
+        path = os.path.join(wal_dir, history_name(timeline))
         if os.path.exists(path):
             continue
         write_atomically(path, _RESERVED, mode=file_mode(path, data_dir))
@@ -124,7 +118,7 @@ def reserve(wal_dir: str, data_dir: str, local: int, known: Sequence[HistoryLine
 
 def reserved_before(wal_dir: str, timeline: int) -> list[str]:
     """Return the placeholders for the numbers that were skipped just before `timeline`, the highest first."""
-    names = (file_name(number) for number in range(timeline - 1, 1, -1))
+    names = (history_name(number) for number in range(timeline - 1, 1, -1))
     return list(takewhile(lambda name: _is_placeholder(os.path.join(wal_dir, name)), names))
 
 
@@ -141,7 +135,7 @@ def release(wal_dir: str) -> None:
     they stay, because standbys request the history of each number.
     """
     try:
-        for name in sorted(filter(_HISTORY.fullmatch, os.listdir(wal_dir)), reverse=True):
+        for name in sorted(filter(is_history, os.listdir(wal_dir)), reverse=True):
             path = os.path.join(wal_dir, name)
             if not _is_placeholder(path):
                 return

@@ -21,12 +21,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.model import Upstream
+from ...domain.values import format_lsn
+from ...domain.wal_names import position_digits, without_timeline
 from ...system.files import fsync_directory
 from ..configuration.conninfo import source_conn
 from ..directory import primary_slots
 from ..server.connection import LONG_ROLE_OPTIONS, QueryError, Unreachable, run_once
 from ..server.controldata import major_version, wal_dir
-from ..server.cut_off import segment_name
 from ..server.permissions import directory_mode, file_mode, write_atomically
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials, PgSettings
 
@@ -126,7 +127,7 @@ def read_copies(settings: PgSettings, source: Upstream, names: Iterable[str]) ->
 
 
 def _snapshot_path(lsn: int) -> str:
-    return f"pg_logical/snapshots/{lsn >> 32:X}-{lsn & 0xFFFF_FFFF:X}.snap"
+    return f"pg_logical/snapshots/{format_lsn(lsn).replace('/', '-')}.snap"
 
 
 def read_snapshot(settings: PgSettings, source: Upstream, lsn: int) -> bytes | None:
@@ -165,9 +166,9 @@ def wal_present(data_dir: str, segment_bytes: int, lsn: int) -> bool:
     """Return True if pg_wal has the segment with this LSN, on any timeline."""
     if not segment_bytes:
         return False
-    suffix = segment_name(0, lsn, segment_bytes)[8:]
+    digits = position_digits(lsn, segment_bytes)
     with contextlib.suppress(OSError):
-        return any(len(entry) == 24 and entry.endswith(suffix) for entry in os.listdir(wal_dir(data_dir)))
+        return any(without_timeline(entry) == digits for entry in os.listdir(wal_dir(data_dir)))
     return False
 
 

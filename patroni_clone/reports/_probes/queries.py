@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ...domain.cluster import Member
 from ...domain.diagnosis import Offset, ServerFacts
 from ...domain.model import LocalCommitter
+from ...domain.wal_names import SEGMENT
 from ...postgresql.configuration.roles import REWIND_FUNCTIONS
 from ...postgresql.health import commit_settings
 from ...postgresql.server.connection import Connection, QueryError, Unreachable, run_once
@@ -47,7 +48,7 @@ _STATEMENTS: Mapping[str, str] = {
         "last_archived_time, pg_catalog.pg_postmaster_start_time()) < now() - interval '5 min' ORDER BY 1 LIMIT 1"
     ),
     "spare WAL": (  # A standby's segments beyond its position, which is the last 16 digits of a name.
-        "SELECT count(*), sum(size)::bigint FROM pg_catalog.pg_ls_waldir() WHERE CASE WHEN name ~ '^[0-9A-F]{24}$' "
+        f"SELECT count(*), sum(size)::bigint FROM pg_catalog.pg_ls_waldir() WHERE CASE WHEN name ~ '^{SEGMENT}$' "
         "AND pg_catalog.pg_is_in_recovery() THEN ('x' || substr(name, 9, 8))::bit(32)::bigint * 4294967296.0 "
         "+ ('x' || substr(name, 17))::bit(32)::bigint * size "
         "> greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) - '0/0' END"

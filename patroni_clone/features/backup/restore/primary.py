@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 from ....domain.cluster import Cluster
 from ....domain.syncnames import standby_name
 from ....domain.values import slot_name
+from ....domain.wal_names import status_path
 from ....postgresql.server.connection import Connection, QueryError, run_once
 from ....postgresql.server.postmaster import wait_until
 from ....postgresql.server.runtime import ServerRuntime
@@ -40,7 +41,7 @@ def archive_current_wal(runtime: ServerRuntime, settings: Settings | None = None
         return f"The primary could not switch to a new WAL segment: {error}"
     if mode == "off":
         return "The primary archives no WAL until it is restarted with archive_mode = on"
-    marker = os.path.join(runtime.settings.wal_dir, "archive_status", f"{name}.ready")
+    marker = status_path(runtime.settings.wal_dir, name, "ready")
 
     def archived(seconds: float) -> bool:
         return wait_until(lambda: not os.path.exists(marker), seconds, 0.05)

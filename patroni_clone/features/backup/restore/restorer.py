@@ -19,6 +19,7 @@ from ....config.normalize import normalize
 from ....domain.model import HistoryLine, PgState, Progress, Role
 from ....domain.restoring import Reached, RestoredData, RestorePlan, Stage
 from ....domain.values import format_lsn, mapping_at, parse_lsn
+from ....domain.wal_names import HISTORY, SEGMENT, history_name, status_directory, timeline_of
 from ....postgresql import Postgresql
 from ....postgresql.configuration import next_start, parameters
 from ....postgresql.configuration.configfiles import ConfigError
@@ -45,12 +46,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _REPORTED_BACKUPS = 20
-_TIMELINE = re.compile(r"([0-9A-F]{8})(?:[0-9A-F]{8}|\.history)")
+_TIMELINE = re.compile(f"[0-9A-F]{{16}}|{HISTORY}")  # a directory of segments, or a history file
 _UNKNOWN_END = (
     "The restored data may lack the last commits, because repo{0} could not be read, and may have later WAL than the "
     "other repositories. Unless repo{0} is lost, repair it and repeat the restore."
 )
-_UNARCHIVED = re.compile(r"[0-9A-F]{24}\.ready")
+_UNARCHIVED = re.compile(rf"{SEGMENT}\.ready")
 
 
 class PgBackRestRestorer:
@@ -327,7 +328,7 @@ class PgBackRestRestorer:
         tool = self._reachable(self._tool(plan))
         archives = [db.archive_id for db in tool.info().databases if db.system_identifier == plan.system_identifier]
         names = [name for one in archives for name in tool.list_files(f"archive/{tool.settings.stanza}/{one}")]
-        return max((int(match[1], 16) for match in map(_TIMELINE.fullmatch, names) if match), default=0)
+        return max(map(timeline_of, filter(_TIMELINE.fullmatch, names)), default=0)
 
     def _correct_history(self, timeline: int) -> None:
         """Remove the timelines that recovery did not reach from the new history file, before any server reads it.
@@ -338,7 +339,7 @@ class PgBackRestRestorer:
         settings = self._server.settings
         lines = timelines.local_history(settings.wal_dir, timeline)
         if (effective := effective_history(lines)) != lines:
-            path = os.path.join(settings.wal_dir, timelines.file_name(timeline))
+            path = os.path.join(settings.wal_dir, history_name(timeline))
             text = "".join(f"{line.timeline}\t{format_lsn(line.lsn)}\t{line.reason}\n" for line in effective)
             write_atomically(path, text, mode=file_mode(path, settings.data_dir))
 
@@ -366,7 +367,7 @@ class PgBackRestRestorer:
         settings = self._server.settings
         archive.archive_ready_segments(settings, self._runtime.commands)
         try:
-            return not any(map(_UNARCHIVED.fullmatch, os.listdir(os.path.join(settings.wal_dir, "archive_status"))))
+            return not any(map(_UNARCHIVED.fullmatch, os.listdir(status_directory(settings.wal_dir))))
         except OSError:
             return False
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psutil
 
+from ....domain.wal_names import without_timeline
 from ....postgresql.configuration import Configuration
 from ....postgresql.server import orphans
 from ....postgresql.server.runtime import ServerRuntime
@@ -64,7 +65,7 @@ class Scratch:
         variables |= orphans.marker_environment(self.data_dir)
         prefix = shlex.join(["export", *(f"{name}={value}" for name, value in variables.items())]).replace("%", "%%")
         fetch = recovery_command(settings, self.data_dir, _MARKERS, to_end=False)
-        return f"case %f in *{end[8:]}) false;; *) {prefix}; {fetch};; esac"
+        return f"case %f in *{without_timeline(end)}) false;; *) {prefix}; {fetch};; esac"
 
     def create(self) -> None:
         if (self.path / _MARKER).exists():

@@ -15,10 +15,10 @@ from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
 from ....domain.timing import Deadline
 from ....domain.values import format_size
+from ....domain.wal_names import segment_name
 from ....postgresql.configuration.configfiles import ConfigError
 from ....postgresql.directory.disk_usage import disks_of
 from ....postgresql.server.connection import QueryError, run_once
-from ....postgresql.server.cut_off import segment_name
 from ....system.free_space import disk_space
 from ....system.threads import Thread
 from .._repositories import fallback_note, with_reachable_repository

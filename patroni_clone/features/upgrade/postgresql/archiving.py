@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from ....domain.timing import Deadline
 from ....domain.upgrading import Finding
+from ....domain.wal_names import status_directory
 from ....postgresql.server.commands import Commands
 from ..port import UpgradeError
 from .empty_server import Query
@@ -32,7 +33,7 @@ def is_on(query: Query) -> bool:
 
 def _waiting_files(wal_dir: str) -> list[str]:
     """Return the names of the files that wait for the archiver, oldest first. Raises OSError."""
-    marks = os.listdir(os.path.join(wal_dir, "archive_status"))
+    marks = os.listdir(status_directory(wal_dir))
     return sorted(name.removesuffix(".ready") for name in marks if name.endswith(".ready"))
 
 

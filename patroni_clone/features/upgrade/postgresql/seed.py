@@ -24,6 +24,7 @@ from msgspec import Struct, convert, to_builtins
 
 from ....domain.upgrading import Upgrade
 from ....domain.values import format_major
+from ....domain.wal_names import is_history, is_segment, without_timeline
 from ....postgresql.directory.directories import UPGRADE_WAL
 from ....postgresql.server.durable import flush_disks
 from ....postgresql.server.permissions import directory_mode
@@ -36,8 +37,6 @@ _CHUNK = 8 << 20
 _DAY = 86400
 _TIMELINES = 50
 """The number of timelines to search. They restart at 1 with the new version, and the seed is kept for only a day."""
-_SEGMENT = re.compile(r"[0-9A-F]{24}")
-_HISTORY = re.compile(r"[0-9A-F]{8}\.history")
 _PRIMARY_ONLY = ("postmaster.pid", "postmaster.opts", "pg_upgrade_output.d", "pg_replslot/", PLACE, WAL_PLACE)
 """Files that belong to the primary alone. A standby would retain WAL for the primary's slots."""
 _DISPENSABLE = ("_fsm", "_vm")
@@ -95,9 +94,9 @@ def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
     os.mkdir(directory, 0o700)
     for name in os.listdir(source):
         kept, goal = os.path.join(source, name), os.path.join(directory, name)
-        if name == last or (_HISTORY.fullmatch(name) and name[:8] <= last[:8]):
+        if name == last or (is_history(name) and name[:8] <= last[:8]):
             shutil.copyfile(kept, goal)
-        elif _SEGMENT.fullmatch(name) and name[8:] <= last[8:]:
+        elif is_segment(name) and without_timeline(name) <= without_timeline(last):
             os.link(kept, goal)
 
 
@@ -126,7 +125,7 @@ def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[in
                 info = tarfile.TarInfo(name)
                 info.size, info.mode = found.st_size, 0o600
                 archive.addfile(info, file)
-    segments = [name for name in os.listdir(wal) if _SEGMENT.fullmatch(name)]
+    segments = [name for name in os.listdir(wal) if is_segment(name)]
     with open(os.path.join(directory, "links"), "w", encoding="utf-8") as listed:
         json.dump({"wal": min(segments, default=""), "links": [[link.new, link.old] for link in found_links]}, listed)
     kept = os.path.join(new_dir, WAL_PLACE)
@@ -216,7 +215,7 @@ def fetch_wal(query: Query, wal_dir: str, first: str) -> None:
     """
     _expect(query, f"{PLACE}/wal")
     for name in json.loads(b"".join(_read(query, f"{PLACE}/wal"))):
-        if _HISTORY.fullmatch(name) or (_SEGMENT.fullmatch(name) and name[8:] >= first[8:]):
+        if is_history(name) or (is_segment(name) and without_timeline(name) >= without_timeline(first)):
             made = os.path.join(wal_dir, f"{name}.patroni")
             try:
                 _expect(query, f"{WAL_PLACE}/{name}")
