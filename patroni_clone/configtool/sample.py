@@ -17,6 +17,7 @@ from ..config import environment, schema
 from ..config.checks.fatal import FIXME
 from ..config.keys import server
 from ..config.versions import program_version
+from ..domain import pg_versions as pg
 from ..domain.values import join_host_port, lookup, mapping_at, patched
 from ..system import programs
 from ..system.console import prints_unicode
@@ -130,12 +131,12 @@ def own_address() -> str:
 def defaults(version: int, replication: str = "replicator") -> dict[str, Any]:
     """Return the sample before the environment is applied. A `version` of 0 means a recent server."""
     address = own_address()
-    method = "md5" if 0 < version < 100000 else "scram-sha-256"
+    method = "md5" if 0 < version < pg.SCRAM else "scram-sha-256"
     authentication = {
         "superuser": {"username": "postgres", "password": FIXME},
         "replication": {"username": replication, "password": FIXME},
     }
-    if not 0 < version < 110000:
+    if not 0 < version < pg.REWIND_ROLE:
         authentication["rewind"] = {"username": "rewind_user", "password": FIXME}
     rest, sql = (FIXME if address == FIXME else join_host_port(address, port) for port in (8008, 5432))
     return {
@@ -179,7 +180,7 @@ def first_dynamic(version: int) -> dict[str, Any]:
 
     The mode is not strict, because the first member starts alone.
     """
-    left_out = "wal_keep_size" if 0 < version < 130000 else "wal_keep_segments"
+    left_out = "wal_keep_size" if 0 < version < pg.WAL_KEEP_SIZE else "wal_keep_segments"
     parameters = {
         name: default if not isinstance(default, bool) else "on" if default else "off"
         for key in server.CONTROLLED

@@ -8,5 +8,5 @@ ports      the interfaces that the daemon and the simulation implement
 events     entries of the decision log; see also `incidents`
 upgrading  the state of a major upgrade; `restoring` has that of a point-in-time restore
 values     parses booleans, numbers with units, addresses and LSNs
-wal_names  the names of WAL files, and the timeline and position in them
+wal_names  the names of WAL files; `pg_versions` names what differs between the versions of PostgreSQL
 """

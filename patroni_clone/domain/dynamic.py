@@ -372,7 +372,7 @@ class Dynamic(Struct, frozen=True, dict=True):
     )  # fmt: skip
     warm_cache_rate = _whole(
         40, "maximum amount of data that a standby reads into its cache per second. Each read counts as at least 32 "
-        "kB", minimum=1, maximum=100000,
+        "kB", minimum=1, maximum=100_000,
         unit="MB", path="warm_cache.rate",
     )  # fmt: skip
 

@@ -13,6 +13,8 @@ from zlib import crc32
 
 from msgspec import Struct
 
+from . import pg_versions as pg
+
 ALTERED = "~"
 """The character that marks a result of `standby_name` which differs from the member's name."""
 
@@ -70,7 +72,7 @@ def standby_names(
         return None
     wanted = len(members) if count is None else count
     if quorum:
-        return f"{'ANY ' if major >= 100000 else ''}{wanted} ({','.join(members)})"
+        return f"{'ANY ' if major >= pg.QUORUM_COMMIT else ''}{wanted} ({','.join(members)})"
     if len(members) == 1 and wanted == 1:
         return members[0]
     return f"{wanted} ({','.join(members)})"

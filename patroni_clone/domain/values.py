@@ -15,6 +15,8 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Generic, TypeVar
 
+from .pg_versions import TWO_PART_VERSIONS
+
 T = TypeVar("T")
 
 
@@ -305,7 +307,7 @@ def format_error(error: BaseException) -> str:
 def format_version(number: int) -> str:
     """Format an integer version of PostgreSQL. 150018 becomes ``15.18``, and 90624 becomes ``9.6.24``."""
     major, minor, patch = number // 10000, number // 100 % 100, number % 100
-    return f"{major}.{number % 10000}" if major >= 10 else f"{major}.{minor}.{patch}"
+    return f"{major}.{number % 10000}" if number >= TWO_PART_VERSIONS else f"{major}.{minor}.{patch}"
 
 
 def identifier(name: str) -> str:
@@ -316,7 +318,7 @@ def identifier(name: str) -> str:
 def format_major(number: int) -> str:
     """Format only the major version, as it appears in paths, such as ``15`` or ``9.6``."""
     major, minor = number // 10000, number // 100 % 100
-    return f"{major}.{minor}" if 0 < major < 10 else str(major)
+    return f"{major}.{minor}" if major > 0 and number < TWO_PART_VERSIONS else str(major)
 
 
 @lru_cache(maxsize=1024)  # called several times for each member in every cycle

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ..domain import pg_versions as pg
 from ..domain.inspection import Inspection
 from ..domain.model import Upstream
 from ..domain.values import format_lsn
@@ -116,7 +117,7 @@ def _timeline_at(session: Connection, newest: int, position: int) -> int:
 
 def _slot_error(session: Connection, slot: str) -> str:
     """Return a message if the upstream is known to lack this slot."""
-    if not slot or session.server_version < 150000:
+    if not slot or session.server_version < pg.READ_REPLICATION_SLOT:
         return ""
     kind = session.query(f'READ_REPLICATION_SLOT "{slot}"', timeout=SECONDS)[0][0]
     return "" if kind else f'the upstream has no replication slot "{slot}"'

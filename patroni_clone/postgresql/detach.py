@@ -6,6 +6,7 @@ import logging
 import re
 import signal
 
+from ..domain import pg_versions as pg
 from ..domain.model import RecoveryChange, Role, ServerSnapshot, StartResult, StopMode, Upstream
 from .configuration.conninfo import parse_conninfo
 from .follow import Follower
@@ -49,7 +50,8 @@ def _redirect(follower: Follower, upstream: Upstream | None) -> bool:
     try:
         if follower.follow(upstream, Role.REPLICA, timeout=None, task=None) is not StartResult.UP:
             return False
-        if runtime.known_major >= 120000 and not wait_until(lambda: names_upstream(_SETTING), _STEP_SECONDS):
+        has_setting = runtime.known_major >= pg.RECOVERY_PARAMETERS
+        if has_setting and not wait_until(lambda: names_upstream(_SETTING), _STEP_SECONDS):
             return False
         receivers = _children(follower, _RECEIVER)
         if receivers and upstream is not None and wait_until(lambda: names_upstream(_CONNECTION), _CONNECT_SECONDS):

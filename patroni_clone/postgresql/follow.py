@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ..domain import pg_versions as pg
 from ..domain._waiver import Waiver
 from ..domain.model import ClusterWal, PgState, RecoveryChange, Role, StartResult, StopMode, Upstream
 from ..domain.ports import CriticalTask
@@ -103,7 +104,7 @@ class Follower:
         return rows
 
     def _read_rows(self, major: int) -> Sequence[SettingRow] | None:
-        if major < 120000:
+        if major < pg.RECOVERY_PARAMETERS:
             return recovery.recovery_conf_rows(self.runtime.settings)
         if self.runtime.state is not PgState.RUNNING:
             return None

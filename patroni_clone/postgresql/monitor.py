@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ..domain import pg_versions as pg
 from ..domain.model import ControlData, DataDir, PgState, Role, ServerSnapshot
 from ..domain.parameter import Catalogue, Parameter
 from ..domain.replay import RateMeter
@@ -277,7 +278,7 @@ class Monitor:
     def _run_startup_checks(self) -> None:
         """Run the checks that are due once after each start. This runs in the background."""
         snapshot = self.live_status(published=True)
-        if self._examined == self._pid() or snapshot.in_recovery is None or self.runtime.known_major < 100000:
+        if self._examined == self._pid() or snapshot.in_recovery is None or self.runtime.known_major < pg.START_CHECKS:
             return
         self._examined = self._pid()
         ask = partial(self.runtime.restapi.query, timeout=self.runtime.query_seconds)

@@ -10,6 +10,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from .. import RELEASE, __version__
+from ..domain import pg_versions as pg
 from ..domain.cluster import Member
 from ..domain.diagnosis import MemberFacts
 from ..domain.inspection import Inspection
@@ -90,7 +91,7 @@ def _server(facts: Facts) -> Iterator[Metric]:
     yield "xlog_replayed_location", "counter", "Replayed WAL position in bytes on a standby, otherwise 0.", applied
     yield "xlog_replayed_timestamp", "gauge", "Unix time of the last replayed transaction, or 0 if none.", replayed
     yield "xlog_paused", "gauge", "1 if replay is paused, else 0.", standby and server.replay_paused
-    if known and server.server_version >= 90600:
+    if known and server.server_version >= pg.WAL_RECEIVER_VIEW:
         state = server.replication_state if standby else None
         yield "postgres_streaming", "gauge", "1 if the standby is streaming, else 0.", state == "streaming"
         archive = state == "in archive recovery"

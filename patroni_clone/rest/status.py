@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any, Protocol
 
 from .. import RELEASE, __version__
+from ..domain import pg_versions as pg
 from ..domain.health import Fault, sizes, told
 from ..domain.member_status import FAULT_TIMERS
 from ..domain.model import PgState, Role, ServerSnapshot
@@ -204,7 +205,7 @@ class Facts:
     def _replication(self) -> dict[str, Any]:
         server = self.status.server
         result: dict[str, Any] = {"timeline": server.timeline or None}
-        if self.role is not Role.PRIMARY and server.replication_state and server.server_version >= 90600:
+        if self.role is not Role.PRIMARY and server.replication_state and server.server_version >= pg.WAL_RECEIVER_VIEW:
             result["replication_state"] = server.replication_state
         if server.walsenders:
             keys = ("usename", "application_name", "client_addr", "state", "sync_state", "sync_priority")

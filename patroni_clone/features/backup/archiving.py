@@ -7,6 +7,7 @@ import re
 import time
 from contextlib import suppress
 
+from ...domain import pg_versions as pg
 from ...domain.model import PgState, Role
 from ...domain.wal_names import SEGMENT, segment_start, status_directory
 from ...postgresql.copies.source_sessions import address, each_host, open_session
@@ -46,7 +47,7 @@ class ArchiveWatch:
 
     def update(self) -> None:
         server = self._context.server
-        current_lsn = "pg_current_wal_lsn" if server.major >= 100000 else "pg_current_xlog_location"
+        current_lsn = "pg_current_wal_lsn" if server.major >= pg.WAL_NAMES else "pg_current_xlog_location"
         with suppress(QueryError, OSError):  # The core reports a server or a disk that fails.
             ((on, failed, timeout, size, lsn),) = self._context.query(_STATE.format(current_lsn=current_lsn))
             directory = status_directory(server.settings.wal_dir)

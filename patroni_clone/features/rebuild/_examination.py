@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from ...config import Config
+from ...domain import pg_versions as pg
 from ...domain.kept_data import Disposal
 from ...domain.model import Upstream
 from ...loop import replaced_data
@@ -77,7 +78,9 @@ class Examination:
     def _recovery_setting(self, name: str) -> str:
         """Return the value in the server's files, including the operator's own."""
         settings = self._runtime.settings
-        return in_files(settings).get(name, "") if self._runtime.major < 120000 else value_after_restart(settings, name)
+        if self._runtime.major < pg.RECOVERY_PARAMETERS:
+            return in_files(settings).get(name, "")
+        return value_after_restart(settings, name)
 
 
 def choose_disposal(state: LoopState, obs: Observation, primary: Upstream, segment: Segment) -> tuple[str, Disposal]:

@@ -15,6 +15,7 @@ from typing import Any
 
 import psycopg2
 
+from ...domain import pg_versions as pg
 from ._files import PageCache, relation_files
 from ._list_messages import ListRequest, ListResult, from_fields
 from ._ranges import BLOCK_BYTES, Blocks, Segment, encode
@@ -72,7 +73,7 @@ def _cpu_seconds(pid: int) -> float:
 
 def _shared_buffers(connection: Any) -> Blocks | None:
     """Return the blocks in `shared_buffers`, or None if the extension has not been created."""
-    if connection.server_version < 100000:  # Its scan locks the buffer mapping, which would stall all sessions.
+    if connection.server_version < pg.LOCK_FREE_BUFFERCACHE:  # A scan would stall all sessions.
         return {}
     connection.autocommit = True
     cursor = connection.cursor()

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 from ...config._recovery import RECOVERY_PARAMETERS
+from ...domain import pg_versions as pg
 from ...domain.conf_syntax import assigned_name, format_settings, parse_line, quoted
 from ...system.addresses import resolve
 from ..server.controldata import major_version
@@ -29,7 +30,6 @@ _LOCAL_HBA = "".join(
 )
 _REQUIRED_PATHS = ("include", "include_dir", "stats_temp_directory")
 _SERVER_SPECIFIC = ("data_directory", "external_pid_file")
-_HOSTS_SINCE = 190000
 HBA_QUERY = "SELECT type IS NOT NULL, line_number, error FROM pg_catalog.pg_hba_file_rules"
 """Shows whether the server can parse each rule in the file on disk, even before a reload (PostgreSQL 10 and later)."""
 # These are not parameters in 12 and later.
@@ -53,7 +53,7 @@ class ConfigFiles:
 
     def _access_files(self, major: int) -> dict[str, str]:
         """Return the default path of each file beside postgresql.conf, by the parameter that names the file."""
-        hosts = {"hosts_file": self.hosts} if major >= _HOSTS_SINCE else {}
+        hosts = {"hosts_file": self.hosts} if major >= pg.HOSTS_FILE else {}
         return {"hba_file": self.hba, "ident_file": self.ident, **hosts}
 
     # -- postgresql.conf
@@ -118,12 +118,12 @@ class ConfigFiles:
         if self._may_set_data_directory(included):
             everything["data_directory"] = os.path.abspath(self._settings.data_dir)
         text += format_settings(sorted(everything.items()))
-        if recovery and major >= 120000:
+        if recovery and major >= pg.RECOVERY_PARAMETERS:
             kept = {name: value for name, value in recovery.items() if name not in NEVER_CONF}
             text += "\n# recovery.conf\n" + format_settings(sorted(kept.items()))
         secret = "sslpassword=" in (recovery or {}).get("primary_conninfo", "")
         self._write(self.conf, text, most=0o600 if secret else 0o777)
-        if strip_auto and major >= 120000:
+        if strip_auto and major >= pg.RECOVERY_PARAMETERS:
             self.strip_auto_conf()
 
     def _include(self, path: str = "") -> str:
@@ -203,7 +203,7 @@ class ConfigFiles:
     def configured_hosts(self) -> str:
         """Return the content that the configuration gives pg_hosts.conf. It is the same in every role."""
         content = self._configured_content("pg_hosts", "hosts_file", self.hosts, "")
-        return content if content and major_version(self._settings.data_dir) >= _HOSTS_SINCE else ""
+        return content if content and major_version(self._settings.data_dir) >= pg.HOSTS_FILE else ""
 
     def configured_rules(self, role: str) -> tuple[str, str]:
         """Return the content that the configuration gives pg_hba.conf and pg_ident.conf."""

@@ -10,6 +10,7 @@ from typing import Any
 import psycopg2
 from psycopg2.extensions import parse_dsn
 
+from ...domain import pg_versions as pg
 from ...domain.model import Upstream
 from ...domain.syncnames import standby_name
 from ..server.connection import known_keywords
@@ -97,10 +98,10 @@ def primary_conninfo(settings: PgSettings, upstream: Upstream, major: int, *, st
 def same_conninfo(wanted: Mapping[str, str], running: Mapping[str, str], major: int) -> bool:
     """Return True if a running primary_conninfo has every wanted key and value. Additional keys are ignored."""
     for key, value in wanted.items():
-        if not value or key == "password" or (key == "dbname" and major < 170000):
+        if not value or key == "password" or (key == "dbname" and major < pg.FAILOVER_SLOTS):
             continue
         if running.get(key, _DEFAULTS.get(key, "")) != value:
             return False
-    if wanted.get("password") == "" and major < 130000:
+    if wanted.get("password") == "" and major < pg.RELOAD_CONNINFO:
         return True  # The empty password only overrides PGPASSWORD, which is not worth a restart.
     return wanted.get("password") in (None, running.get("password"))

@@ -12,6 +12,7 @@ import os
 import struct
 from collections.abc import Iterator, Mapping
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, PendingChange
 from ...domain.values import parse_int
 from ..server import controldata
@@ -24,10 +25,8 @@ logger = logging.getLogger(__name__)
 _SLOT = struct.Struct("=16x64sIi")
 # pg_logical/replorigin_checkpoint (origin.c): a magic number, a record for each subscription, a checksum
 _ORIGINS_FRAME, _ORIGIN = 8, 16
-_ORIGINS_APART = 180000  # in earlier versions, max_replication_slots also limits the origins
 # PostgreSQL's default, and a generous value in case the user's own file sets a higher one.
 _ORIGINS_UNSET, _ORIGINS_LIMIT = "10", 1000
-_LOGICAL_BY_ITSELF = 190000  # from this version, the server raises wal_level for logical slots itself
 
 
 def _slots(data_dir: str) -> Iterator[tuple[str, bool]]:
@@ -72,11 +71,11 @@ def raised_for_data(
     logical = sorted(name for name, is_logical in slots.items() if is_logical)
     origins = _origins(settings.data_dir)
     needed = {
-        "max_replication_slots": max(len(slots), 0 if major >= _ORIGINS_APART else origins),
+        "max_replication_slots": max(len(slots), 0 if major >= pg.ORIGINS_LIMIT else origins),
         "max_active_replication_origins": origins,
         "max_prepared_transactions": _prepared(settings, control),
     }
-    unset = {"max_active_replication_origins": _ORIGINS_UNSET} if major >= _ORIGINS_APART else {}
+    unset = {"max_active_replication_origins": _ORIGINS_UNSET} if major >= pg.ORIGINS_LIMIT else {}
     result, pending = dict(parameters), {}
     for name, number in needed.items():
         configured = parse_int({**unset, **parameters}.get(name, ""))
@@ -91,7 +90,7 @@ def raised_for_data(
             result[name] = str(number)
             pending[name] = PendingChange(str(number), str(configured))
     level = parameters.get("wal_level", "logical")
-    if logical and major < _LOGICAL_BY_ITSELF and level != "logical":
+    if logical and major < pg.AUTO_WAL_LEVEL and level != "logical":
         logger.warning(
             "Using wal_level=logical instead of %s, because PostgreSQL cannot start with a lower level while logical "
             "replication slots exist. To lower it, drop these slots first: %s",

@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, PgState, Role
 from ...system._waits import DiskMutex
 from ..server import syncfs
@@ -102,7 +103,7 @@ class Configuration:
         """Return the parameters that the server should have, after `postgres -C` has checked them."""
         configured, settings = self._configured(), self.runtime.settings
         generated = [] if self.synchronous_standby_names is None else ["synchronous_standby_names"]
-        if parameters.manages_standby_slots(settings) and self.runtime.major >= 170000:
+        if parameters.manages_standby_slots(settings) and self.runtime.major >= pg.FAILOVER_SLOTS:
             generated.append("synchronized_standby_slots")
         accepted = self._check.accepted(configured, parameters.COMMAND_LINE, valid=generated)
         usable = self._check.connectable(accepted, settings.data_dir, settings.postgresql_conf)
@@ -177,7 +178,7 @@ class Configuration:
 
         A custom bootstrap gets all of them, because a restore had better fail than stop at the wrong point.
         """
-        if not self.recovery or self.trusting or self.runtime.major < 120000:
+        if not self.recovery or self.trusting or self.runtime.major < pg.RECOVERY_PARAMETERS:
             self.runtime.remarks.put("recovery parameters")
             return self.recovery
         configured = {name: value for name, value in self.recovery.items() if name not in NEVER_CONF}
@@ -350,7 +351,7 @@ class Configuration:
             return False
         self.reload_server(announce=False)
         if wait_until(lambda: self._load_time() is not None, self.runtime.settings.limits.reload, 0.05):
-            if self.runtime.major < 100000:
+            if self.runtime.major < pg.HBA_FILE_RULES:
                 return True
             return self._check_hba(former, self.runtime.settings.limits.reload)
         self.files.put_back_hba(former)
@@ -436,7 +437,7 @@ class Configuration:
         """Write pg_hba.conf and let the running server check it. Return True if the content has changed."""
         if not self.files.write_hba(self.runtime.config_role, again=True):
             return False
-        if self.runtime.major < 100000 or not former:
+        if self.runtime.major < pg.HBA_FILE_RULES or not former:
             return True
         return self._check_hba(former, self.runtime.query_seconds)
 
@@ -532,7 +533,8 @@ class Configuration:
     @contextmanager
     def promotion(self) -> Iterator[None]:
         """Set synchronized_standby_slots before a promotion, because consumers may connect as soon as it ends."""
-        self._promoting = parameters.manages_standby_slots(self.runtime.settings) and self.runtime.major >= 170000
+        runtime = self.runtime
+        self._promoting = parameters.manages_standby_slots(runtime.settings) and runtime.major >= pg.FAILOVER_SLOTS
         try:
             if self._promoting:
                 self.rewrite()
@@ -594,7 +596,7 @@ class Configuration:
         except (QueryError, ConfigError) as error:
             logger.error("The configuration of the running PostgreSQL could not be read: %s", error)
             return
-        if not in_recovery or runtime.major < 120000:
+        if not in_recovery or runtime.major < pg.RECOVERY_PARAMETERS:
             self.apply()
         else:
             self.reload_server()
@@ -605,7 +607,7 @@ class Configuration:
     def _recovery_in_force(self) -> dict[str, str]:
         """Return the recovery settings of the running standby."""
         runtime = self.runtime
-        if runtime.major < 120000:
+        if runtime.major < pg.RECOVERY_PARAMETERS:
             return {row.name: row.setting for row in recovery.recovery_conf_rows(runtime.settings) if row.setting}
         asked = recovery.names_to_ask(runtime.major)
         found = runtime.heartbeat.query(SETTINGS_QUERY, (asked,), timeout=runtime.query_seconds)

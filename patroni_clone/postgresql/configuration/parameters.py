@@ -20,6 +20,7 @@ from ...config._recovery import RECOVERY_PARAMETERS
 from ...config.finding import abridged
 from ...config.keys.server import CONTROLLED_BY_NAME
 from ...config.redact import concealed
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, PendingChange
 from ...domain.syncnames import ALTERED, parse_standby_names
 from ...domain.values import is_true, mapping_at, parse_bool, parse_int, parse_real, slot_name
@@ -83,7 +84,7 @@ def _log_invalid(name: str, value: object, default: object) -> None:
 def _keep_wal(dynamic: Mapping[str, Any], major: int) -> tuple[str, str]:
     """Return wal_keep_size or wal_keep_segments, whichever this version has, converting the other one if necessary."""
     segments, size = (dynamic.get(name) for name in _KEEP)
-    if major >= 130000:
+    if major >= pg.WAL_KEEP_SIZE:
         if size is not None:
             if (parse_real(size, "MB") or 0) >= _SEGMENT_MB:
                 return "wal_keep_size", text(size)
@@ -192,7 +193,7 @@ def server_parameters(
         if major >= since and old in result:
             # the server accepts the old name, but reports only the new one
             result.setdefault(new, result.pop(old))
-    if major >= 170000:
+    if major >= pg.FAILOVER_SLOTS:
         _synchronize_slots(settings, result, role, synchronous_standby_names, promoting)
         _disable_useless_synchronization(result, major)
     if hot_standby_feedback:
@@ -231,7 +232,7 @@ def _synchronize_slots(
 def _disable_useless_synchronization(result: dict[str, str], major: int) -> None:
     """Turn off slot synchronization without `wal_level = logical`. Before 17.6 a standby would fail at every start."""
     for name in [name for name in result if name.lower() == "sync_replication_slots"]:
-        if major < 180000 and result["wal_level"] != "logical":
+        if major < pg.SLOT_SYNC_AT_ANY_WAL_LEVEL and result["wal_level"] != "logical":
             result[name] = "off"
 
 
@@ -259,7 +260,7 @@ def raised_for_standby(
     """
     result, pending = dict(parameters), {}
     for name, label in MINIMUMS.items():
-        if name not in parameters or (name == "max_wal_senders" and major < 120000):
+        if name not in parameters or (name == "max_wal_senders" and major < pg.STANDBY_NEEDS_WAL_SENDERS):
             continue
         needed, configured = parse_int(control.labels.get(label, "")), parse_int(parameters[name])
         if needed is None:

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from ...config._recovery import RECOVERY_PARAMETERS, RECOVERY_TARGETS
+from ...domain import pg_versions as pg
 from ...domain.conf_syntax import format_settings, parse_settings, quoted
 from ...domain.model import RecoveryChange, Upstream
 from ...domain.syncnames import standby_name
@@ -72,8 +73,8 @@ def recovery_values(configured: Mapping[str, object], major: int) -> dict[str, s
     }
     triggers = [values.pop(name, None) for name in ("promote_trigger_file", "trigger_file")]
     trigger = next(filter(None, triggers), None)
-    if trigger and major < 160000:
-        values["promote_trigger_file" if major >= 120000 else "trigger_file"] = trigger
+    if trigger and major < pg.NO_TRIGGER_FILE:
+        values["promote_trigger_file" if major >= pg.RECOVERY_PARAMETERS else "trigger_file"] = trigger
     pause = values.pop("pause_at_recovery_target", None)
     if pause is not None:
         values.setdefault("recovery_target_action", "pause" if is_true(pause) else "promote")
@@ -123,7 +124,7 @@ def _standby_values(settings: PgSettings, upstream: Upstream | None, role: str, 
     }
     values["standby_mode"] = "on"
     values["recovery_target_timeline"] = "latest"
-    if major >= 120000:
+    if major >= pg.RECOVERY_PARAMETERS:
         values.update(dict.fromkeys(RECOVERY_TARGETS, ""))
     if upstream is None:
         return values
@@ -143,7 +144,7 @@ def _standby_values(settings: PgSettings, upstream: Upstream | None, role: str, 
 
 def _conninfo_text(settings: PgSettings, upstream: Upstream, role: str, major: int) -> str:
     conn = primary_conninfo(settings, upstream, major, standby_leader=role == "standby_leader")
-    if major >= 100000 and conn.get("password"):
+    if major >= pg.PASSFILE and conn.get("password"):
         del conn["password"]
         conn["passfile"] = settings.pgpass
         if commands.SCRIPTS.get("PGPASSWORD"):
@@ -153,7 +154,7 @@ def _conninfo_text(settings: PgSettings, upstream: Upstream, role: str, major: i
 
 def passfile_lines(settings: PgSettings, upstream: Upstream | None, major: int) -> list[str]:
     """Return the lines of the walreceiver's password file, or none if it needs no such file."""
-    if upstream is None or major < 100000 or not upstream.conn_kwargs.get("host"):
+    if upstream is None or major < pg.PASSFILE or not upstream.conn_kwargs.get("host"):
         return []
     return pgpass_lines(primary_conninfo(settings, upstream, major, standby_leader=False))
 
@@ -180,7 +181,7 @@ def write_passfile(settings: PgSettings, upstream: Upstream | None, major: int) 
 
 def marker_present(settings: PgSettings, major: int) -> bool:
     """Return True if the server will start in recovery. Raises OSError if the data directory is unreadable."""
-    names = (STANDBY_SIGNAL, RECOVERY_SIGNAL) if major >= 120000 else (RECOVERY_CONF,)
+    names = (STANDBY_SIGNAL, RECOVERY_SIGNAL) if major >= pg.SIGNAL_FILES else (RECOVERY_CONF,)
     for name in names:
         with contextlib.suppress(FileNotFoundError):
             os.lstat(os.path.join(settings.data_dir, name))
@@ -233,7 +234,7 @@ def write_signal(settings: PgSettings, recovery: Mapping[str, str], major: int) 
     def path(name: str) -> str:
         return os.path.join(settings.data_dir, name)
 
-    if major < 120000:
+    if major < pg.SIGNAL_FILES:
         target = path(RECOVERY_CONF)
         write_atomically(target, format_settings(sorted(recovery.items())), mode=file_mode(target, settings.data_dir))
         return
@@ -249,7 +250,7 @@ def become_standby(settings: PgSettings) -> None:
     """Replace a recovery.signal that a restore tool has left, which would end in a new primary. Errors are logged."""
     if os.path.exists(os.path.join(settings.data_dir, RECOVERY_SIGNAL)):
         try:
-            write_signal(settings, {"standby_mode": "on"}, 120000)
+            write_signal(settings, {"standby_mode": "on"}, pg.SIGNAL_FILES)
         except OSError as error:
             logger.error("%s cannot be configured as a standby: %s", settings.data_dir, error)
 
@@ -312,7 +313,7 @@ def remove_signals(settings: PgSettings) -> None:
 
 def names_to_ask(major: int) -> list[str]:
     """Return the names to pass to `guc.SETTINGS_QUERY`. Before 12 there are none; use `recovery_conf_rows`."""
-    return sorted(RECOVERY_PARAMETERS) if major >= 120000 else []
+    return sorted(RECOVERY_PARAMETERS) if major >= pg.RECOVERY_PARAMETERS else []
 
 
 def values_in_force(rows: Sequence[SettingRow]) -> dict[str, str]:
@@ -340,16 +341,16 @@ def fixed_until_restart(written: Mapping[str, str], major: int) -> dict[str, str
 def recovery_conf_rows(settings: PgSettings) -> list[SettingRow]:
     """Return the settings in recovery.conf (before PostgreSQL 12), or none if it cannot be read."""
     values = _read_settings(os.path.join(settings.data_dir, RECOVERY_CONF))
-    return [] if values is None else remembered_rows(values, 90600)
+    return [] if values is None else remembered_rows(values, pg.RECOVERY_PARAMETERS - 1)
 
 
 def _context(name: str, major: int) -> str:
     """Return `postmaster` if a change needs a restart. From PostgreSQL 12, pg_settings reports the same."""
-    if name.startswith("recovery_target") or major < 120000:
+    if name.startswith("recovery_target") or major < pg.RECOVERY_PARAMETERS:
         return "postmaster"
     if name in ("primary_conninfo", "primary_slot_name"):
-        return "postmaster" if major < 130000 else "sighup"
-    return "postmaster" if name == "restore_command" and major < 140000 else "sighup"
+        return "postmaster" if major < pg.RELOAD_CONNINFO else "sighup"
+    return "postmaster" if name == "restore_command" and major < pg.RELOAD_RESTORE_COMMAND else "sighup"
 
 
 def remembered_rows(written: Mapping[str, str], major: int) -> list[SettingRow]:

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from ...config.keys.server import ROLE_ATTRIBUTES
+from ...domain import pg_versions as pg
 from ...domain.values import identifier
 from ..server.connection import LONG_SESSION_OPTIONS, Connection
 from ..server.settings import Credentials, PgSettings
@@ -54,7 +55,7 @@ def _wanted(settings: PgSettings, major: int) -> Iterable[str]:
     replication, rewind, superuser = settings.replication, settings.rewind, settings.superuser
     if replication.username and replication.username != superuser.username:
         yield role_statement(replication.username, replication.password, ("REPLICATION", "LOGIN"))
-    if major >= 110000 and rewind.username and rewind.username != superuser.username:
+    if major >= pg.REWIND_ROLE and rewind.username and rewind.username != superuser.username:
         yield role_statement(rewind.username, rewind.password, _rewind_attributes(rewind, replication))
         for function in REWIND_FUNCTIONS:
             yield f"GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {identifier(rewind.username)}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...domain.model import Upstream
 from ..server._logins import SECONDS, Logins
 from ..server.connection import Connection, QueryError
@@ -19,7 +20,7 @@ SELECT datname::text, to_char(checksum_last_failure AT TIME ZONE 'UTC', 'YYYY-MM
 
 def recent_failures(session: Connection) -> list[tuple[Any, ...]]:
     """Return each database, or None for the shared catalogs, with the time of its last failure. Raises QueryError."""
-    return session.query(_FAILURES, timeout=SECONDS) if session.server_version >= 120000 else []
+    return session.query(_FAILURES, timeout=SECONDS) if session.server_version >= pg.CHECKSUM_FAILURES else []
 
 
 def has_damaged_page(logins: Logins, source: Upstream) -> bool:

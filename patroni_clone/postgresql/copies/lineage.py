@@ -23,6 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, HistoryLine, LocalPosition, RemotePosition
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import segment_name, timeline_of, without_timeline
@@ -55,10 +56,10 @@ _IDLE_RECORDS = {
     (8, 0x10),  # RUNNING_XACTS
 }
 _PRUNE = (9, 0x10)
-_PRUNING_IS_HARMLESS = """
+_PRUNING_IS_HARMLESS = f"""
 SELECT pg_catalog.current_setting('full_page_writes') = 'on'
    AND 'on' IN (pg_catalog.current_setting('wal_log_hints'), pg_catalog.current_setting('data_checksums'))
-   AND pg_catalog.current_setting('server_version_num')::int < 190000
+   AND pg_catalog.current_setting('server_version_num')::int < {pg.PRUNING_SETS_VISIBILITY}
 """
 """Any query may prune dead rows from a page. With these settings, the page's next change after the shutdown checkpoint
 replaces the standby's whole page. From PostgreSQL 19 on, pruning can also change the visibility map."""

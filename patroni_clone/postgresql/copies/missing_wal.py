@@ -12,6 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...domain.model import HistoryLine
 from ...domain.wal_names import SEGMENT, segment_name, segment_start, timeline_of, without_timeline
 from ...system.files import replacing
@@ -46,7 +47,7 @@ class MissingWal:
         self._settings, self._commands = settings, commands
 
     def restore_command(self) -> str:
-        if 0 < major_version(self._settings.data_dir) < 120000:
+        if 0 < major_version(self._settings.data_dir) < pg.RECOVERY_PARAMETERS:
             rows = {row.name: row.setting or "" for row in recovery_conf_rows(self._settings)}
             return rows.get("restore_command") or str(self._settings.recovery_conf.get("restore_command") or "")
         value = value_after_restart(self._settings, "restore_command")
@@ -87,7 +88,7 @@ class MissingWal:
         config_dir."""
         version = parse_version(run_tool([self._settings.program("pg_rewind"), "--version"]).stdout)
         apart = os.path.realpath(self._settings.config_dir) != os.path.realpath(self._settings.data_dir)
-        if version < 130000 or (apart and version < 150000):
+        if version < pg.REWIND_RESTORES_WAL or (apart and version < pg.REWIND_CONFIG_FILE):
             return []
         config_file = [f"--config-file={self._settings.postgresql_conf}"] if apart else []
         return ["--restore-target-wal", *config_file]

@@ -14,6 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain._hints import access_rules_of
 from ...domain.model import DataDir, Progress, Upstream
 from ...domain.values import format_major, is_true
@@ -200,7 +201,7 @@ class ReplicaBuilder:
         conn |= keepalives(self._settings)
         argv = [self._settings.program("pg_basebackup"), "--pgdata=.", "-X", "stream", "--no-password"]
         argv += ["--progress", "--verbose", f"--dbname={public_conninfo(conn)}", *arguments]
-        modern = self._version("postgres") >= 100000
+        modern = self._version("postgres") >= pg.BASEBACKUP_NO_SYNC
         syncing = modern and not {"--no-sync", "--nosync"} & set(arguments)
         if syncing:
             argv.append("--no-sync")  # see make_durable
@@ -311,7 +312,7 @@ class ReplicaBuilder:
         return kept
 
     def _may_compress(self, argument: str) -> bool:
-        return self._version("pg_basebackup") >= 150000 and argument.startswith("--compress=server")
+        return self._version("pg_basebackup") >= pg.SERVER_COMPRESSION and argument.startswith("--compress=server")
 
     def _other_version(self, source: Upstream | None) -> str:
         """Return the major version of the restored data if it differs from that of the programs, or else ''.
@@ -320,8 +321,8 @@ class ReplicaBuilder:
         the data.
         """
         data, programs = major_version(self._settings.data_dir), self._version("postgres")
-        same = not programs or _major(programs) == data
-        return "" if same or _major(self._version_of(source)) == data else format_major(data)
+        same = not programs or pg.major_of(programs) == data
+        return "" if same or pg.major_of(self._version_of(source)) == data else format_major(data)
 
     def _backup_problem(self, source: Upstream | None) -> str:
         if source is None or not source.conn_kwargs.get("host"):
@@ -533,10 +534,6 @@ class ReplicaBuilder:
             return [f"--{key}={value}" for key, value in given.items() if key not in _CONTROL_KEYS]
         given.update(scope=self._settings.scope, role="replica", datadir=self._settings.data_dir, connstring=connstring)
         return [f"--{key}={value}" for key, value in given.items()]
-
-
-def _major(version: int) -> int:
-    return version - version % (10000 if version >= 100000 else 100)
 
 
 def _kerberos(settings: PgSettings) -> dict[str, str]:

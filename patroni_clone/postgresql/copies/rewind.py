@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain._hints import access_rules_of
 from ...domain.model import (
     ControlData,
@@ -263,7 +264,7 @@ class Rewinder:
     def _login(self) -> Credentials:
         """Return the login for SQL on the source. Before PostgreSQL 11, the rewind role cannot be given the
         privileges."""
-        if 0 < major_version(self._settings.data_dir) < 110000:
+        if 0 < major_version(self._settings.data_dir) < pg.REWIND_ROLE:
             return self._settings.superuser if self._settings.use_pg_rewind else self._settings.replication
         return self._settings.rewind
 
@@ -379,7 +380,7 @@ class Rewinder:
         since. Before PostgreSQL 16, pg_rewind considers only the checkpoint, and would leave the newer timeline's
         changes in place. A crash recovery adds a checkpoint on that timeline.
         """
-        if control.state != "shut down in recovery" or major_version(self._settings.data_dir) >= 160000:
+        if control.state != "shut down in recovery" or major_version(self._settings.data_dir) >= pg.REWIND_TIMELINE_FIX:
             return False
         checkpoint, newest = (control.number(name) for name in _TIMELINES)
         return checkpoint < newest
@@ -516,7 +517,8 @@ class Rewinder:
         text = public_conninfo({key: value for key, value in conn.items() if key != "connect_timeout"})
         argv = [self._settings.program("pg_rewind"), *options, "-D", self._settings.data_dir]
         argv += ["--source-server", text, "--progress", *arguments, *more]
-        syncing = not more and "--no-sync" not in arguments and major_version(self._settings.data_dir) >= 120000
+        major = major_version(self._settings.data_dir)
+        syncing = not more and "--no-sync" not in arguments and major >= pg.REWIND_NO_SYNC
         if syncing:
             argv.append("--no-sync")  # see prepare_flush
         fetched: set[str] = set()
@@ -551,12 +553,12 @@ class Rewinder:
 
         JIT compilation of the file list query takes half a second of CPU time, and the query itself only 20 ms.
         """
-        jit = " -c jit=off" if major_version(self._settings.data_dir) >= 110000 else ""
+        jit = " -c jit=off" if major_version(self._settings.data_dir) >= pg.JIT else ""
         return f"-c statement_timeout=0{jit}"
 
     def _remove_copied_slots(self) -> None:
         """Remove the source's replication slots, which pg_rewind copies before PostgreSQL 11."""
-        if 0 < major_version(self._settings.data_dir) < 110000:
+        if 0 < major_version(self._settings.data_dir) < pg.REWIND_SKIPS_SLOTS:
             directory = os.path.join(self._settings.data_dir, "pg_replslot")
             for name in os.listdir(directory):
                 shutil.rmtree(os.path.join(directory, name), ignore_errors=True)

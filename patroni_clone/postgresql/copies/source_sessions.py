@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.model import Upstream
 from ..configuration.conninfo import source_conn
 from ..server.connection import Connection, QueryError
@@ -47,7 +48,7 @@ def shows_recovery(session: Connection, limits: TimeLimits, sql_conn: Mapping[st
     try:
         return bool(session.query("SHOW transaction_read_only", timeout=limits.source_query)[0][0] == "on")
     except QueryError:
-        if sql_conn is None or not 0 < session.server_version < 100000:
+        if sql_conn is None or not 0 < session.server_version < pg.SHOW_IN_REPLICATION:
             raise
     with open_writable_session(sql_conn) as ordinary:
         return shows_recovery(ordinary, limits)

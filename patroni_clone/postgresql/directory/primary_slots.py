@@ -15,13 +15,14 @@ import logging
 import os
 from collections.abc import Mapping
 
+from ...domain import pg_versions as pg
 from ..server.permissions import file_mode
 from . import directories
 
 logger = logging.getLogger(__name__)
 
 _MARK = "patroni.primary"
-_CONFLICT_SLOT, _CONFLICT_SLOT_SINCE = "pg_conflict_detection", 190000
+_CONFLICT_SLOT = "pg_conflict_detection"
 
 
 def mark_all(data_dir: str) -> None:
@@ -52,7 +53,7 @@ def has_stale_conflict_slot(data_dir: str, major: int, recovery: Mapping[str, st
     """Return True if pg_conflict_detection exists although these recovery settings name an upstream server.
 
     Without an upstream the slot stays, because a leader restarts as such a standby before it is promoted again."""
-    if major < _CONFLICT_SLOT_SINCE or not recovery.get("primary_conninfo"):
+    if major < pg.CONFLICT_DETECTION_SLOT or not recovery.get("primary_conninfo"):
         return False
     return os.path.isdir(os.path.join(data_dir, "pg_replslot", _CONFLICT_SLOT))
 

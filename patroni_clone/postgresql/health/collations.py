@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...system.threads import try_start_thread
 from ..server.connection import QueryError
 from ..server.runtime import ServerRuntime
@@ -56,7 +57,7 @@ class CollationCheck:
         return self._missing_locale or self._other_version
 
     def _check_versions(self, standby: bool) -> None:
-        if self._runtime.known_major < 150000:
+        if self._runtime.known_major < pg.DATCOLLVERSION:
             return
         with suppress(QueryError):
             problem = complaint(self._query(QUERY), standby=standby)

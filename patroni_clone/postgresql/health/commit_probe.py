@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from ...domain import pg_versions as pg
 from ...domain.health import Fault
 from ..server import processes
 from ..server.connection import Connection
@@ -121,7 +122,7 @@ class CommitProbe:
                     self._sent = number
                     history.goes_on(time.monotonic())
 
-        if self._runtime.known_major < 90600:
+        if self._runtime.known_major < pg.LOGICAL_MESSAGES:
             history.skipped(time.monotonic())
             return
         if postmaster := self._runtime.held_postmaster:

@@ -10,6 +10,7 @@ import threading
 import time
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...domain.model import LocalCommitter
 from ...system.worker_pool import WorkerPool
 from ..server.connection import QueryError
@@ -71,7 +72,7 @@ class CommitSettings:
     def _read(self) -> None:
         with self._reading:
             try:
-                rows = self._query(statement(subscriptions=self._runtime.known_major >= 100000))
+                rows = self._query(statement(subscriptions=self._runtime.known_major >= pg.SUBSCRIPTIONS))
                 self.local_committers = tuple(LocalCommitter(*row) for row in rows)
             except QueryError as error:
                 logger.debug("The settings of synchronous_commit could not be read: %s", error)

@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Callable
 
+from ...domain import pg_versions as pg
 from ...domain._waiver import Waiver
 from ...domain.model import ServerSnapshot
 from ...domain.wal_names import segment_name
@@ -17,7 +18,6 @@ from . import archive
 
 logger = logging.getLogger(__name__)
 
-_RELOAD_SINCE = 140000  # An older server must restart for another restore_command.
 _TOPIC = "promotion"
 
 
@@ -36,7 +36,8 @@ class PromotionAttempt:
         At the end of recovery, PostgreSQL reads its last record again, and prefers the archive to `pg_wal`. It exits
         if a crash has left only a part of that segment there."""
         restores = (self._configuration.recovery or {}).get("restore_command")
-        if restores and self._runtime.waiver is not Waiver.NONE and self._runtime.known_major >= _RELOAD_SINCE:
+        runtime = self._runtime
+        if restores and runtime.waiver is not Waiver.NONE and runtime.known_major >= pg.RELOAD_RESTORE_COMMAND:
             logger.info("This server has every commit, so its promotion fetches no WAL segment from the archive")
             self._configuration.history_only = True
             self._configuration.rewrite(announce=False)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, PgState
 from ...domain.values import parse_lsn
 from ...domain.wal_names import position_digits, status_directory, without_timeline
@@ -50,7 +51,7 @@ def removable_segments(runtime: ServerRuntime) -> list[str]:
         return []
     control = read_control_data(settings)  # It is read first, because a new slot begins at the last checkpoint.
     size = control.segment_size
-    name, unit = ("wal_keep_size", 1 << 20) if major >= 130000 else ("wal_keep_segments", size)
+    name, unit = ("wal_keep_size", 1 << 20) if major >= pg.WAL_KEEP_SIZE else ("wal_keep_segments", size)
     readers = [*_readers(runtime), *_summarized(settings)]
     position = first_needed(control, readers, int(value_after_restart(settings, name)) * unit)
     return [name for name in archived if position and without_timeline(name) < position_digits(position, size)]

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from itertools import pairwise, takewhile
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData
 from ...domain.wal_names import (
     ABSENT_HISTORY,
@@ -346,7 +347,8 @@ def _archive_mode(settings: PgSettings) -> bool:
 
 def _has_archive(settings: PgSettings) -> bool:
     """Return True if archiving is on, and has a command or a library. One that cannot be read counts as set."""
-    names = ["archive_command", *(["archive_library"] if major_version(settings.data_dir) >= 150000 else [])]
+    major = major_version(settings.data_dir)
+    names = ["archive_command", *(["archive_library"] if major >= pg.ARCHIVE_LIBRARY else [])]
     return _archive_mode(settings) and any(value_after_restart(settings, name) for name in names)
 
 

@@ -7,6 +7,7 @@ import logging
 import os
 import re
 
+from ...domain import pg_versions as pg
 from ...domain.wal_names import status_directory
 from ..configuration.recovery import remove_signals
 from ..directory.external_dirs import missing_external_dirs
@@ -45,7 +46,7 @@ def has_unfinished_backup(data_dir: str, major: int) -> bool:
     """
     try:
         with open(os.path.join(data_dir, "backup_label"), encoding="utf-8", errors="replace") as label:
-            return major >= 150000 or _EXCLUSIVE not in label.read()
+            return major >= pg.NO_EXCLUSIVE_BACKUPS or _EXCLUSIVE not in label.read()
     except FileNotFoundError:
         return False
 

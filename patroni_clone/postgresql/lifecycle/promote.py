@@ -15,6 +15,7 @@ from threading import Event
 import psutil
 
 from ...config.redact import without_arguments
+from ...domain import pg_versions as pg
 from ...domain.model import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopMode
 from ...domain.ports import CriticalTask
 from ...system.threads import start_thread, try_start_thread
@@ -213,15 +214,16 @@ def _terminate_conflicts(runtime: ServerRuntime, before: int) -> int:
     Even after a promotion request, the replay waits for them as long as `max_standby_streaming_delay` allows.
     """
     lsn = "pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), '0/0')::bigint"
-    if runtime.known_major < 100000:
+    if runtime.known_major < pg.BACKEND_TYPES:
         return before  # pg_stat_activity does not show the startup process
     try:
-        if runtime.known_major < 130000:
+        if runtime.known_major < pg.PROMOTION_ENDS_PAUSE:
             runtime.heartbeat.query(_RESUME, timeout=_QUERY_SECONDS)
         [(replayed,)] = runtime.heartbeat.query(f"SELECT {lsn}", timeout=_QUERY_SECONDS)
     except QueryError as error:
         logger.debug("Could not query the promoted server for sessions that block its replay: %s", error)
         return before
-    if ended := conflicts.end_blocking_queries(runtime, stalled=runtime.known_major < 140000 and replayed == before):
+    stalled = runtime.known_major < pg.ALL_CONFLICT_WAIT_EVENTS and replayed == before
+    if ended := conflicts.end_blocking_queries(runtime, stalled=stalled):
         logger.warning("Terminated %d sessions, because their queries blocked the promotion", ended)
     return int(replayed or 0)

@@ -25,6 +25,7 @@ from typing import Any
 import psutil
 from msgspec import Struct
 
+from ...domain import pg_versions as pg
 from ...domain.model import ServerSnapshot
 from ...system import pidfd
 from ...system.threads import start_thread
@@ -219,7 +220,7 @@ class ReplicationMonitor:
 
     def _query_receiver(self) -> Receiving | None:
         """Query the walreceiver's state. Return None if the server is not a standby or does not answer."""
-        if self._runtime.postmaster() is None or self._runtime.major < 120000:
+        if self._runtime.postmaster() is None or self._runtime.major < pg.RECOVERY_PARAMETERS:
             return None
         try:
             found = Receiving(

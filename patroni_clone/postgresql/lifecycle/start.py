@@ -10,6 +10,7 @@ import socket
 import time
 from collections.abc import Mapping
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, PgState, Role, StartResult
 from ...domain.ports import CriticalTask
 from ...domain.values import format_major, parse_bool
@@ -170,7 +171,7 @@ class Starter:
     def _compare_versions(self, major: int) -> None:
         done = controldata.run_tool([self.runtime.settings.program("postgres"), "--version"])
         version = controldata.parse_version(done.stdout) if done.ok else 0
-        program_major = version // 10000 * 10000 if version >= 100000 else version // 100 * 100
+        program_major = pg.major_of(version)
         if program_major and program_major != major:
             logger.error(
                 "The data directory belongs to PostgreSQL %s, but the programs in postgresql.bin_dir are version %s. "
@@ -214,7 +215,7 @@ class Starter:
             cancelled = self.runtime.commands.cancelled and self.runtime.role in (Role.REPLICA, Role.STANDBY_LEADER)
             if cancelled or time.monotonic() >= end:
                 return StartResult.STARTING
-            postmaster.wait(_POLL_SECONDS if self.runtime.major >= 100000 else _PROBE_EVERY)
+            postmaster.wait(_POLL_SECONDS if self.runtime.major >= pg.PID_FILE_STATUS else _PROBE_EVERY)
 
     def look(self) -> bool:
         """Return True if the server is up. If it was starting, update the state to RUNNING or START_FAILED."""
@@ -260,7 +261,7 @@ class Starter:
 
     def accepting(self, postmaster: Postmaster) -> bool:
         """Check the status line in the server's pid file or, before PostgreSQL 10, run pg_isready."""
-        if self.runtime.major >= 100000:
+        if self.runtime.major >= pg.PID_FILE_STATUS:
             pid_file = read_pid_file(self.runtime.settings.data_dir)
             ready = pid_file is not None and pid_file.pid == postmaster.pid and pid_file.status == "ready"
             if ready and postmaster.pid == self._recovering:

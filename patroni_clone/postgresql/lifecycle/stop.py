@@ -15,6 +15,7 @@ from functools import partial
 
 import psutil
 
+from ...domain import pg_versions as pg
 from ...domain.model import PgState, ShutdownLsns, StopMode
 from ...domain.replay import CHECKPOINT_SECONDS
 from ..directory import ballast
@@ -353,7 +354,7 @@ class Stopping:
         begun, it never signals the checkpointer and the I/O workers. Before 14 this cannot be detected, because the
         checkpointer does not show when it is busy.
         """
-        if self.runtime.known_major < 140000 or self.runtime.disk_silent():
+        if self.runtime.known_major < pg.CHECKPOINTER_TITLE or self.runtime.disk_silent():
             return False
         if controldata.read_head(self.runtime.settings.data_dir).state not in _RECOVERING:
             return False
@@ -414,7 +415,7 @@ def _await_disk(runtime: ServerRuntime) -> bool:
 
 def checkpoint_statement(major: int) -> str:
     """Return the statement for a checkpoint that leaves as little as possible to the shutdown checkpoint."""
-    return "CHECKPOINT (FLUSH_UNLOGGED)" if major >= 190000 else "CHECKPOINT"
+    return "CHECKPOINT (FLUSH_UNLOGGED)" if major >= pg.FLUSH_UNLOGGED else "CHECKPOINT"
 
 
 def _checkpoint_before(runtime: ServerRuntime, timeout: float | None) -> None:
@@ -458,7 +459,7 @@ def _checkpointer_suspended(runtime: ServerRuntime, postmaster: Postmaster, mode
 
 
 def _logical_walsenders(runtime: ServerRuntime) -> frozenset[int]:
-    if runtime.known_major < 100000:
+    if runtime.known_major < pg.BACKEND_TYPES:
         return frozenset()
     try:
         rows = runtime.heartbeat.query(_CONSUMERS, timeout=_QUESTION_SECONDS, connect=False)

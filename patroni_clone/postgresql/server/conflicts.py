@@ -7,6 +7,7 @@ import os
 import re
 import signal
 
+from ...domain import pg_versions as pg
 from ...domain.wal_names import segment_name
 from . import controldata, processes, timelines
 from .connection import QueryError
@@ -49,13 +50,13 @@ has stopped reading.
 
 def title_shows_conflict(runtime: ServerRuntime) -> bool:
     """Return True if the startup process reports a conflict in its title, on a version without a wait event for it."""
-    startup = _startup_process(runtime) if runtime.known_major < 130000 else None
+    startup = _startup_process(runtime) if runtime.known_major < pg.CONFLICT_WAIT_EVENTS else None
     return startup is not None and processes.title(startup.pid).rstrip().endswith(" waiting")
 
 
 def end_blocking_queries(runtime: ServerRuntime, *, stalled: bool = False) -> int:
     """See `Server.end_blocking_queries`. With `stalled`, a startup process without a wait event counts as blocked."""
-    if runtime.known_major < 100000:
+    if runtime.known_major < pg.BACKEND_TYPES:
         return 0  # pg_stat_activity does not show the startup process
     stalled = stalled or title_shows_conflict(runtime)
     try:

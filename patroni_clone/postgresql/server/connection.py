@@ -15,6 +15,7 @@ from typing import Any, Literal
 import psycopg2
 from psycopg2 import _psycopg, extensions
 
+from ...domain import pg_versions as pg
 from ...domain.timing import Deadline, milliseconds
 from ...system._waits import waiting
 from ...system.addresses import Names, UnknownAddress
@@ -262,7 +263,7 @@ class Connection:
         if self._peer == "pooler":
             sql = _SAFE_TRANSACTION + sql
         with self._session.cursor() as cursor:
-            cursor.execute(with_xlog_names(sql) if 0 < self.server_version < 100000 else sql, parameters)
+            cursor.execute(with_xlog_names(sql) if 0 < self.server_version < pg.WAL_NAMES else sql, parameters)
             _await(self._session, deadline)
             rows = list(cursor.fetchall()) if cursor.description else []
         return list(map(_decoded, rows)) if self._any_encoding else rows

@@ -11,6 +11,7 @@ import subprocess
 
 from msgspec import Struct
 
+from ...domain import pg_versions as pg
 from ...domain.model import ControlData, DataDir, Role, ShutdownLsns
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import segment_name
@@ -101,7 +102,7 @@ def parse_version(text: str) -> int:
 
 def wal_dir(data_dir: str, major: int = 0) -> str:
     """Return the WAL directory of this version, without accessing the disk."""
-    return os.path.join(data_dir, "pg_xlog" if 0 < major < 100000 else "pg_wal")
+    return os.path.join(data_dir, "pg_xlog" if 0 < major < pg.WAL_NAMES else "pg_wal")
 
 
 def inspect(data_dir: str) -> tuple[DataDir, str]:
@@ -128,7 +129,7 @@ def inspect(data_dir: str) -> tuple[DataDir, str]:
 def recovery_marker(data_dir: str) -> bool:
     """Return True if a file in the data directory makes the server start in recovery."""
     major = major_version(data_dir)
-    names = ("recovery.conf",) if 0 < major < 120000 else ("standby.signal", "recovery.signal")
+    names = ("recovery.conf",) if 0 < major < pg.SIGNAL_FILES else ("standby.signal", "recovery.signal")
     return any(os.path.exists(os.path.join(data_dir, name)) for name in names)
 
 
@@ -154,7 +155,7 @@ def run_tool(
 
 
 def waldump_program(settings: PgSettings) -> str:
-    return settings.program("pg_xlogdump" if 0 < major_version(settings.data_dir) < 100000 else "pg_waldump")
+    return settings.program("pg_xlogdump" if 0 < major_version(settings.data_dir) < pg.WAL_NAMES else "pg_waldump")
 
 
 def run_waldump(

@@ -13,12 +13,11 @@ import os
 import re
 import stat
 
+from ...domain import pg_versions as pg
 from ...system._waits import waiting
 from ...system.files import fsync, read_or_empty, replacing
 
 logger = logging.getLogger(__name__)
-
-_GROUP_SINCE = 110000  # the first version that allows read access for the group
 
 
 def _startup_umask() -> int:
@@ -73,10 +72,10 @@ def fix_directory_mode(data_dir: str, major: int) -> None:
     """
     try:
         mode = stat.S_IMODE(os.stat(data_dir).st_mode)
-        if not mode & (0o027 if major >= _GROUP_SINCE else 0o077):
+        if not mode & (0o027 if major >= pg.GROUP_ACCESS else 0o077):
             return
         control = os.stat(os.path.join(data_dir, "global", "pg_control")).st_mode
-        shared = major >= _GROUP_SINCE and control & stat.S_IRGRP
+        shared = major >= pg.GROUP_ACCESS and control & stat.S_IRGRP
         os.chmod(data_dir, mode & 0o7000 | (0o750 if shared else 0o700))
     except OSError as error:
         logger.warning("The permissions of %s could not be checked: %s", data_dir, error)

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import Any, Generic, TypeVar, cast
 
 from ...config.section import Section
+from ...domain import pg_versions as pg
 from ...domain.dynamic import Dynamic
 from ...domain.timing import Timing
 from ...domain.values import computed_once, join_host_port, split_host_port
@@ -348,7 +349,7 @@ class PgSettings:
 
     def rewind_login(self, major: int) -> Credentials:
         """Return the login that every member admits for SQL. Before PostgreSQL 11, the rewind role is not created."""
-        return self.superuser if 0 < major < 110000 else self.rewind
+        return self.superuser if 0 < major < pg.REWIND_ROLE else self.rewind
 
     @property
     def use_slots(self) -> bool:

@@ -10,6 +10,7 @@ from typing import Any
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.model import ServerSnapshot, SlotInfo, WalSender
 from ...domain.values import computed_once, parse_int
 from ...domain.wal_names import timeline_of
@@ -31,7 +32,7 @@ def _json_rows(source: str) -> str:
 
 def _walsenders(major: int) -> str:
     """Return a query like pg_stat_replication. The view itself would read all sessions and all roles."""
-    age = "extract(epoch FROM pg_catalog.clock_timestamp() - reply_time)" if major >= 120000 else "NULL"
+    age = "extract(epoch FROM pg_catalog.clock_timestamp() - reply_time)" if major >= pg.REPLY_TIME else "NULL"
     lsns = ", ".join(f"{_bytes(f'{name}_lsn')} AS {name}_lsn" for name in ("sent", "write", "flush", "replay"))
     return _json_rows(
         "SELECT sender.pid, application_name, sender.state, sync_state, sync_priority, "
@@ -43,10 +44,10 @@ def _walsenders(major: int) -> str:
 
 def _slots(major: int) -> str:
     """Return a query like pg_replication_slots. The view would lock pg_database, whereas this uses a cache."""
-    wal_status = "wal_status, safe_wal_size" if major >= 130000 else "NULL AS wal_status"
-    failover = "failover, synced" if major >= 170000 else "false AS failover, false AS synced"
+    wal_status = "wal_status, safe_wal_size" if major >= pg.SLOT_WAL_LIMIT else "NULL AS wal_status"
+    failover = "failover, synced" if major >= pg.FAILOVER_SLOTS else "false AS failover, false AS synced"
     database = "(pg_catalog.pg_identify_object_as_address(1262, datoid, 0)).object_names[1]"  # 1262 is pg_database
-    temporary = "WHERE NOT temporary" if major >= 100000 else ""
+    temporary = "WHERE NOT temporary" if major >= pg.TEMPORARY_SLOTS else ""
     return _json_rows(
         "SELECT slot_name AS name, slot_type AS type, active, "
         "xmin IS NOT NULL OR (slot_type = 'physical' AND catalog_xmin IS NOT NULL) AS xmin, "
@@ -58,24 +59,25 @@ def _slots(major: int) -> str:
 
 def _logical_slot_names(major: int) -> str:
     """Return the small part of `_slots` that GET /patroni needs."""
-    more = "".join(f", {name}" for name, since in (("wal_status", 130000), ("failover", 170000)) if major >= since)
+    columns = {"wal_status": pg.SLOT_WAL_LIMIT, "failover": pg.FAILOVER_SLOTS}
+    more = "".join(f", {name}" for name, since in columns.items() if major >= since)
     return _json_rows(
         f"SELECT slot_name AS name, slot_type AS type{more} FROM pg_catalog.pg_get_replication_slots() "
-        f"WHERE plugin IS NOT NULL{' AND NOT temporary' if major >= 100000 else ''}"
+        f"WHERE plugin IS NOT NULL{' AND NOT temporary' if major >= pg.TEMPORARY_SLOTS else ''}"
     )
 
 
 def _redo(major: int) -> str:
-    column = "redo_location" if 0 < major < 100000 else "redo_lsn"
+    column = "redo_location" if 0 < major < pg.WAL_NAMES else "redo_lsn"
     return f"(SELECT {_bytes(column)} FROM pg_catalog.pg_control_checkpoint())"
 
 
 def _receiver(major: int) -> str:
-    position = "written_lsn" if major >= 130000 else "received_lsn"
+    position = "written_lsn" if major >= pg.WRITTEN_LSN else "received_lsn"
     silent = "extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time)"
     # Both times are initially the walreceiver's start time, and each message carries the sender's own clock.
     heard = "last_msg_send_time <> last_msg_receipt_time"
-    sender = "sender_host, sender_port, " if major >= 110000 else ""
+    sender = "sender_host, sender_port, " if major >= pg.RECEIVER_SHOWS_SENDER else ""
     return _json_rows(
         f"SELECT {sender}pid, {silent} AS silent_seconds, {heard} AS heard, status, received_tli, slot_name, conninfo, "
         f"{_bytes(position)} AS written_lsn, {_bytes('latest_end_lsn')} AS latest_end_lsn "
@@ -86,7 +88,7 @@ def _receiver(major: int) -> str:
 def _replaying(major: int) -> str:
     """Return an expression that is true while a standby replays its local WAL after a start, before it requests
     more."""
-    if 0 < major < 100000:
+    if 0 < major < pg.BACKEND_TYPES:
         # pg_stat_activity does not show the startup process, so the monitor finds the end in the WAL files.
         return "(pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_last_wal_receive_lsn() IS NULL)"
     return (
@@ -98,7 +100,7 @@ def _replaying(major: int) -> str:
 
 def _blocked(major: int) -> str:
     """Return an expression that is true while the replay waits for a conflicting query."""
-    if 0 < major < 100000:
+    if 0 < major < pg.BACKEND_TYPES:
         return "false"
     return (
         "CASE WHEN pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_last_wal_receive_lsn() IS DISTINCT FROM "
@@ -113,7 +115,7 @@ def reload_pending(major: int) -> str:
     It reloads only in its main loop and in the pauses of a spread checkpoint. Only the checkpointer sets the flag in
     shared memory that makes commits wait for standbys.
     """
-    if 0 < major < 150000:
+    if 0 < major < pg.CHECKPOINT_DELAY_EVENT:
         return "false"  # these versions do not show the pauses, and a spread checkpoint takes minutes
     return (
         "CASE WHEN pg_catalog.current_setting('synchronous_standby_names') <> '' THEN EXISTS (SELECT FROM "
@@ -140,7 +142,7 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
     a third of the time.
     """
     recovery = "pg_catalog.pg_is_in_recovery()"
-    restore = "pg_catalog.current_setting('restore_command')" if major >= 120000 else "''"
+    restore = "pg_catalog.current_setting('restore_command')" if major >= pg.RECOVERY_PARAMETERS else "''"
     columns = {
         "deaf": reload_pending(major),
         "in_recovery": recovery,
@@ -154,7 +156,9 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
         "paused": f"CASE WHEN {recovery} THEN pg_catalog.pg_is_wal_replay_paused() ELSE false END",
         "replaying": _replaying(major),
         "blocked": _blocked(major),
-        "delayed": "pg_catalog.current_setting('recovery_min_apply_delay') <> '0'" if major >= 120000 else "false",
+        "delayed": "pg_catalog.current_setting('recovery_min_apply_delay') <> '0'"
+        if major >= pg.RECOVERY_PARAMETERS
+        else "false",
         "replayed_at": "pg_catalog.pg_last_xact_replay_timestamp()",  # A promoted server keeps the last value.
         "control_timeline": "(SELECT timeline_id FROM pg_catalog.pg_control_checkpoint())",
         "restore_command": restore,
@@ -168,7 +172,7 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
         **(_NOT_PUBLISHED if published else {}),
     }
     text = "SELECT " + ", ".join(f"{columns[name]} AS {name}" for name in StatusRow.__struct_fields__)
-    if 0 < major < 100000:
+    if 0 < major < pg.WAL_NAMES:
         text = with_xlog_names(text)
         for name in ("sent", "write", "flush", "replay"):
             text = text.replace(f"diff({name}_lsn,", f"diff({name}_location,")

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import PurePath
 
+from ...domain import pg_versions as pg
 from .durable import flush_disks, flush_file
 
 PARAMETER = "recovery_init_sync_method"
@@ -20,7 +21,7 @@ _REMOTE_CACHES = ("fuse", "9p", "cifs", "smb", "vboxsf", "virtiofs")
 def default_parameters(data_dir: str, major: int) -> dict[str, str]:
     """Return the parameter that makes crash recovery use syncfs(), or nothing where that is less safe than fsync()."""
     system = os.uname()
-    if major < 140000 or system.sysname != "Linux":
+    if major < pg.RECOVERY_SYNCFS or system.sysname != "Linux":
         return {}
     try:
         reliable = _is_reliable(system.release, _mounts(), _directories(data_dir)) and not _has_other_links(data_dir)

@@ -30,6 +30,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from ...domain import pg_versions as pg
 from ...domain.model import ServerSnapshot, SlotPlan, StartResult, Upstream
 from ...domain.ports import CriticalTask
 from ...domain.values import format_lsn
@@ -247,7 +248,7 @@ class LogicalSlots:
             absent = {name for name in absent if plan.logical[name].get("lsn") is not None}
             different = {name for name in copies if differs(plan, snapshot.slots[name])}
             uncertain = (found.present - found.safe) | found.broken | absent | different
-            if snapshot.server_version >= 170000 and time.monotonic() >= self._look_at:
+            if snapshot.server_version >= pg.FAILOVER_SLOTS and time.monotonic() >= self._look_at:
                 self._look_at = time.monotonic() + self._runtime.settings.limits.slot_failover_interval
                 uncertain |= found.present  # the client may have turned on `failover` for its slot
             uncertain = {n for n in uncertain if n not in snapshot.slots or not snapshot.slots[n].failover}
@@ -385,8 +386,7 @@ class LogicalSlots:
             return "on the leader it is incomplete or has lost its WAL"
         if not local.feedback:
             return "hot_standby_feedback is off on this member"
-        # From PostgreSQL 19, a server with logical slots raises the level itself.
-        if self._runtime.major < 190000 and (local.wal_level != "logical" or self._wal_level() != "logical"):
+        if self._runtime.major < pg.AUTO_WAL_LEVEL and (local.wal_level != "logical" or self._wal_level() != "logical"):
             return "wal_level is not logical on this member"
         if places_left(data_dir, local.max_slots, [name]) < 1:
             return f"all {local.max_slots} slots of max_replication_slots are in use on this member"

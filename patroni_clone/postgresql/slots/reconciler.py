@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from ...domain import pg_versions as pg
 from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan
 from ...domain.timing import Deadline
 from ...domain.values import format_lsn, slot_name
@@ -430,7 +431,7 @@ def _target(plan: SlotPlan, slot: SlotInfo, position: int | None, snapshot: Serv
 
     A standby that has just started may not have replayed up to its slots yet.
     """
-    if snapshot.server_version < 110000 or slot.type != "physical" or slot.active:
+    if snapshot.server_version < pg.SLOT_ADVANCE or slot.type != "physical" or slot.active:
         return 0
     if (slot.xmin or slot.name in plan.active) and slot.name not in plan.cloning:
         return 0

@@ -20,6 +20,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.model import Upstream
 from ...domain.values import format_lsn
 from ...domain.wal_names import position_digits, without_timeline
@@ -83,9 +84,9 @@ def leader_slots(
     major = major_version(settings.data_dir)
     conn = _conn(settings, source, login or settings.rewind)
     sql = _QUERY.format(
-        failover="s.failover" if major >= 170000 else "false",
+        failover="s.failover" if major >= pg.FAILOVER_SLOTS else "false",
         state=_STATE if states else "NULL",
-        lost="(s.wal_status = 'lost') IS TRUE" if major >= 130000 else "false",
+        lost="(s.wal_status = 'lost') IS TRUE" if major >= pg.SLOT_WAL_LIMIT else "false",
     )
     wanted = list(names)
     rows = run_once(conn, sql, (wanted,), timeout=settings.limits.slot_query)

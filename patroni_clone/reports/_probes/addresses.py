@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.inspection import Cause, Need, ProbeResult
 from ...domain.values import join_host_port
 from ...system.addresses import Names
@@ -31,7 +32,7 @@ def connect(probe: ProbeResult, hosts: str, port: int, major: int, seconds: floa
         for address in addresses:
             try:
                 with socket.create_connection((address, port), seconds) as connection:
-                    if major < 120000:  # These versions log a connection on which nothing is sent.
+                    if major < pg.QUIET_EMPTY_CONNECTIONS:  # These versions log a connection on which nothing is sent.
                         with suppress(OSError, ValueError):
                             tls.handshake(connection, host, postgresql=True)
                 return probe.conclude()

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec import ValidationError, convert
 from msgspec.structs import astuple
 
+from ...domain import pg_versions as pg
 from ...domain.diagnosis import WITHOUT_STANDBY, CheckResult, Effect, Topic
 from ...domain.values import identifier, mapping_at
 from ...postgresql.copies import sort_order
@@ -98,7 +99,7 @@ def find_reached_limits(session: Connection) -> Iterator[CheckResult]:
 def find_changed_collations(session: Connection) -> Iterator[CheckResult]:
     """Report the databases whose default collation has another version on this machine. Raises Unreachable."""
     try:
-        rows = session.query(collations.QUERY, timeout=SECONDS) if session.server_version >= 150000 else []
+        rows = session.query(collations.QUERY, timeout=SECONDS) if session.server_version >= pg.DATCOLLVERSION else []
     except Unreachable:
         raise
     except QueryError:  # A locale is missing, which has its own probe.

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.diagnosis import Effect, Topic, encode_finding
 from ...domain.inspection import Inspection, Need, ProbeResult, merged
 from ...domain.values import parse_bool
@@ -116,7 +117,7 @@ def _connections(used: int, limit: int) -> Inspection:
 def _transaction_ids(ages: Sequence[int], server_version: int) -> Inspection:
     """Compare the oldest IDs with the ages at which PostgreSQL refuses to assign new ones."""
     xid_age, xid_freeze, multi_age, multi_freeze = ages
-    xid_reserve, multi_reserve = (3_000_000, 3_000_000) if server_version >= 140000 else (1_000_000, 100)
+    xid_reserve, multi_reserve = (3_000_000, 3_000_000) if server_version >= pg.LARGER_XID_RESERVE else (1_000_000, 100)
     result, warnings = ProbeResult(Need.TRANSACTION_IDS), []
     for kind, age, freeze_age, limit in (
         ("transaction", xid_age, xid_freeze, _WRAPAROUND - xid_reserve),

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.cluster import Member
 from ...domain.diagnosis import Offset, ServerFacts
 from ...domain.model import LocalCommitter
@@ -62,7 +63,13 @@ _STATEMENTS: Mapping[str, str] = {
     "connections": CONNECTIONS_QUERY,
     "tablespaces": "SELECT spcname::text, pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace",
 }
-_SINCE = {"waiting": 120000, "stuck archiver": 120000, "spare WAL": 100000, "hba": 100000, "failover slots": 170000}
+_SINCE = {
+    "waiting": pg.LS_ARCHIVE_STATUSDIR,
+    "stuck archiver": pg.LS_ARCHIVE_STATUSDIR,
+    "spare WAL": pg.LS_WALDIR,
+    "hba": pg.HBA_FILE_RULES,
+    "failover slots": pg.FAILOVER_SLOTS,
+}
 _OF_ARCHIVE = ("archiver", "waiting", "stuck archiver")
 _ROLES = (
     "SELECT rolname::text, CASE WHEN rolvaliduntil < 'infinity' THEN greatest(0, extract(epoch FROM rolvaliduntil))"
@@ -144,7 +151,7 @@ def read_server(connection: Connection, known: Mapping[str, Credentials]) -> Ser
 
 
 def _missing_privileges(connection: Connection, rewind: Credentials | None) -> list[str]:
-    if rewind is None or connection.server_version < 110000:
+    if rewind is None or connection.server_version < pg.REWIND_ROLE:
         return []
     sql = (
         "SELECT f FROM pg_catalog.unnest(%s) AS f WHERE EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = %s) "

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain._hints import access_rules_of
 from ...domain.diagnosis import (
     UNLESS_SETUP_IS_PENDING,
@@ -221,7 +222,8 @@ def examine(
         return
     rewinds = any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
     asked = {m.name: m for m in facts if m.server is not None}
-    if any(int(m.server.settings.get("server_version_num") or 110000) < 110000 for m in asked.values() if m.server):
+    versions = (m.server.settings.get("server_version_num") for m in asked.values() if m.server)
+    if any(version and int(version) < pg.REWIND_ROLE for version in versions):
         known = {who: login for who, login in known.items() if who != "rewind"}  # pg_rewind 10 needs the superuser.
     working = {str(row[0]) for m in asked.values() if m.server for row in m.server.rows.get("streaming", ())}
     # If the members' own probes report a password, they also know whether it is wrong or has expired.

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ...domain import pg_versions as pg
 from ...domain.cluster import Member, primary_role
 from ...domain.model import PeerAnswer, Role
 from ..health import assessment
@@ -36,7 +37,6 @@ _LESS_TO_REPLAY = 1 << 30
 seconds. For a smaller difference, the wait would cost as much as it saves.
 """
 _SLOT_SECONDS = 3.0  # the longest wait for a member with more logical slots
-_RELOAD_SINCE = 130000  # An older standby must restart to stream from another server.
 
 
 def patience(obs: Observation) -> float:
@@ -160,7 +160,7 @@ def _priority(obs: Observation, rival: _Rival) -> Preference | None:
 def _logical_slots(obs: Observation, rival: _Rival) -> Preference | None:
     name = rival.member.name
     in_time = rival.ready or (
-        rival.can_catch_up and obs.server.server_version >= _RELOAD_SINCE and not rival.member.tags.nostream
+        rival.can_catch_up and obs.server.server_version >= pg.RELOAD_CONNINFO and not rival.member.tags.nostream
     )
     if not in_time or not (slots := _slot_advantage(obs, name, obs.name)):
         return None
@@ -206,7 +206,7 @@ def should_catch_up(obs: Observation, member: Member, answer: PeerAnswer) -> boo
     """Return True if the other standby has more WAL, but lets this member fetch it and go first."""
     mismatch = member.collation_mismatch and assessment.own_rank(obs) < assessment.Rank.COLLATION
     eligible = not (obs.sync_active or obs.quorum_active) or obs.cluster.sync.lists(obs.name)
-    if eligible and obs.server.server_version >= _RELOAD_SINCE and _slot_advantage(obs, obs.name, member.name):
+    if eligible and obs.server.server_version >= pg.RELOAD_CONNINFO and _slot_advantage(obs, obs.name, member.name):
         return True
     return mismatch or _replay_lead(obs, answer) <= -_LESS_TO_REPLAY
 

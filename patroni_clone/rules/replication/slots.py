@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain import pg_versions as pg
 from ...domain.cluster import Member, primary_role
 from ...domain.dynamic import kind_of_slot
 from ...domain.model import PgState, Role, SlotInfo, SlotPlan, Upstream
@@ -22,8 +23,6 @@ from . import cascade, fallbacks, slot_copies
 
 _NAME = re.compile(r"[a-z0-9_]{1,63}")
 _CORRECT = "Correct it with patronictl edit-config. If the slot exists, it is kept until then"
-_LOGICAL_SINCE = _ADVANCE_SINCE = 110000
-_DECODING_SINCE = 160000
 _DISK_SPACE_SHARE = 20  # Slots are dropped when less than a twentieth of the WAL file system is free.
 _LITTLE = 5  # Dropping a slot that retains less than a fifth of that share does not help.
 
@@ -107,7 +106,7 @@ def _permanent(obs: Observation) -> _Permanent:
             found.wrong.append(
                 f"{what} is logical, but has the name of the physical slot of member {members[name]}. Rename it"
             )
-        elif 0 < obs.server.server_version < _LOGICAL_SINCE:
+        elif 0 < obs.server.server_version < pg.SLOT_ADVANCE:
             found.wrong.append(f"{what} is logical, which needs PostgreSQL 11 or newer")
         else:
             found.logical[name] = content
@@ -288,7 +287,7 @@ def _last_copies(obs: Observation) -> frozenset[str]:
     From version 16, a standby invalidates a slot whose catalog rows are removed, so a valid slot is usable. Without
     `max_slot_wal_keep_size`, it would fill the disk."""
     chosen = obs.dynamic.data.get("keep_former_primary_slots") is not None
-    if chosen or obs.server.server_version < _DECODING_SINCE or remote.configured(obs):
+    if chosen or obs.server.server_version < pg.STANDBY_DECODING or remote.configured(obs):
         return frozenset()
     only_here = slot_copies.usable_slots(obs.server).keys() - slot_copies.names_on(obs.cluster.leader_member)
     return frozenset(name for name in only_here if obs.server.slots[name].safe_wal_size is not None)
@@ -360,7 +359,7 @@ def _replaced_as_primary(obs: Observation) -> bool:
 
 def can_advance(obs: Observation) -> bool:
     """Return False before PostgreSQL 11, where a standby cannot advance a slot and would retain WAL indefinitely."""
-    return not 0 < obs.server.server_version < _ADVANCE_SINCE
+    return not 0 < obs.server.server_version < pg.SLOT_ADVANCE
 
 
 def _permanent_physical(obs: Observation, names: list[str]) -> dict[str, int | None]:

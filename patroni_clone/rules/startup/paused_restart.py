@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from ...domain import pg_versions as pg
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, primary_role
 from ...domain.model import PeerAnswer, Role
 from ...domain.syncnames import standby_name, standby_names
@@ -62,4 +63,4 @@ def synchronous_standby_names(obs: Observation) -> str | None:
         return standby_names([STRICT_SYNC_PLACEHOLDER]) if dynamic.synchronous_mode_strict else None
     quorum = dynamic.synchronous_mode == "quorum"
     count = max(len(sync.voters) - sync.quorum, 1)
-    return standby_names(map(standby_name, sync.voters), count=count, quorum=quorum, major=100000)
+    return standby_names(map(standby_name, sync.voters), count=count, quorum=quorum, major=pg.QUORUM_COMMIT)

@@ -23,6 +23,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from ....domain import pg_versions as pg
 from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
 from ....domain.values import format_lsn, identifier
@@ -164,7 +165,7 @@ class PrivateServer:
 
     def _shortened(self, restore_command: str) -> str:
         """Move a long command into a script, because PostgreSQL before version 13 cuts it off at 1024 bytes."""
-        if self._runtime.major >= 130000 or len(os.fsencode(restore_command)) <= _LONGEST_COMMAND:
+        if self._runtime.major >= pg.LONG_RESTORE_COMMAND or len(os.fsencode(restore_command)) <= _LONGEST_COMMAND:
             return restore_command
         values = {"%f": "${file}", "%p": "${path}", "%%": "%"}
         with open(self._path(_SCRIPT), "wb") as script:
@@ -194,8 +195,8 @@ class PrivateServer:
         fits = len(os.fsencode(own)) <= _LONGEST_SOCKET_DIRECTORY
         self._sockets = own if fits else tempfile.mkdtemp(prefix=_SOCKET_PREFIX)
         overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": identifier(self._sockets)}
-        overrides |= {"archive_library": ""} if major >= 150000 else {}
-        overrides |= values if major >= 120000 else {}
+        overrides |= {"archive_library": ""} if major >= pg.ARCHIVE_LIBRARY else {}
+        overrides |= values if major >= pg.RECOVERY_PARAMETERS else {}
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
         argv += [*arguments, *scratch_options(overrides)]
@@ -212,7 +213,7 @@ class PrivateServer:
 
     def _await_target(self, plan: RestorePlan, target: Target) -> Reached | None:
         """Return where recovery has stopped, or None if it needs a restart with higher limits."""
-        waiting = "RecoveryRetrieveRetryInterval" if self._runtime.major >= 130000 else "RecoveryWalStream"
+        waiting = "RecoveryRetrieveRetryInterval" if self._runtime.major >= pg.RETRY_WAIT_EVENT else "RecoveryWalStream"
         reached, retries = Reached(), 0
         while self.running:
             self._pause()
@@ -406,9 +407,10 @@ def _recovery_settings(plan: RestorePlan, target: Target, restore_command: str, 
         "restore_command": f"rm -f {missed}; test ! -e {frozen} && {restore_command} || {{ : > {missed}; exit 1; }}",
         "recovery_target_action": "pause",
     }
-    if major >= 120000 or plan.target_timeline != "current":  # Before 12, that is the default and has no name.
+    # Before 12, "current" is the default and has no name.
+    if major >= pg.RECOVERY_PARAMETERS or plan.target_timeline != "current":
         values["recovery_target_timeline"] = plan.target_timeline
-    if major >= 120000:  # The user's own files may set these.
+    if major >= pg.RECOVERY_PARAMETERS:  # The user's own files may set these.
         values |= dict.fromkeys(("primary_conninfo", "archive_cleanup_command", "recovery_end_command"), "")
         values["recovery_min_apply_delay"] = "0"
     if target.kind != "latest":

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psutil
 
+from ....domain import pg_versions as pg
 from ....domain.wal_names import without_timeline
 from ....postgresql.configuration import Configuration
 from ....postgresql.server import orphans
@@ -47,9 +48,9 @@ class Scratch:
             "huge_pages": "off",
             "archive_mode": "off",
         }
-        if self.runtime.major >= 140000:
+        if self.runtime.major >= pg.MIN_DYNAMIC_SHARED_MEMORY:
             parameters["min_dynamic_shared_memory"] = "0"
-        if self.runtime.major < 150000:
+        if self.runtime.major < pg.SHARED_MEMORY_STATISTICS:
             parameters["stats_temp_directory"] = "pg_stat_tmp"
         return PrivateServer(self, parameters, scratch=True)
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import asdict
 
+from ....domain import pg_versions as pg
 from ....domain.values import identifier
 from ....postgresql.configuration.roles import REWIND_FUNCTIONS, SILENCE, literal
 from ..plan import Follow, Roles
@@ -56,7 +57,7 @@ _CREATE_SLOT = """\
         GRANT CONNECT ON DATABASE postgres TO {rewind};
     END IF;
     IF NOT has_database_privilege('public', 'postgres', 'TEMPORARY')
-        AND current_setting('server_version_num')::int < 140000 THEN
+        AND current_setting('server_version_num')::int < {no_temp_table} THEN
         GRANT TEMPORARY ON DATABASE postgres TO {rewind};
     END IF;
     PERFORM pg_drop_replication_slot(slot_name) FROM pg_replication_slots
@@ -85,6 +86,7 @@ def render(source: Follow, data_directory: str, roles: Roles, passwords: Mapping
         "slot": literal(source.slot),
         "functions": ", ".join(REWIND_FUNCTIONS),
         "rewind": identifier(roles.rewind),
+        "no_temp_table": pg.REWIND_WITHOUT_TEMP_TABLE,
     }
 
     def script(for_role: str, for_slot: str, purpose: str, result: str) -> str:

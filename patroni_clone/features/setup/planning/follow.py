@@ -16,6 +16,7 @@ import yaml
 from msgspec.structs import asdict, astuple, replace
 
 from ....config.redact import without_secrets
+from ....domain import pg_versions as pg
 from ....domain.values import lookup, patched, slot_name
 from ....postgresql.copies.source_inventory import Login, column, current_settings, left_behind
 from ....postgresql.server.connection import QueryError
@@ -221,7 +222,8 @@ def _warnings(move: _Move, directory: Path) -> Iterator[str]:
             f"must connect to port {move.plan.ports.postgresql}"
         )
     if move.settings.get("max_slot_wal_keep_size", "-1") == "-1":
-        remedy = "Set max_slot_wal_keep_size there" if move.plan.version >= 13 else "Watch that disk"
+        has_limit = move.plan.version * 10000 >= pg.SLOT_WAL_LIMIT
+        remedy = "Set max_slot_wal_keep_size there" if has_limit else "Watch that disk"
         yield f"while the cluster is down, its slot {move.plan.follow.slot} can fill the source's disk. {remedy}"
 
 

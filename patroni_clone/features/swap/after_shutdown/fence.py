@@ -6,6 +6,7 @@ nor remove a file.
 
 from __future__ import annotations
 
+from ....domain import pg_versions as pg
 from ....postgresql.copies.source_inventory import Login, column, query
 from ....postgresql.server.connection import QueryError, run_once
 from ....system._polling import wait_until
@@ -71,4 +72,4 @@ def _in_recovery(login: Login) -> bool:
 
 
 def _uses_signal_files(login: Login) -> bool:
-    return int(column(login, "SHOW server_version_num")[0]) >= 120000
+    return int(column(login, "SHOW server_version_num")[0]) >= pg.SIGNAL_FILES

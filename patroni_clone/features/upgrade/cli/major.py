@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ....cli.session import ApiError, Session, Store
 from ....cli.table import dump_document
+from ....domain import pg_versions as pg
 from ....domain.dynamic import kind_of_slot
 from ....domain.upgrading import Examination, Finding, read_examination, unexamined
 from ....domain.values import format_major, slot_name
@@ -183,7 +184,7 @@ def _cluster_findings(view: View) -> Iterator[Finding]:
 
 def recreated_slots(view: View, old_version: float) -> list[str]:
     """Return the permanent logical slots that pg_upgrade does not migrate from a major version such as 16."""
-    if old_version >= 17 or view.settings.standby_cluster is not None:
+    if old_version * 10000 >= pg.UPGRADE_KEEPS_SLOTS or view.settings.standby_cluster is not None:
         return []
     configured = view.settings.slots.items()
     return [name for name, slot in configured if isinstance(slot, Mapping) and kind_of_slot(slot) == "logical"]

@@ -9,6 +9,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from ....domain import pg_versions as pg
 from ....domain.upgrading import Phase
 from ....domain.values import format_version
 from .look import Server, View, names
@@ -58,7 +59,7 @@ def refusal(view: View, to: int | None) -> str:
     """Return why the installed versions forbid the restart, or an empty string. `to` is the requested version."""
     known = [s for s in view.servers if s.installed]
     shown = ", ".join(f"{s.name} {format_version(s.installed) if s.installed else '?'}" for s in view.servers)
-    other = [s for s in known if s.running and _major(s.running) != _major(s.installed)]
+    other = [s for s in known if s.running and pg.major_of(s.running) != pg.major_of(s.installed)]
     if other:
         return (
             f"{names(other)}: the programs in postgresql.bin_dir have a different major version than the data "
@@ -76,10 +77,6 @@ def refusal(view: View, to: int | None) -> str:
             f"{version}"
         )
     return ""
-
-
-def _major(version: int) -> int:
-    return version // 10000 if version >= 100000 else version // 100
 
 
 def permanent_obstacle(view: View) -> str:

@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from ....domain import pg_versions as pg
 from ....domain.conf_syntax import assigned_name, format_settings, parse_line, parse_settings
 from ....domain.values import parse_int
 from ....postgresql.configuration.guc import GucCheck
@@ -117,10 +118,10 @@ def parameters(settings: PgSettings, target: Target, relations: int, base: Mappi
 def slots(major: int, to: int) -> dict[str, str]:
     """Return the parameters needed for logical slots and subscriptions, which pg_upgrade migrates from version 17
     on."""
-    if major < 170000:
+    if major < pg.UPGRADE_KEEPS_SLOTS:
         return {}
     # Before 18, one parameter limits both.
-    origins = {"max_active_replication_origins": "1000"} if to >= 180000 else {}
+    origins = {"max_active_replication_origins": "1000"} if to >= pg.ORIGINS_LIMIT else {}
     return {"wal_level": "logical", "max_replication_slots": "1000", **origins}
 
 

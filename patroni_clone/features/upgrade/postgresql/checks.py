@@ -18,6 +18,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ....config import versions
+from ....domain import pg_versions as pg
 from ....domain.upgrading import Examination, Finding, Level
 from ....domain.values import format_major, format_version, identifier, mapping_at
 from ....postgresql.configuration.pgpass import secret_environment
@@ -306,7 +307,7 @@ class Checker:
             text = f"there are {len(rows['prepared'])} prepared transactions"
             yield self._error("prepared", text, "Commit or roll them back. The view pg_prepared_xacts lists them")
         logical = [str(name) for name, kind, *_ in rows["slots"] if kind == "logical"]
-        if logical and self._major < 170000:
+        if logical and self._major < pg.UPGRADE_KEEPS_SLOTS:
             text = f"the logical slots {listed(logical)} will be lost, so their subscribers must start over"
             fix = "Stop the writers and let the subscribers catch up, or copy the subscribers' data again afterwards"
             yield self._finding("slots", "accept", text, fix)
@@ -318,10 +319,10 @@ class Checker:
             )
             yield self._finding("slots", "accept", text, "Set up these clients again after the upgrade")
         lost = [str(name) for name, _, is_lost, _ in rows["slots"] if is_lost]
-        if lost and self._major >= 170000:
+        if lost and self._major >= pg.UPGRADE_KEEPS_SLOTS:
             yield self._error("slots", f"the logical slots {listed(lost)} have lost WAL", "Drop them")
         unread = [str(name) for name, _, is_lost, is_unread in rows["slots"] if is_unread and not is_lost]
-        if unread and self._major >= 170000:
+        if unread and self._major >= pg.UPGRADE_KEEPS_SLOTS:
             text = (
                 f"the logical slots {listed(unread)} have no active consumer, and pg_upgrade fails if they have "
                 "unconsumed changes"
@@ -329,7 +330,7 @@ class Checker:
             yield self._finding("slots", "accept", text, "Start their subscribers, or drop the slots")
         yield from self._check_privileges()
         names = [str(row[0]) for row in rows["subscriptions"]]
-        if names and self._major < 170000:
+        if names and self._major < pg.UPGRADE_KEEPS_SLOTS:
             text = f"the subscriptions {listed(names)} will lose their replication position"
             yield self._finding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
 

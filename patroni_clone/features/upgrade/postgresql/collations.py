@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from ....domain import pg_versions as pg
 from .empty_server import EmptyServer
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
@@ -76,21 +77,21 @@ class Collation(Struct, frozen=True):
 def collation_versions(query: Query, major: int) -> tuple[str, str]:
     """Return the recorded and the actual version of the default collation of template1; '' if they are unknown, or do
     not matter, as with the locale C. Before PostgreSQL 15 no version is recorded, and both are the actual one."""
-    if major < 130000:
+    if major < pg.LIBC_COLLATION_VERSIONS:
         return "", ""
-    recorded = "datcollversion" if major >= 150000 else "NULL"
+    recorded = "datcollversion" if major >= pg.DATCOLLVERSION else "NULL"
     [row] = query(f"SELECT {recorded}, {_actual(major)} FROM pg_catalog.pg_database AS d WHERE datname = 'template1'")
     return str(row[0] or row[1] or ""), str(row[1] or "")
 
 
 def _actual(major: int) -> str:
     """Return an SQL expression for the version by which the database `d` sorts."""
-    return "pg_catalog.pg_database_collation_actual_version(d.oid)" if major >= 150000 else _LIBC_VERSION
+    return "pg_catalog.pg_database_collation_actual_version(d.oid)" if major >= pg.DATCOLLVERSION else _LIBC_VERSION
 
 
 def used(query: Query, major: int) -> list[Collation]:
     """Return the collations in use in the database of `query`. Raises QueryError."""
-    if major < 100000:
+    if major < pg.COLLATION_PROVIDERS:
         return []
     return [Collation(*row) for row in query(_USED.replace("{actual}", _actual(major)))]
 
@@ -101,7 +102,8 @@ def versions(server: EmptyServer, collations: Iterable[Collation]) -> dict[str, 
     CREATE COLLATION refuses a locale whose encoding differs from that of the current database, so this changes a row of
     the disposable server's catalog instead."""
     major = server.target.major
-    column = "colllocale" if major >= 170000 else "colliculocale" if major >= 150000 else "collctype"
+    icu_column = "colllocale" if major >= pg.LOCALE_COLUMNS else "colliculocale"
+    column = icu_column if major >= pg.LOCALE_PROVIDERS else "collctype"
     change = (
         f"UPDATE pg_catalog.pg_collation SET collprovider = %s, collcollate = %s, {column} = %s "
         "WHERE collname = 'patroni_probe'"

@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....domain import pg_versions as pg
 from ....domain.upgrading import Finding, Level
 from ....domain.values import format_major
 from ....postgresql.configuration.guc import GucCheck
@@ -96,7 +97,7 @@ class Compatibility:
 
         The view also reports lines that merely cannot match, such as each `hostssl` line on this server without TLS.
         The trial start finds the errors for which the view has no message, and all errors before version 16."""
-        if self._target.major < 160000:
+        if self._target.major < pg.HBA_INCLUDES:
             return
         [(present,)] = query("SELECT pg_catalog.current_setting('hba_file')")
         with open(os.path.join(self._server.data_dir, "pg_hba.conf"), "w", encoding="utf-8") as file:

@@ -24,6 +24,7 @@ import psutil
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings
 from ....domain.values import format_major
 from ....postgresql.directory import _replaced_version, directories, note_names
@@ -182,7 +183,7 @@ class Conversion(Struct, frozen=True):
                 *("--old-datadir", self.data_dir, "--new-datadir", self.new_dir),
                 *("--old-options", shlex.join(old_options)),
                 *("--new-options", shlex.join(scratch_options({"config_file": conf, "hba_file": hba}))),
-                *(["--no-sync"] if target.major >= 150000 else []),  # `completed` syncs faster
+                *(["--no-sync"] if target.major >= pg.UPGRADE_NO_SYNC else []),  # `completed` syncs faster
             ]
             done = self._supervise(argv, commands)
         if commands.cancelled:
@@ -361,7 +362,7 @@ def _quiet(major: int) -> dict[str, str]:
     Schedulers, other background workers and login triggers would write to files that pg_upgrade has already read, and
     no standby would receive those changes.
     """
-    return {"max_worker_processes": "0", **({"event_triggers": "off"} if major >= 170000 else {})}
+    return {"max_worker_processes": "0", **({"event_triggers": "off"} if major >= pg.LOGIN_TRIGGERS else {})}
 
 
 def _for_old_server(major: int, connections: int) -> dict[str, str]:
@@ -371,7 +372,7 @@ def _for_old_server(major: int, connections: int) -> dict[str, str]:
     (`connections`), not through a parameter that standbys must match. If the upgrade is cancelled, standbys replay what
     this server wrote, and would stop at a higher value of such a parameter.
     """
-    slots = "autovacuum_worker_slots" if major >= 180000 else "autovacuum_max_workers"
+    slots = "autovacuum_worker_slots" if major >= pg.AUTOVACUUM_WORKER_SLOTS else "autovacuum_max_workers"
     return {
         **_quiet(major),
         slots: str(min(connections + 10, 200_000)),
@@ -379,8 +380,8 @@ def _for_old_server(major: int, connections: int) -> dict[str, str]:
         "huge_pages": "try",
         "archive_mode": "off",  # what pg_upgrade writes into the old data belongs to no cluster
         # Without the archiver, the server would remove WAL that has not been archived yet.
-        "wal_keep_size" if major >= 130000 else "wal_keep_segments": str(_ALL),
-        **({"wal_recycle": "off"} if major >= 120000 else {}),  # it would write into segments that are kept
+        "wal_keep_size" if major >= pg.WAL_KEEP_SIZE else "wal_keep_segments": str(_ALL),
+        **({"wal_recycle": "off"} if major >= pg.WAL_RECYCLE else {}),  # it would write into segments that are kept
     }
 
 

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings, quoted
 from ....postgresql.server._scratch import REPORTING
 from ....postgresql.server.commands import Completed
@@ -30,9 +31,9 @@ def initdb_options(query: Query, major: int, to: int) -> list[str]:
         " WHERE name = 'wal_segment_size'), pg_catalog.current_setting('data_directory_mode', true), "
         "pg_catalog.current_setting('data_checksums')"
     )
-    provider = "datlocprovider" if major >= 150000 else "'c'"
-    locale = "datlocale" if major >= 170000 else "daticulocale" if major >= 150000 else "NULL"
-    rules = "daticurules" if major >= 160000 else "NULL"
+    provider = "datlocprovider" if major >= pg.LOCALE_PROVIDERS else "'c'"
+    locale = "datlocale" if major >= pg.LOCALE_COLUMNS else "daticulocale" if major >= pg.LOCALE_PROVIDERS else "NULL"
+    rules = "daticurules" if major >= pg.ICU_RULES else "NULL"
     [(encoding, collate, ctype, kind, name, icu_rules)] = query(
         f"SELECT pg_catalog.pg_encoding_to_char(encoding), datcollate, datctype, {provider}::text, {locale}, {rules} "
         "FROM pg_catalog.pg_database WHERE datname = 'template0'"
@@ -43,9 +44,9 @@ def initdb_options(query: Query, major: int, to: int) -> list[str]:
         options.append("--allow-group-access")
     if checksums == "on":
         options.append("--data-checksums")
-    elif to >= 180000:
+    elif to >= pg.CHECKSUMS_BY_DEFAULT:
         options.append("--no-data-checksums")  # they are the default there
-    if to >= 150000:
+    if to >= pg.LOCALE_PROVIDERS:
         options.append(f"--locale-provider={_PROVIDERS[kind]}")
         if name and kind != "c":
             options.append(f"--{'icu' if kind == 'i' else 'builtin'}-locale={name}")

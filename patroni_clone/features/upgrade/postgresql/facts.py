@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct, field
 
+from ....domain import pg_versions as pg
 from ....postgresql.configuration.recovery import as_configured
 from ....postgresql.server.settings import PgSettings
 from .carry_over import base_settings
@@ -108,7 +109,7 @@ def gather(query: Query, settings: PgSettings, major: int, to: int) -> Facts:
     stored: dict[str, list[str]] = {}
     for owner, setting in (*query(_ROLE_SETTINGS), *(row for name in names for row in query(_FUNCTION_SETTINGS, name))):
         stored.setdefault(setting, []).append(owner)
-    access_files = query(_ACCESS_FILES + (_INCLUDED_ACCESS_FILES if major >= 160000 else ""))
+    access_files = query(_ACCESS_FILES + (_INCLUDED_ACCESS_FILES if major >= pg.HBA_INCLUDES else ""))
     rewritten = (f"/{settings.config_base_name}.conf", "/postgresql.auto.conf")
     custom = query(_CUSTOM_SETTINGS) if settings.custom_conf else ()
     return Facts(

@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from ....domain import pg_versions as pg
 from ....domain.model import ControlData, Role
 from ....domain.values import format_major, is_true
 from ....postgresql.configuration import Configuration
@@ -66,7 +67,7 @@ class Trial(ScratchServer):
             self._check_log_directory()
             with _reserved_port(self._settings.local_host if converted else "") as port:
                 options = {**_ISOLATED, **self._addresses(port, tcp=converted), **({} if converted else _SMALL)}
-                if self._target.major >= 170000:
+                if self._target.major >= pg.LOGIN_TRIGGERS:
                     options["event_triggers"] = "off"  # a login trigger would miss its tables
                 self._launch([*argv, *(f"--{name}={value}" for name, value in options.items())], 10 * START_SECONDS)
                 if converted:

@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....domain import pg_versions as pg
 from ....domain.model import Upstream
 from ....domain.upgrading import Examination, Finding, Upgrade
 from ....domain.values import format_major, mapping_at, parse_int, parse_lsn
@@ -211,7 +212,7 @@ class Upgrader(port.Upgrader):
         """Keep the old WAL for standbys that are down or lagging, which would otherwise have to be cloned again."""
         last = controldata.read_control_data(self._runtime.settings).labels.get(_REDO_FILE, "")
         try:
-            if last and self._runtime.major >= 120000:  # before 12, pg_upgrade could overwrite it
+            if last and self._runtime.major >= pg.WAL_RECYCLE:  # before 12, pg_upgrade could overwrite it
                 seed.keep_wal(conversion.data_dir, conversion.new_dir, last)
         except OSError as error:
             logger.warning(
@@ -264,9 +265,9 @@ class Upgrader(port.Upgrader):
         variables = {"host": "PGHOST", "port": "PGPORT", "user": "PGUSER", "sslmode": "PGSSLMODE"}
         env = {variable: str(login[key]) for key, variable in variables.items() if login.get(key)}
         env["PGOPTIONS"] = f"{self._runtime.without_limits} -c lock_timeout=0"  # vacuumdb stops at the first error
-        stages = ["--analyze-in-stages", *(["--missing-stats-only"] if major >= 180000 else [])]
+        stages = ["--analyze-in-stages", *(["--missing-stats-only"] if major >= pg.UPGRADE_KEEPS_STATISTICS else [])]
         with secret_environment(login) as secrets:
-            for options in (stages, ["--analyze-only"]) if major >= 180000 else (stages,):
+            for options in (stages, ["--analyze-only"]) if major >= pg.UPGRADE_KEEPS_STATISTICS else (stages,):
                 argv = [settings.program("vacuumdb"), "--all", "--quiet", *options]
                 done = Commands().run(argv, env={**env, **secrets}, c_locale=True)
                 if not done.ok:
@@ -299,7 +300,7 @@ class Upgrader(port.Upgrader):
         return self._fetch_from(leader, lambda query: seed.fetch_wal(query, settings.wal_dir, first))
 
     def awaits_wal(self) -> bool:
-        if self._runtime.major < 100000:
+        if self._runtime.major < pg.BACKEND_TYPES:
             return True  # these versions do not show the startup process
         try:
             rows = self._query(_STARTUP_PROCESS)
