@@ -26,7 +26,7 @@ from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.backup.restore.record import RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.backup.settings import Settings
-from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.server import postmaster

@@ -17,7 +17,7 @@ from patroni_clone.features.backup import _repositories, pgbackrest
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.server import with_restore_command
 from patroni_clone.features.backup.settings import Settings
-from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
 from patroni_clone.postgresql.lifecycle._wal_backlog import WalBacklog
 from patroni_clone.postgresql.lifecycle.archive import run_command

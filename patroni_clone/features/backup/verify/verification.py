@@ -34,7 +34,7 @@ from ..restore.port import RestoreError
 from ..restore.private_server import PrivateServer
 from ..target import Target, TargetError
 from ..timelines import Knowledge
-from .scratch import Scratch
+from .scratch_directory import Scratch
 from .state import Result
 
 _POLL_SECONDS = 0.2

@@ -51,7 +51,7 @@ class Verifier:
         return os.path.abspath(f"{base}.scratch")
 
     def _new(self, kind: type[_Work], directory: str) -> _Work:
-        from .scratch import Scratch
+        from .scratch_directory import Scratch
 
         return kind(self._context, Scratch(directory, self._context.server.settings), self._obstacle, self._on_damage)
 

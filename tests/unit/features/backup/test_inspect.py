@@ -24,7 +24,7 @@ from patroni_clone.features.backup.report import LastBackup, Report
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.verify.findings import contribution
 from patroni_clone.features.backup.verify.open_copy import OpenCopy
-from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.features.backup.verify.state import DISPLACED, FIELD, Copy, Result, State, is_due, state_of
 from patroni_clone.features.backup.verify.verification import Refused
 from patroni_clone.features.backup.verify.verifier import Verifier

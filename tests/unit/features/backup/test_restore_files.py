@@ -24,7 +24,7 @@ from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
-from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.postgresql import PgSettings, Postgresql
 from patroni_clone.postgresql.directory import directories, links, own_files
 from patroni_clone.postgresql.server.orphans import marker_environment

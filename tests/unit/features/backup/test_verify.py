@@ -14,7 +14,7 @@ from patroni_clone.domain.cluster import Cluster, ClusterConfig
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.report import LastBackup, Report
 from patroni_clone.features.backup.verify.findings import contribution
-from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.features.backup.verify.state import FIELD, Result, State, is_due, state_of
 from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.postgresql import PgSettings

@@ -12,7 +12,7 @@ import pytest
 
 from patroni_clone import Config
 from patroni_clone.features.backup.context import Context
-from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.features.upgrade.postgresql import kept
 from patroni_clone.postgresql import PgSettings
