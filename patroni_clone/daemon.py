@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import RELEASE, __version__
 from ._startup import dcs_reading
+from ._startup._last_scope import LastScope
 from .api import RestApi
 from .config import Config, ConfigError
 from .config.environment import drop_libpq, for_scripts
@@ -35,6 +36,8 @@ from .ha import HaLoop
 from .loop.known_peers import KnownPeers
 from .loop.log import log_and_continue
 from .loop.parts import Parts
+from .postgresql.directory.election_file import ElectionFile
+from .postgresql.directory.kept_verdict import NotedVerdict
 from .reports import LeaderWatch, LoopReports, Recorder, guardian_kill, switchover_refusal
 from .rest.events import EventSource
 from .rest.listener import wait_for_name_server
@@ -160,8 +163,10 @@ class _Daemon:
         try:
             from ._startup import name_check, upstream_check
             from ._startup.startup_guard import StartupGuard
+            from .feature_list import import_features
             from .postgresql.server.commands import SCRIPTS
 
+            import_features(self._config)
             SCRIPTS.update(self._scripts)  # the guard may already run scripts and start the server
             guard = StartupGuard(self._config) if self._claim.holder is None else None
             # The start may have to wait for the DCS or other members, or undo an upgrade.
@@ -282,7 +287,6 @@ class _Daemon:
 
     def _make_supervision(self) -> None:
         """Create the parts that watch the server and the other members, and the recorder."""
-        from ._startup._last_scope import LastScope
         from .postgresql.directory import note_names
         from .postgresql.directory.sidecar_notes import Note
         from .postgresql.health import HealthChecker
@@ -306,9 +310,6 @@ class _Daemon:
         self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, note_names.MEMBERS), ask)
 
     def _make_loop(self) -> None:
-        from .postgresql.directory.election_file import ElectionFile
-        from .postgresql.directory.kept_verdict import NotedVerdict
-
         config = self._config
         self._election_note = ElectionFile(lambda: self._server.settings.data_dir, str(config.effective["scope"]))
         self._survey = Survey(config.effective, str(config.effective["scope"]))

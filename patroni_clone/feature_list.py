@@ -58,6 +58,16 @@ class VersionFeature(MemberFeature, Protocol):
         """Adopt the version of a data directory that has appeared since the start."""
 
 
+def import_features(config: Config) -> None:
+    """Import all that the daemon still needs, before it waits for the DCS. An upgrade may then replace the files."""
+    from .reports import Inspector, configuration_file_checks  # noqa: F401
+
+    if config.effective.get("citus"):
+        from .features.citus import attachments, conversion  # noqa: F401
+    if config.effective.get("etcd3"):
+        from .features.etcd_leader.attachments import EtcdLeader  # noqa: F401
+
+
 def version_feature(config: Config, on_move: Callable[[], None], reload: Callable[[bool], None]) -> VersionFeature:
     """`on_move` is called when the data directory may have changed. `reload` is the `on_reload` of `HaLoop`."""
     return VersionSwitch(config, on_move, reload)

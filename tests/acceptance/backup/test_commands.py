@@ -11,7 +11,7 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.cluster import foreign_launcher
+from tests.support.cluster import foreign_launcher, running_cluster
 from tests.support.kubernetes import patroni_program
 from tests.support.postgres import bin_dir
 
@@ -99,14 +99,13 @@ def test_a_missing_program_is_refused(backups: Backups) -> None:
     restart_daemon(backups, standby)
 
 
-def test_a_member_that_runs_patroni_is_refused(backups: Backups) -> None:
-    standby = backups.cluster.replicas()[0]
-    standby.launcher = foreign_launcher(patroni_program())
-    restart_daemon(backups, standby)
-    standby.launcher = ()
-    with nothing_changes(backups):
-        assert f"{standby.name} runs Patroni or an earlier release" in backups.refusal("backup", "enable", "--force")
-    restart_daemon(backups, standby)
+def test_a_member_that_runs_patroni_is_refused() -> None:
+    with running_cluster(plain=True, etcd=True, count=2) as cluster:
+        backups, patroni = Backups(cluster), cluster.members[1]
+        patroni.launcher = foreign_launcher(patroni_program())
+        cluster.bootstrap()
+        with nothing_changes(backups):
+            assert f"{patroni.name} runs Patroni or an" in backups.refusal("backup", "enable", "--force")
 
 
 def test_the_stanza_of_another_cluster_is_refused(backups: Backups) -> None:

@@ -178,6 +178,19 @@ def survive_crash(cluster: Cluster) -> None:
     assert application.ledger.required() <= application.stored_rows()
 
 
+def fail_over_with_rewind(cluster: Cluster) -> None:
+    """Kill the primary's server with WAL that no standby has. Its daemon goes on running, and must rewind it."""
+    cluster.run("patronictl edit-config --force -s primary_start_timeout=0")
+    former = cluster.members[cluster.primary()]
+    senders = " ".join(cluster.sql(former, "SELECT pid FROM pg_stat_replication").split())
+    former.run(f"kill -STOP {senders}")
+    cluster.sql(former, "SET synchronous_commit = local; CREATE TABLE diverged ()")
+    former.run(f"kill -KILL $(head -n 1 {cluster.data_dir}/postmaster.pid); kill -KILL {senders} || true")
+    former.wait_for("journalctl -u patroni | grep 'running pg_rewind'")
+    cluster.application.await_commits()
+    assert_healthy(cluster)
+
+
 def apply_without_disturbance(cluster: Cluster, member: Machine) -> None:
     """Apply the directory of 1.6.0. A client on a member is admitted until the operator enforces the rules."""
     server = f"host={VIRTUAL_IP} {_LOGIN} user=batch"
@@ -295,6 +308,32 @@ def test_a_cluster_keeps_its_clients_backups_and_rollback_while_its_members_are_
         cluster.application.await_commits()
         assert cluster.application.ledger.acknowledged()[-1].major == old_major
         assert old_rows <= cluster.application.stored_rows()
+
+
+@pytest.mark.timeout(1800)
+def test_daemons_go_on_working_or_ask_for_their_restart_after_the_package_is_replaced() -> None:
+    with released_template(RELEASES[-1]) as template, Machines() as machines:
+        cluster = Cluster(machines, template, 1)
+        cluster.create("new-etcd")
+        assert_healthy(cluster)
+        cluster.on_all(f"apt-get install -y {PACKAGE}; sync --file-system /")
+        cluster.on_all("systemctl reload patroni")
+        with undisturbed_pooled_clients(cluster):
+            make_primary(cluster, cluster.choose_standby())
+        fail_over_with_rewind(cluster)
+        backup = cluster.take_backup()
+        for command in ("patronictl backup verify", "patronictl restore --to latest --force"):
+            result = cluster.home.attempt(command)
+            assert result.returncode, result.stdout
+            assert "was upgraded while this daemon was running. Restart the daemon" in result.stdout
+        assert_healthy(cluster)
+        assert cluster.run("patronictl version batman --release").count(RELEASES[-1]) >= 3
+        assert cluster.application.ledger.required() <= cluster.application.stored_rows()
+        assert "Traceback" not in "".join(cluster.on_all("journalctl -u patroni"))
+        standby = cluster.choose_standby()
+        cluster.members[standby].run("systemctl restart patroni")
+        assert_healthy(cluster)
+        assert backup in cluster.run(f"patronictl backup verify --member {standby}")
 
 
 @pytest.mark.timeout(2400)

@@ -10,6 +10,9 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
+from .. import release_check  # noqa: F401
+
+# isort: split
 from ....config import CACHE
 from ....domain.model import Progress
 from ....domain.restoring import RestorePlan

@@ -23,6 +23,9 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from .. import release_check  # noqa: F401
+
+# isort: split
 from ....domain import pg_versions as pg
 from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan

@@ -19,9 +19,14 @@ from ....rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, text
 from ....rest.handlers import Handlers
 from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
 from ....rest.schemas import OBJECT, TEXT, described, object_of
+from ..choice import choose
 from ..repository import BackupError
 from ..requirements import restore_limit
+from ..source import read_origin
+from ..target import TargetError, parse_target
+from ..timelines import Knowledge
 from . import primary
+from .configuration import Preview, preview
 from .requests import CancelRestore, CheckRestore, CommitRestore, PrepareRestore
 from .restorer import PgBackRestRestorer
 
@@ -118,8 +123,6 @@ class RestoreApi:
         return json_response(202, {"choice": choice, "restore": _ask(handlers, PrepareRestore(plan))})
 
     def _preview(self, handlers: Handlers) -> Any:
-        from .configuration import Preview, preview
-
         cluster = handlers.node.fresh_cluster()
         key = cluster.restore
         if key is None or key.phase != RestorePhase.PREPARED or key.member != self._runtime.settings.name:
@@ -143,11 +146,6 @@ class RestoreApi:
 
     def _plan(self, handlers: Handlers, body: RestoreRequest) -> tuple[dict[str, Any], RestorePlan]:
         """Return the choice of backup and timeline, for the client and for the loop. Raises a Reply."""
-        from ..choice import choose
-        from ..source import read_origin
-        from ..target import TargetError, parse_target
-        from ..timelines import Knowledge
-
         try:
             target = parse_target(body.to)
         except TargetError as error:

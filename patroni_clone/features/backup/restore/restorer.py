@@ -9,7 +9,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -32,16 +32,18 @@ from ....postgresql.server.connection import QueryError
 from ....postgresql.server.permissions import file_mode, write_atomically
 from ....system.files import read_or_empty
 from .. import _repositories, ownership
+from ..archives import effective_history
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from ..settings import Settings, is_enabled, read_settings
-from . import catalog
+from ..source import remove_archiving
+from ..target import parse_target
+from . import catalog, inspection
+from .configuration import FOR_RECOVERY, Inheritance, in_wal, inherit, parameters_of
+from .copying import copy_intact_backup
 from .port import RestoreError
+from .private_server import _MARKERS, PrivateServer, _ends_with_wal
 from .record import STORED_CONFIG, Record, RecordFile
-
-if TYPE_CHECKING:
-    from .configuration import Inheritance
-    from .private_server import PrivateServer
 
 logger = logging.getLogger(__name__)
 
@@ -55,7 +57,7 @@ _UNARCHIVED = re.compile(rf"{SEGMENT}\.ready")
 
 
 class PgBackRestRestorer:
-    """See `port.Restorer`. The modules that do the work are imported only when a restore begins."""
+    """See `port.Restorer`."""
 
     def __init__(self, config: Config, server: Postgresql) -> None:
         self._config, self._server, self._runtime = config, server, server.runtime
@@ -74,8 +76,6 @@ class PgBackRestRestorer:
         return RecordFile(self._server.settings)
 
     def _private_server(self) -> PrivateServer:
-        from .private_server import PrivateServer
-
         if self._private is None:
             self._private = PrivateServer(self._server)
             atexit.register(self._stop_at_exit)
@@ -186,8 +186,6 @@ class PgBackRestRestorer:
             self.damaged_backups = (*self.damaged_backups, label)[-_REPORTED_BACKUPS:]
 
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
-        from .private_server import PrivateServer
-
         private, before, settings = self._private_server(), self._record.read(), self._server.settings
         self._hide()
         with self._reporting(), self._stopping_on_failure():
@@ -213,10 +211,6 @@ class PgBackRestRestorer:
 
     def _recover(self, plan: RestorePlan, again: bool) -> Reached:
         """Replay the WAL up to the target, and describe the data."""
-        from ..target import parse_target
-        from . import inspection
-        from .private_server import _MARKERS, _ends_with_wal
-
         private, settings, tool = self._private_server(), self._server.settings, self._reachable(self._tool(plan))
         data_dir, to_end = os.path.abspath(settings.data_dir), _ends_with_wal(plan, parse_target(plan.target))
         command = _repositories.recovery_command(tool.settings, data_dir, _MARKERS, to_end=to_end)
@@ -236,9 +230,6 @@ class PgBackRestRestorer:
 
     def _copy(self, restore_id: str, plan: RestorePlan, before: Record | None) -> Record:
         """Restore a backup with the member's own configuration files, and return the record for these data."""
-        from ..source import remove_archiving
-        from .copying import copy_intact_backup
-
         settings = self._server.settings
         if before is not None and before.own_files:
             self.keep_own_files()
@@ -250,8 +241,6 @@ class PgBackRestRestorer:
 
     def inheritance(self, plan: RestorePlan, current: Mapping[str, Any]) -> Inheritance:
         """Return what the configuration in the restored backup makes of the current one. Any thread may call this."""
-        from .configuration import in_wal, inherit
-
         settings = self._server.settings
         stored = _parse_object(read_or_empty(os.path.join(settings.data_dir, STORED_CONFIG)))
         check = GucCheck(settings.program("postgres"), limits=settings.limits)
@@ -266,8 +255,6 @@ class PgBackRestRestorer:
 
     def _recovery_parameters(self, plan: RestorePlan) -> dict[str, str]:
         """Return the inherited parameters that recovery needs, unless the member's files override them."""
-        from .configuration import FOR_RECOVERY, parameters_of
-
         config = self._config
         wanted = self.inheritance(plan, config.dynamic).configuration
         values = parameters_of(merge(config.local, wanted, config.timing))
@@ -334,8 +321,6 @@ class PgBackRestRestorer:
         """Remove the timelines that recovery did not reach from the new history file, before any server reads it.
 
         pg_rewind would otherwise place the divergence of a member on an older timeline too late."""
-        from ..archives import effective_history
-
         settings = self._server.settings
         lines = timelines.local_history(settings.wal_dir, timeline)
         if (effective := effective_history(lines)) != lines:
@@ -385,8 +370,6 @@ def _with_findings(reached: Reached, conn: Mapping[str, Any]) -> Reached:
 
 def _continues(before: Record, plan: RestorePlan, again: bool) -> bool:
     """Return True if the data of an earlier preparation have not passed the new target, so that a restart suffices."""
-    from ..target import parse_target
-
     if before.plan is None or before.plan.timeline != plan.timeline:
         return False
     fell_back = plan.backup in before.damaged and before.plan.backup in dict(plan.fallbacks)

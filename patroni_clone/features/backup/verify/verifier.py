@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec import DecodeError, json
 from msgspec.structs import replace
@@ -20,11 +20,10 @@ from ....postgresql.directory.sidecar_notes import Note
 from ....system.threads import Thread
 from ..context import Context, logger
 from ..requirements import restore_limit
+from .open_copy import OpenCopy
+from .scratch_directory import Scratch
 from .state import DISPLACED, OPEN_SECONDS, Copy, Result, State, is_due
-
-if TYPE_CHECKING:
-    from .open_copy import OpenCopy
-    from .verification import Verification
+from .verification import Verification
 
 _Work = TypeVar("_Work", bound="Verification")
 _EXIT_SECONDS = 15.0
@@ -32,7 +31,7 @@ _KILLED, _UNEXPECTED = "The daemon was killed, or its machine has failed", "See 
 
 
 class Verifier:
-    """Any thread may use it. The modules that do the work are imported only when a verification begins."""
+    """Any thread may use it."""
 
     def __init__(self, context: Context, on_damage: Callable[[str], None]) -> None:
         self._context, self._on_damage = context, on_damage
@@ -51,8 +50,6 @@ class Verifier:
         return os.path.abspath(f"{base}.scratch")
 
     def _new(self, kind: type[_Work], directory: str) -> _Work:
-        from .scratch_directory import Scratch
-
         return kind(self._context, Scratch(directory, self._context.server.settings), self._obstacle, self._on_damage)
 
     def load(self) -> None:
@@ -65,8 +62,6 @@ class Verifier:
             self.state = replace(self.state, copy=_closed(copy, _KILLED))
         recorded = self.state.copy.directory if self.state.copy else ""  # backup.verify_dir may have changed.
         for directory in filter(os.path.exists, {self._directory(), recorded}):
-            from .verification import Verification
-
             self._spawn(self._new(Verification, directory).remove_copy)
 
     def _spawn(self, work: Callable[[], None]) -> None:
@@ -118,8 +113,6 @@ class Verifier:
                 return why
             if self._thread is not None and self._thread.is_alive():
                 return "The previous verification has not ended yet"
-            from .verification import Verification
-
             verification, started = self._new(Verification, self._directory()), time.time()
             try:
                 self._spawn(lambda: self._run(verification, started, label, retry))
@@ -142,8 +135,6 @@ class Verifier:
                 return ""
             if why := self._refusal():
                 return why
-            from .open_copy import OpenCopy
-
             wanted = Copy(started=time.time(), target=target, timeline=timeline, backup=label)
             wanted = replace(wanted, seconds=seconds or OPEN_SECONDS, directory=self._directory())
             open_copy = self._new(OpenCopy, wanted.directory)

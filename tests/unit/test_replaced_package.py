@@ -1,0 +1,92 @@
+"""What a running daemon needs from the package after an upgrade has replaced the files."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import patroni_clone
+from tests.support.released import released_tree
+
+_PACKAGE = Path(patroni_clone.__file__).parent
+_RUN_AS_MAIN = '__name__ == "__main__"'
+_STARTED = {
+    # The daemon starts these programs.
+    "watchdog/guardian.py": _RUN_AS_MAIN,
+    "system/pidfd.py": "def failure(",
+    "postgresql/spawn.py": _RUN_AS_MAIN,
+    "postgresql/health/disk_program.py": _RUN_AS_MAIN,
+    "features/poolers/holder.py": "def main(",
+    "features/poolers/killer.py": "def main(",
+    "features/warm_cache/_lister.py": "def main(",
+    "features/warm_cache/_reader.py": "def main(",
+    # The units and scripts that `setup` has written name these.
+    "__main__.py": _RUN_AS_MAIN,
+    "ctl.py": _RUN_AS_MAIN,
+    "scripts/raft_controller.py": _RUN_AS_MAIN,
+    "features/setup/fence.py": _RUN_AS_MAIN,
+}
+_IMPORTED_BY_1_8_1 = ("choice", "restore.private_server", "restore.inspection", "restore.copying")
+"""The modules in `features.backup` that a daemon of 1.8.1 imports during its first restore."""
+_IMPORT_AFTER_REPLACEMENT = """
+import importlib, sys, patroni_clone.daemon, patroni_clone.feature_list
+from patroni_clone.features.backup.restore.port import RestoreError
+from patroni_clone.rest.http import Reply
+released, new, *names = sys.argv[1:]
+loaded = {name: module for name, module in sys.modules.items() if name.startswith("patroni_clone")}
+for module in loaded.values():
+    if "__path__" in vars(module):
+        module.__path__ = [module.__path__[0].replace(released, new)]
+for name in names:
+    try:
+        importlib.import_module(f"patroni_clone.features.backup.{name}")
+    except RestoreError as error:
+        assert isinstance(error, Reply)
+        print(error)
+assert [name for name in sys.modules if name.startswith("patroni_clone") and name not in loaded] == []
+from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.verification import Verification
+print(Verification(None, Scratch("", None), None, None).run(0.0, "").error)
+"""
+_RUN_LATE_IMPORTS = """
+import ast, sys, types, patroni_clone.daemon
+from pathlib import Path
+from patroni_clone._startup import name_check, startup_guard, upstream_check
+from patroni_clone.feature_list import import_features
+import_features(types.SimpleNamespace(effective={"citus": True, "etcd3": True}))
+loaded = {name: module for name, module in sys.modules.items() if name.startswith("patroni_clone.")}
+for module in loaded.values():
+    if "    from ." not in (source := Path(module.__file__).read_text()):
+        continue
+    functions = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef)]
+    for node in (node for function in functions for node in ast.walk(function)):
+        # The settings of a DCS are imported only with that DCS, whose back end has already loaded them.
+        if isinstance(node, ast.ImportFrom) and node.level and not (node.module or "").startswith("dcs."):
+            exec(ast.unparse(node), {"__package__": module.__package__})
+print(*(name for name in sys.modules if name.startswith("patroni_clone.") and name not in loaded))
+"""
+
+
+@pytest.mark.parametrize(("path", "entry"), _STARTED.items())
+def test_a_program_that_an_earlier_release_starts_keeps_its_path(path: str, entry: str) -> None:
+    assert entry in (_PACKAGE / path).read_text()
+
+
+@pytest.mark.parametrize("name", [*_IMPORTED_BY_1_8_1, "verify.scratch"])
+def test_a_module_that_1_8_1_imports_late_keeps_its_path(name: str) -> None:
+    assert (_PACKAGE / "features/backup" / f"{name.replace('.', '/')}.py").exists()
+
+
+def test_a_daemon_of_1_8_1_gets_a_refusal_instead_of_new_code() -> None:
+    tree = released_tree("1.8.1")
+    command = [sys.executable, "-c", _IMPORT_AFTER_REPLACEMENT, str(tree), str(_PACKAGE.parent), *_IMPORTED_BY_1_8_1]
+    refusals = subprocess.check_output(command, cwd=tree, text=True)
+    assert refusals.count("Restart the daemon") == len(_IMPORTED_BY_1_8_1) + 1
+
+
+def test_the_daemon_imports_nothing_after_its_start() -> None:
+    """It would get the code of another release if the package has been upgraded meanwhile."""
+    assert subprocess.check_output([sys.executable, "-c", _RUN_LATE_IMPORTS], text=True).split() == []
