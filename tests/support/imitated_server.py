@@ -99,6 +99,7 @@ class ImitatedServer:
         self._cleanup.enter_context(closing(self.runtime))
 
     def close(self) -> None:
+        (self.top / "go").touch()  # A script of a failed test may still be waiting for this file.
         self._cleanup.close()
         if (postmaster := self.runtime.held_postmaster) and postmaster.alive:
             postmaster.kill()
