@@ -31,7 +31,7 @@ def test_a_repeated_start_reports_its_error_and_keeps_the_last_options(
 
 def test_the_title_names_the_awaited_segment(server: ImitatedServer) -> None:
     postmaster = server.run(WAITING)
-    assert eventually(lambda: awaited_segment(postmaster, 0)) == segment(3)[8:]
+    assert eventually(lambda: awaited_segment(postmaster, 0)) == segment(3)
 
 
 def test_no_segment_is_awaited_while_the_archive_may_supply_it(server: ImitatedServer) -> None:
