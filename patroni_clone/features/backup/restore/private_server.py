@@ -15,7 +15,6 @@ import re
 import shlex
 import shutil
 import signal
-import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
@@ -34,7 +33,7 @@ from ....postgresql.configuration import Configuration, recovery, roles, wal_lim
 from ....postgresql.configuration.conninfo import public_conninfo
 from ....postgresql.lifecycle import promote
 from ....postgresql.server import controldata, postmaster
-from ....postgresql.server._scratch import scratch_options
+from ....postgresql.server._scratch import ISOLATED, ScratchProcess, lines_in_log, stop_server
 from ....postgresql.server.commands import child_environment
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
@@ -51,6 +50,7 @@ _FROZEN, _MISSED = f"{DIRECTORY}/frozen", f"{DIRECTORY}/missed"
 """While the first file exists, nothing is fetched from the archive. The second shows that the last fetch has failed."""
 _MARKERS = f"{DIRECTORY}/repo"
 """The beginning of the names of the files in which `restore_command` records what the repositories have answered."""
+_LOG = f"{DIRECTORY}/server.log"
 _SCRIPT, _LONGEST_COMMAND = f"{DIRECTORY}/restore_command", 700
 _LONGEST_SOCKET_DIRECTORY = 90  # bytes; the whole path may have 107
 _SOCKET_PREFIX = "pitr-"  # of the temporary directory that replaces a longer one
@@ -72,14 +72,12 @@ SELECT EXISTS (SELECT FROM pg_catalog.pg_locks JOIN pg_catalog.pg_stat_activity 
                 WHERE backend_type = 'startup' AND mode = 'AccessExclusiveLock')
 """
 _ISOLATION = {
-    "listen_addresses": "",
+    **ISOLATED,
     "unix_socket_permissions": "0700",
-    "ssl": "off",
     "log_line_prefix": "%m [%p] ",  # A recovery can take hours, and the operator may read its log.
     "hot_standby": "on",
     "archive_mode": "on",  # The new timeline's files are marked for archiving, and wait for a command.
     "archive_command": "",
-    "synchronous_standby_names": "",
     "default_transaction_read_only": "on",
     "autovacuum": "off",
     "max_logical_replication_workers": "0",  # A subscription must not take changes from the primary's slot.
@@ -110,7 +108,7 @@ class PrivateServer:
         self._parameters, self._scratch = parameters or {}, scratch
         self._recovery: Mapping[str, str] = {}
         self._server, self._runtime = server, server.runtime
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: ScratchProcess | None = None
         self._sockets = ""
         self.promoted = False
         """True if `promote` has ended the recovery of the running server."""
@@ -121,7 +119,7 @@ class PrivateServer:
     @property
     def running(self) -> bool:
         process = self._process
-        return process is not None and process.poll() is None
+        return process is not None and process.running
 
     def conn(self) -> dict[str, Any]:
         """Return the parameters of a superuser connection to the running server."""
@@ -202,14 +200,12 @@ class PrivateServer:
         overrides |= values if major >= pg.RECOVERY_PARAMETERS else {}
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
-        argv += [*arguments, *scratch_options(overrides)]
         env = child_environment({"PG_OOM_ADJUST_VALUE": _OOM_FIRST} if self._scratch else {}, for_server=True)
         if stranger := postmaster.foreign_pid(settings.data_dir):
             env["PG_GRANDPARENT_PID"] = str(stranger)
-        with open(self._path(f"{DIRECTORY}/server.log"), "wb") as log:
-            self._process = subprocess.Popen(
-                argv, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
+        self._process = ScratchProcess(
+            [*argv, *arguments], overrides, data_dir=settings.data_dir, log=self._path(_LOG), env=env
+        )
         if self._scratch:
             with contextlib.suppress(OSError), open(f"/proc/{self._process.pid}/oom_score_adj", "wb") as score:
                 score.write(_OOM_FIRST.encode())
@@ -277,8 +273,8 @@ class PrivateServer:
 
     def _last_error(self, *marks: str) -> str:
         """Return the last line of the server's log that contains one of the marks, from that mark on."""
-        with open(self._path(f"{DIRECTORY}/server.log"), encoding="utf-8", errors="replace") as log:
-            found = [line[line.index(mark) :] for line in log for mark in marks if mark in line]
+        lines = lines_in_log(self._path(_LOG), marks)
+        found = [line[line.index(mark) :] for line in lines for mark in marks if mark in line]
         # The daemon's own attempts to connect are refused while the server starts or stops.
         errors = [line for line in found if "the database system is" not in line]
         return without_secrets(errors[-1]) if errors else ""
@@ -317,8 +313,8 @@ class PrivateServer:
             self._pause()
 
     def _ready(self) -> bool:
-        pid_file = postmaster.read_pid_file(self._runtime.settings.data_dir)
-        return self.running and pid_file is not None and pid_file.status == "ready"
+        process = self._process
+        return process is not None and process.ready
 
     def _promote_running(self) -> None:
         try:
@@ -375,13 +371,7 @@ class PrivateServer:
         if self._process is not None and self.running:
             found = postmaster.Postmaster(self._process.pid)  # It may have no pid file yet.
         signals = (signal.SIGQUIT,) if immediate else (signal.SIGINT, signal.SIGQUIT)
-        for number in signals if found else ():
-            assert found is not None
-            with contextlib.suppress(ProcessLookupError):
-                found.signal(number)
-            if found.wait(_STOP_SECONDS):
-                break
-        if found is not None and found.alive and not found.kill():
+        if found is not None and not stop_server(found, signals, _STOP_SECONDS):
             raise RestoreError(f"The restored server (pid {found.pid}) cannot be stopped")
         if not self.running:
             self._process = None

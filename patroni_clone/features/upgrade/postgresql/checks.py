@@ -33,10 +33,11 @@ from .carry_over import Places, of_others, plugins, slots
 from .collations import collation_versions
 from .compatibility import Compatibility, listed
 from .conversion import Conversion
-from .empty_server import EmptyServer, EmptyServerError
+from .empty_server import EmptyServer
 from .facts import Facts, gather
 from .failure import explain
 from .kept import can_clone, can_copy
+from .scratch_server import EmptyServerError
 from .target import Target
 from .trial import Trial
 

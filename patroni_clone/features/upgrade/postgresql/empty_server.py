@@ -8,14 +8,12 @@ from typing import Any
 
 from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings, quoted
-from ....postgresql.server._scratch import REPORTING
+from ....postgresql.server._scratch import ISOLATED, REPORTING, SMALL
 from ....postgresql.server.commands import Completed
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.orphans import marker_environment
-from .scratch_server import START_SECONDS, STOP_SECONDS, EmptyServerError, ScratchServer
+from .scratch_server import START_SECONDS, EmptyServerError, ScratchServer
 from .target import Target
-
-__all__ = ["START_SECONDS", "STOP_SECONDS", "EmptyServer", "EmptyServerError", "Query", "initdb_options"]
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
@@ -78,19 +76,15 @@ class EmptyServer(ScratchServer):
         """
         fixed = {
             **REPORTING,  # PostgreSQL refuses a bad value in the file even if an option overrides it.
+            **ISOLATED,
+            **SMALL,
             "data_directory": self.data_dir,
             "hba_file": os.path.join(self.data_dir, "pg_hba.conf"),
             "ident_file": os.path.join(self.data_dir, "pg_ident.conf"),
-            "listen_addresses": "",
             "unix_socket_directories": self._sockets,
             "port": "5432",
-            "shared_buffers": "16MB",
-            "huge_pages": "off",
-            "ssl": "off",
-            "archive_mode": "off",
             "external_pid_file": "",
             "fsync": "off",
-            "synchronous_standby_names": "",
             "min_wal_size": "2GB",  # at least twice the largest segment size
             "max_wal_size": "2GB",
             "default_transaction_read_only": "off",
@@ -102,7 +96,7 @@ class EmptyServer(ScratchServer):
             if include:
                 file.write(f"include {quoted(os.path.expanduser(include))}\n")
             file.write(format_settings({**kept, **fixed}.items()))
-        self._launch([self.target.program("postgres"), "-D", self.data_dir, f"--config-file={path}"])
+        self._launch([self.target.program("postgres"), "-D", self.data_dir, f"--config-file={path}"], {})
         try:
             self.query("SELECT 1")
         except QueryError as error:

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
 import signal
-import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
-import psutil
-
-from ....postgresql.server._scratch import scratch_options
-from ....postgresql.server.commands import child_environment, kill_tree
+from ....postgresql.server._scratch import ScratchProcess, lines_in_log, stop_server
+from ....postgresql.server.commands import child_environment
 from ....postgresql.server.orphans import marker_environment, stop_orphans
-from ....postgresql.server.postmaster import await_ends, read_pid_file
-from ....system._polling import polls
+from ....postgresql.server.postmaster import Postmaster, await_ends
+from ....system._polling import wait_until
 
 START_SECONDS, STOP_SECONDS = 60.0, 20.0
 
 _MARK = "made-by-patroni-for-a-check"
-_POLL_SECONDS = 0.01
 _FAILURE_WORDS = ("FATAL", "PANIC", "ERROR", "DETAIL", "HINT", "CONTEXT", "could not", "invalid")
 _Self = TypeVar("_Self", bound="ScratchServer")
 
@@ -39,7 +34,7 @@ class ScratchServer:
         self.data_dir = data_dir
         self._directory, self._mark = place, os.path.join(place, _MARK)
         self._sockets = ""
-        self._server: subprocess.Popen[bytes] | None = None
+        self._server: ScratchProcess | None = None
 
     def __enter__(self: _Self) -> _Self:
         """Raises EmptyServerError, OSError."""
@@ -69,36 +64,24 @@ class ScratchServer:
                     shutil.rmtree(entry.path)
             shutil.rmtree(self._directory)
 
-    def _launch(self, argv: Sequence[str], seconds: float = START_SECONDS) -> None:
+    def _launch(self, argv: Sequence[str], parameters: Mapping[str, str], seconds: float = START_SECONDS) -> None:
         """Start the postmaster and wait until it accepts connections. Raises EmptyServerError."""
         log = os.path.join(self._directory, "start.log")
+        env = child_environment(marker_environment(self._directory), for_server=True, c_locale=True)
         try:
-            with open(log, "wb") as output:
-                self._server = subprocess.Popen(
-                    [*argv, *scratch_options()],
-                    env=child_environment(marker_environment(self._directory), for_server=True, c_locale=True),
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=output,
-                    start_new_session=True,
-                )
+            self._server = server = ScratchProcess(argv, parameters, data_dir=self.data_dir, log=log, env=env)
         except OSError as error:
             raise EmptyServerError(str(error)) from None
-        for _ in polls(seconds, _POLL_SECONDS):
-            if self._server.poll() is not None:
-                break
-            pid_file = read_pid_file(self.data_dir)
-            if pid_file is not None and pid_file.status == "ready":
-                return
-        else:
+        if not wait_until(lambda: server.ready or not server.running, seconds):
             raise EmptyServerError(f"it did not accept connections within {seconds:.0f} seconds")
-        with open(log, encoding="utf-8", errors="replace") as file:
-            lines = [" ".join(line.split()) for line in file if any(word in line for word in _FAILURE_WORDS)]
+        if server.running:
+            return
+        lines = [" ".join(line.split()) for line in lines_in_log(log, _FAILURE_WORDS)]
         lines = [line for line in lines if "background workers" not in line and "max_worker_processes" not in line]
         raise EmptyServerError(" | ".join(lines[-4:]) or "it exited without a message")
 
     def stop(self) -> None:
-        """Stop the server without a checkpoint. Unlike SIGKILL, this releases its shared memory and sockets."""
+        """Stop the server without a checkpoint."""
         self._end(signal.SIGQUIT)
 
     def shut_down(self) -> None:
@@ -107,12 +90,9 @@ class ScratchServer:
 
     def _end(self, number: signal.Signals) -> None:
         server, self._server = self._server, None
-        if server is None:
-            return
-        server.send_signal(number)
-        try:
-            server.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            with contextlib.suppress(psutil.Error):
-                await_ends(kill_tree(psutil.Process(server.pid)), STOP_SECONDS)
+        if server is not None and server.poll() is None:
+            postmaster = Postmaster(server.pid)
+            children = postmaster.children()
+            stop_server(postmaster, (number,), STOP_SECONDS)
+            await_ends(children, STOP_SECONDS)  # After a kill, they may outlive the postmaster.
             server.wait()

@@ -23,6 +23,7 @@ from ....domain.model import ControlData, Role
 from ....domain.values import format_major, is_true
 from ....postgresql.configuration import Configuration
 from ....postgresql.configuration.configfiles import ConfigError
+from ....postgresql.server._scratch import SMALL
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.controldata import run_tool
 from ....postgresql.server.permissions import inside
@@ -40,7 +41,6 @@ _ISOLATED = {
     "external_pid_file": "",
     "fsync": "off",
 }
-_SMALL = {"shared_buffers": "16MB", "huge_pages": "off"}
 
 
 class Trial(ScratchServer):
@@ -66,10 +66,10 @@ class Trial(ScratchServer):
             argv = [self._target.program("postgres"), *self._files(), *self._write_configuration()]
             self._check_log_directory()
             with _reserved_port(self._settings.local_host if converted else "") as port:
-                options = {**_ISOLATED, **self._addresses(port, tcp=converted), **({} if converted else _SMALL)}
+                options = {**_ISOLATED, **self._addresses(port, tcp=converted), **({} if converted else SMALL)}
                 if self._target.major >= pg.LOGIN_TRIGGERS:
                     options["event_triggers"] = "off"  # a login trigger would miss its tables
-                self._launch([*argv, *(f"--{name}={value}" for name, value in options.items())], 10 * START_SECONDS)
+                self._launch(argv, options, 10 * START_SECONDS)
                 if converted:
                     self._log_in(port)
         except (ConfigError, EmptyServerError) as error:

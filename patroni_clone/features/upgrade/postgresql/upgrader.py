@@ -35,7 +35,8 @@ from . import archiving, carry_over, kept, layout, rollback_slots, seed
 from .checks import QUERY_SECONDS, Checker
 from .cleanup import remove_former
 from .conversion import FORMER, KEPT, Conversion, ConversionError
-from .empty_server import EmptyServerError, initdb_options
+from .empty_server import initdb_options
+from .scratch_server import EmptyServerError
 from .target import TO_SERVE, Target, version_in
 from .trial import Trial
 

@@ -10,7 +10,8 @@ import pytest
 
 from patroni_clone.features.upgrade.postgresql import kept
 from patroni_clone.features.upgrade.postgresql.conversion import FORMER, KEPT, Conversion
-from patroni_clone.features.upgrade.postgresql.empty_server import EmptyServer, EmptyServerError
+from patroni_clone.features.upgrade.postgresql.empty_server import EmptyServer
+from patroni_clone.features.upgrade.postgresql.scratch_server import EmptyServerError
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.directory import _replaced_version
 from patroni_clone.postgresql.directory.sidecar_notes import Note, upgrading
