@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 
 from ..domain.cluster import Cluster
 from ..domain.model import Role
-from ..domain.timing import Deadline
+from ..system._polling import polls_before
 from .session import Store, StoreUnreachable
 
 _SECONDS = 5.0
@@ -21,12 +20,12 @@ def wait_until_settled(dcs: Store, before: Cluster) -> bool:
     expected = {member.name for member in before.members if member.replication_state == "streaming"}
     if before.leader_name:
         expected.add(before.leader_name)
-    deadline = Deadline(_SECONDS)
     with suppress(StoreUnreachable):
-        while not deadline.passed and (cluster := dcs.read()).leader_name != before.leader_name:
+        for _ in polls_before(_SECONDS, _POLL_SECONDS):
+            if (cluster := dcs.read()).leader_name == before.leader_name:
+                break
             if _all_follow(cluster, expected):
                 return True
-            time.sleep(_POLL_SECONDS)
     return False
 
 

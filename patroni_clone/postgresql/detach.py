@@ -8,12 +8,12 @@ import signal
 
 from ..domain import pg_versions as pg
 from ..domain.model import RecoveryChange, Role, ServerSnapshot, StartResult, StopMode, Upstream
+from ..system._polling import wait_until
 from .configuration.conninfo import parse_conninfo
 from .follow import Follower
 from .lifecycle import stop
 from .server import processes
 from .server.connection import QueryError
-from .server.postmaster import wait_until
 
 logger = logging.getLogger(__name__)
 

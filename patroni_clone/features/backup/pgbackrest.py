@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from ...domain._pgbackrest import without_warnings
-from ...domain.timing import Deadline
 from ...domain.wal_names import ABSENT_HISTORY
 from ...postgresql.configuration.pgpass import secret_environment
 from ...postgresql.server.commands import Commands, Completed
 from ...postgresql.server.orphans import marker_environment
+from ...system._polling import polls
 from .repository import ANNOTATION, CLUSTER, REPLACES, BackupError, BackupType, Repository, parse_info, without_secrets
 from .settings import Settings, stanza_mistake
 
@@ -163,15 +163,16 @@ class PgBackRest:
 
         An `archive-push` whose background process loses the lock stalls for a minute, so the command gets its own lock
         directory. It is repeated if it meets another thread there, or the archiver on a repository host."""
-        locks, deadline = os.path.join(os.path.abspath(data_dir), "pg_stat_tmp"), Deadline(_LOCK_SECONDS)
-        while True:
+        locks = os.path.join(os.path.abspath(data_dir), "pg_stat_tmp")
+        for _ in polls(_LOCK_SECONDS, _LOCK_RETRY_SECONDS):
             try:
                 self.run(command, f"--pg1-path={data_dir}", "--no-online", f"--lock-path={locks}")
                 return
             except BackupError as error:
-                if error.code != _LOCK_IS_HELD or deadline.passed:
+                if error.code != _LOCK_IS_HELD:
                     raise
-            time.sleep(_LOCK_RETRY_SECONDS)
+                refusal = error
+        raise refusal
 
     def annotate(self, label: str, key: str, value: str) -> None:
         self.run("annotate", f"--set={label}", f"--annotation={key}={value}")

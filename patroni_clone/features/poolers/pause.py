@@ -16,7 +16,7 @@ from ...system.threads import start_thread
 from . import target
 from .events import Occasion, run_event
 from .messages import Database, Problem
-from .pgbouncer import OVERTIME, TIMEOUT, WHOLE, Console, repeat_until
+from .pgbouncer import OVERTIME, TIMEOUT, WHOLE, Console, repeat_for
 from .probe import Address, Identity, wait_for_server
 from .settings import SETUP_POOLER, Pooler
 
@@ -197,7 +197,7 @@ class Pause:
             return run_event(unit.pooler.command, "release", self._variables(new), TIMEOUT)
 
         if unit.database is None:
-            failure = repeat_until(self._deadline, release)
+            failure = repeat_for(self._deadline.remaining(), release)
         else:
             failure = unit.console.insist_on_resume(unit.database.name, self._deadline.remaining() + OVERTIME)
         unit.paused = bool(failure)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import getpass
 import os
 import re
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -16,7 +15,7 @@ from psycopg2.extras import NamedTupleCursor
 from ...domain.timing import Deadline
 from ...postgresql.configuration.conninfo import parse_conninfo
 from ...postgresql.server.connection import Connection, QueryError, failure_of
-from ...system._polling import polls
+from ...system._polling import polls, polls_before
 from .settings import Pooler
 
 TIMEOUT = 2.0
@@ -36,10 +35,11 @@ _SAMPLED_SESSIONS = 16
 """The sessions that must all reach the same process. With two processes, that happens once in 65,536 times."""
 
 
-def repeat_until(limit: Deadline, attempt: Callable[[], str]) -> str:
+def repeat_for(seconds: float, attempt: Callable[[], str]) -> str:
     """Repeat an attempt until it returns '' or the time is over. Return its last result."""
-    while (failure := attempt()) and not limit.passed:
-        time.sleep(_REPEAT_SECONDS)
+    for _ in polls(seconds, _REPEAT_SECONDS):
+        if not (failure := attempt()):
+            break
     return failure
 
 
@@ -149,9 +149,9 @@ class Console:
 
         PAUSE and RELOAD close such a connection. PgBouncer counts that as a failed login, and then disconnects every
         client that sends a query before another login has succeeded."""
-        limit = Deadline(_LOGIN_SECONDS)
-        while not limit.passed and any(p.sv_login and database in (WHOLE, p.database) for p in self.show("POOLS")):
-            time.sleep(_POLL_SECONDS)
+        for _ in polls_before(_LOGIN_SECONDS, _POLL_SECONDS):
+            if not any(pool.sv_login and database in (WHOLE, pool.database) for pool in self.show("POOLS")):
+                return
 
     def _wait_until_idle(self, database: str, limit: Deadline) -> None:
         """Wait as PAUSE does, but only for the server connections that are released after a transaction."""
@@ -202,7 +202,7 @@ class Console:
 
     def insist_on_resume(self, database: str, seconds: float) -> str:
         """Repeat `resume` for up to `seconds`. Return why it has failed, or ''."""
-        return repeat_until(Deadline(seconds), lambda: failure_of(partial(self.resume, database)))
+        return repeat_for(seconds, lambda: failure_of(partial(self.resume, database)))
 
     def set(self, name: str, value: str) -> None:
         """Change a setting until the next reload."""

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 
 from ...domain.health import Vitals, Watch
 from ...domain.model import PgState
+from ...system._polling import wait_until
 from ...system.log_once import LogOnce
 from ..directory import ballast
 from ..server import conflicts, processes
 from ..server.connection import QueryError
-from ..server.postmaster import wait_until
 from ..server.runtime import Positions, ServerRuntime
 from . import _wal_tail
 from .prober import Prober

@@ -21,10 +21,10 @@ from itertools import takewhile
 
 from ...domain.model import Role
 from ...domain.wal_names import history_name, segment_start, status_path, timeline_of, without_timeline
+from ...system._polling import wait_until
 from ...system.threads import start_thread
 from ..configuration.parameters import value_after_restart
 from ..server.commands import Commands
-from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
 from ..server.settings import PgSettings
 from ..server.timelines import local_history, newest_segment, reserved_before

@@ -19,12 +19,12 @@ from ...domain._waiver import Waiver
 from ...domain.model import Role
 from ...domain.timing import Deadline
 from ...domain.wal_names import SEGMENT, without_timeline
+from ...system._polling import wait_until
 from ...system.threads import Thread, try_start_thread
 from ..configuration.conninfo import parse_conninfo
 from ..configuration.recovery import as_configured
 from ..server.commands import kill_all
 from ..server.connection import QueryError, run_once
-from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
 from ._restore_commands import running_commands
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import psutil
 
 from ...domain.wal_names import SEGMENT
+from ...system._polling import wait_until
 from ..server import controldata, processes
 from ..server._scratch import scratch_options
-from ..server.postmaster import Postmaster, wait_until
+from ..server.postmaster import Postmaster
 
 STARTUP_TITLE = re.compile(r"postgres: (?:.*: )?startup\b")
 _SEGMENT = re.compile(rf"\b{SEGMENT}$")

@@ -14,6 +14,7 @@ from ...domain import pg_versions as pg
 from ...domain.model import ControlData, PgState, Role, StartResult
 from ...domain.ports import CriticalTask
 from ...domain.values import format_major, parse_bool
+from ...system._polling import wait_until
 from ...system.addresses import resolve
 from ..configuration import Configuration, recovery
 from ..configuration.configfiles import ConfigError
@@ -34,7 +35,6 @@ from ..server.postmaster import (
     read_pid_file,
     remove_unusable_pid_file,
     spawn,
-    wait_until,
 )
 from ..server.runtime import ServerRuntime
 from .crash_recovery import recall_archived

@@ -18,10 +18,11 @@ import psutil
 from ...domain import pg_versions as pg
 from ...domain.model import PgState, ShutdownLsns, StopMode
 from ...domain.replay import CHECKPOINT_SECONDS
+from ...system._polling import wait_until
 from ..directory import ballast
 from ..server import controldata, processes
 from ..server.connection import QueryError
-from ..server.postmaster import Postmaster, wait_until
+from ..server.postmaster import Postmaster
 from ..server.runtime import ServerRuntime
 from ..server.settings import as_reported
 from ..server.time_limits import TimeLimits

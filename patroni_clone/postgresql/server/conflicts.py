@@ -9,9 +9,9 @@ import signal
 
 from ...domain import pg_versions as pg
 from ...domain.wal_names import segment_name
+from ...system._polling import wait_until
 from . import controldata, processes, timelines
 from .connection import QueryError
-from .postmaster import wait_until
 from .runtime import ServerRuntime
 from .settings import PgSettings
 

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from ...domain.timing import milliseconds
 from ...system import pidfd
-from ...system._polling import wait_until as wait_until
+from ...system._polling import wait_until
 from ...system.files import read_start
 from ...system.threads import start_thread
 from .. import spawn as _spawn_program

@@ -19,9 +19,9 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 
 from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan, Upstream
+from ...system._polling import wait_until
 from ...system.log_once import LogOnce
 from ..server.connection import Connection, QueryError
-from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
 from .slot_copy import LeaderSlot, has_snapshot, leader_slots, read_snapshot, write_snapshot
 

@@ -34,10 +34,10 @@ from ...domain import pg_versions as pg
 from ...domain.model import ServerSnapshot, SlotPlan, StartResult, Upstream
 from ...domain.ports import CriticalTask
 from ...domain.values import format_lsn
+from ...system._polling import wait_until
 from ...system.log_once import LogOnce
 from ...system.threads import Thread, start_thread
 from ..server.connection import Connection, QueryError, run_once
-from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
 from ._replacement import differs
 from .failover_slots import FailoverSlots, leftovers

@@ -23,6 +23,19 @@ def test_the_last_round_is_the_first_to_reach_the_limit(pauses: list[float], tim
     assert sum(pauses) == times[-1]
 
 
+@pytest.mark.parametrize(("timeout", "times"), [(0, []), (4, [0, 2]), (5, [0, 2, 4])])
+def test_polls_before_begins_no_round_at_the_limit(pauses: list[float], timeout: float, times: list[int]) -> None:
+    assert [sum(pauses) for _ in _polling.polls_before(timeout, 2)] == times
+
+
+def test_no_round_follows_a_cancelled_pause(pauses: list[float]) -> None:
+    def pause(seconds: float) -> bool:
+        pauses.append(seconds)
+        return len(pauses) < 3
+
+    assert [sum(pauses) for _ in _polling.polls(60, 2, pause)] == [0, 2, 4]
+
+
 @pytest.mark.parametrize(("timeout", "held", "waited"), [(None, True, 6), (60, True, 6), (5, True, 6), (4, False, 4)])
 def test_a_wait_ends_with_its_condition_or_its_limit(
     pauses: list[float], timeout: float | None, held: bool, waited: float

@@ -10,8 +10,8 @@ from ....domain.syncnames import standby_name
 from ....domain.values import slot_name
 from ....domain.wal_names import status_path
 from ....postgresql.server.connection import Connection, QueryError, run_once
-from ....postgresql.server.postmaster import wait_until
 from ....postgresql.server.runtime import ServerRuntime
+from ....system._polling import wait_until
 from .._repositories import silent_repositories
 from ..settings import Settings
 from . import catalog

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
-from ....domain.timing import Deadline
 from ....domain.values import format_size
 from ....domain.wal_names import segment_name
 from ....postgresql.configuration.configfiles import ConfigError
 from ....postgresql.directory.disk_usage import disks_of
 from ....postgresql.server.connection import QueryError, run_once
+from ....system._polling import polls
 from ....system.free_space import disk_space
 from ....system.threads import Thread
 from .._repositories import fallback_note, with_reachable_repository
@@ -174,16 +174,16 @@ class Verification:
 
     def _await_standby(self, position: int) -> None:
         """Wait until the standby has replayed all the WAL that the copy will, so that it knows every tablespace."""
-        deadline = Deadline(_WAIT_SECONDS)
-        while True:
+        for _ in polls(_WAIT_SECONDS, _POLL_SECONDS, self._commands.pause):
             try:
                 if (self._context.query(_REPLAYED)[0][0] or 0) >= position:
                     return
-                problem, denied = "lags behind the archive", False
+                problem = "lags behind the archive"
             except QueryError as error:
-                problem, denied = f"cannot be queried: {error}", error.login.denied
-            if denied or deadline.passed or not self._commands.pause(_POLL_SECONDS):
-                raise Refused(f"The standby {problem}. Choose another one with --member")
+                problem = f"cannot be queried: {error}"
+                if error.login.denied:
+                    break
+        raise Refused(f"The standby {problem}. Choose another one with --member")
 
     def _create_directory(self, needed: int) -> None:
         path = self._scratch.path

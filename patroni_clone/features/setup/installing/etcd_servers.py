@@ -25,7 +25,7 @@ import yaml
 from msgspec import Struct, field
 
 from ....dcs.etcd3.wire import Message
-from ....domain.timing import Deadline
+from ....system._polling import polls_before
 from ....system.files import read_or_empty
 from ....system.tls import client_context
 from ....system.worker_pool import map_in_parallel
@@ -269,8 +269,8 @@ class EtcdServers:
         """Add, remove or promote the server with this peer URL, and return the new member list.
 
         etcd refuses a change until its servers have been connected for a few seconds, so the request is repeated."""
-        deadline, reason, attempt = Deadline(self._seconds), "no server responds", 0
-        while not deadline.passed:
+        reason = "no server responds"
+        for attempt, _ in enumerate(polls_before(self._seconds, 0.5)):
             listed = self._read_list()
             server = next((server for server in listed if url in server.peer_urls), None)
             done = {"Add": server is not None, "Remove": server is None, "Promote": server and not server.learner}
@@ -280,8 +280,6 @@ class EtcdServers:
             if voters:
                 request = _AddRequest((url,), learner=True) if server is None else _MemberRequest(server.id)
                 reason = self._call(voters[attempt % len(voters)], f"Member{verb}", request) or reason
-            attempt += 1
-            time.sleep(0.5)
         raise SetupError(
             f"etcd did not {verb.lower()} the server {url}: {reason}. Start the members that are down, or remove them "
             "with patronictl setup remove-member. Then repeat the command"

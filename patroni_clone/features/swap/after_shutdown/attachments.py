@@ -12,7 +12,6 @@ from msgspec import ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
 from ....domain.model import Upstream
-from ....domain.timing import Deadline
 from ....loop.feature import Feature
 from ....loop.hooks import Hooks
 from ....loop.log import log_and_continue, logger
@@ -26,6 +25,7 @@ from ....rest.handlers import Handlers
 from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
 from ....rest.schemas import OBJECT, described, object_of
 from ....rules.remote_cluster import remote
+from ....system._polling import polls
 from ....system.threads import try_start_thread
 from . import fence, findings, probe
 from .messages import Link, Request
@@ -91,12 +91,11 @@ class SourceWatch:
 
     def _require_order(self, order: str, seconds: float) -> None:
         """Refuse the request unless the loop sees this order within `seconds`."""
-        deadline = Deadline(seconds)
-        while self._order() != order:
-            if deadline.passed:
-                refuse(409, "Another command has changed standby_cluster.fence, or the DCS does not respond")
+        for _ in polls(seconds, 0.1):
+            if self._order() == order:
+                return
             self._state.wake()
-            time.sleep(0.1)
+        refuse(409, "Another command has changed standby_cluster.fence, or the DCS does not respond")
 
     def _carry_out(self, order: str, source: Upstream) -> Link:
         login, verb = probe.superuser_login(source, self._server.settings), order.partition("-")[0]

@@ -18,8 +18,8 @@ from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import Session, StoreUnreachable
 from ....domain.cluster import ClusterConfig, Member
 from ....domain.dynamic import Dynamic
-from ....domain.timing import Deadline
 from ....postgresql.copies.sort_order import PENDING_REINDEX
+from ....system._polling import polls
 from ..handshake import Section
 from ..rules import WalEnd, missing_wal
 from ..side import Side
@@ -175,9 +175,10 @@ class _Promotion:
         link = self._ask(0, orders.LONG_SECONDS)
         if link.source.state != "primary" and findings.fence_order(self._section):
             _refuse([f"An earlier command has fenced the source. {self._how_to_cancel()}"])
-        deadline = Deadline(_CATCH_UP_SECONDS if link.source.state == "primary" and not link.obstacles else 0)
-        while (found := list(rules.obstacles(self._side.look(), link.source))) and not deadline.passed:
-            time.sleep(_RUNNING_PAUSE)
+        seconds = _CATCH_UP_SECONDS if link.source.state == "primary" and not link.obstacles else 0
+        for _ in polls(seconds, _RUNNING_PAUSE):
+            if not (found := list(rules.obstacles(self._side.look(), link.source))):
+                break
         risks = [f"{text}, or use --accept-{name}" for name, text in link.risks.items() if name not in accepted]
         _refuse([*link.obstacles, *found, *risks])
         if link.left_behind:

@@ -7,10 +7,10 @@ import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from ....domain.timing import Deadline
 from ....domain.upgrading import Finding
 from ....domain.wal_names import status_directory
 from ....postgresql.server.commands import Commands
+from ....system._polling import polls
 from ..port import UpgradeError
 from .empty_server import Query
 
@@ -44,18 +44,19 @@ def check_archiver(query: Query, wal_dir: str, commands: Commands) -> Iterator[F
     [(before,)] = query(_FAILURES)
     query("SELECT pg_catalog.txid_current()")  # An empty segment would not be switched.
     query(f"SELECT pg_catalog.pg_switch_{'xlog' if wal_dir.endswith('pg_xlog') else 'wal'}()")
-    wanted, deadline = set(_waiting_files(wal_dir)), Deadline(_SECONDS)
-    while left := wanted.intersection(_waiting_files(wal_dir)):
-        fails = query(_FAILURES)[0][0] >= before + _ATTEMPTS
-        if fails or deadline.passed or not commands.pause(_POLL_SECONDS):
-            problem = "cannot be archived" if fails else f"was not archived within {_SECONDS:.0f} seconds"
-            text = (
-                f"the WAL file {min(left)} {problem}. The new version does not archive the old version's WAL, so no "
-                "backup could be restored to the time just before the upgrade"
-            )
-            fix = "Repair the archiving, or let it catch up. PostgreSQL's log shows its errors"
-            yield Finding(UNARCHIVED, "accept", text, fix)
+    wanted, problem = set(_waiting_files(wal_dir)), f"was not archived within {_SECONDS:.0f} seconds"
+    for _ in polls(_SECONDS, _POLL_SECONDS, commands.pause):
+        if not (left := wanted.intersection(_waiting_files(wal_dir))):
             return
+        if query(_FAILURES)[0][0] >= before + _ATTEMPTS:
+            problem = "cannot be archived"
+            break
+    text = (
+        f"the WAL file {min(left)} {problem}. The new version does not archive the old version's WAL, so no "
+        "backup could be restored to the time just before the upgrade"
+    )
+    fix = "Repair the archiving, or let it catch up. PostgreSQL's log shows its errors"
+    yield Finding(UNARCHIVED, "accept", text, fix)
 
 
 def expect_archived(wal_dir: str) -> None:

@@ -37,6 +37,7 @@ from ....postgresql.server.controldata import major_version
 from ....postgresql.server.durable import make_durable
 from ....postgresql.server.orphans import marker_environment, workers
 from ....postgresql.server.postmaster import await_ends
+from ....system._polling import polls_before
 from ....system.files import fsync_directory, memory_file
 from . import failure
 from .carry_over import of_others
@@ -245,15 +246,15 @@ class Conversion(Struct, frozen=True):
     def _shut_down_servers(self) -> None:
         """Shut pg_upgrade's servers down cleanly, because crash recovery would empty the old cluster's unlogged tables.
         The programs that could start another server are killed first."""
-        deadline = time.monotonic() + END_SECONDS
-        while (left := workers(self.work_dir)) and time.monotonic() < deadline:
+        for _ in polls_before(END_SECONDS, _POLL_SECONDS):
+            if not (left := workers(self.work_dir)):
+                return
             servers = [process for worker in left if (process := _kill_unless_server(worker.pid))]
             pids = {process.pid for process in servers}
             for process in servers:
                 with contextlib.suppress(psutil.Error):
                     if process.ppid() not in pids:
                         process.send_signal(signal.SIGINT)
-            time.sleep(_POLL_SECONDS)
 
     def _directories(self) -> Iterator[str]:
         """Yield the directories that exist only during a conversion, including the new data's part of the
