@@ -312,10 +312,13 @@ class FormerPrimary:
         file = self.data_dir.with_name("patroni.yml")
         file.write_text(json.dumps({**member.config, "restapi": {"listen": "127.0.0.1:2"}, "backup": backup}))
         self.restorer = PgBackRestRestorer(Config.load(str(file), {}), member.server)
-        self.private = self.restorer._private_server()
         self.plan = replace(_HERE, backup=self.restorer._tool().info().backups[0].label)
         assert member.server.clear_data_directory("it belonged to a primary")
         [self.kept] = self.kept_directories()
+
+    @property
+    def private(self) -> PrivateServer:
+        return self.restorer._private_server()
 
     def kept_directories(self) -> list[Path]:
         return [Path(path) for path in kept_directories(str(self.data_dir))]
