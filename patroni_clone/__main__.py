@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from . import RELEASE, __version__
 from .system import console
 from .system.arguments import Parser
-from .system.init import supervise
+from .system.container_init import supervise
 
 _MODE_OPTIONS = {
     "validate_config": ("print", "ignore_listen_port", "other_machine", "strict"),
@@ -114,7 +114,7 @@ def _run(arguments: Sequence[str] | None) -> int:
 def _run_daemon(config_file: str | None) -> int:
     if os.getpid() == 1:
         return supervise([sys.executable, "-m", "patroni_clone", *sys.argv[1:]])
-    from .daemon import run
+    from .daemon.main import run
 
     return run(config_file)
 

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 
 from .dcs import DcsError
 from .domain.cluster import Cluster, Member
-from .domain.model import Role
 from .domain.node import Node
 from .domain.parameter import Catalogue
+from .domain.server import Role
 from .domain.values import mapping_at
-from .rest import manual
-from .rest._renewal import TlsFiles
+from .log.remarks import log_failure
+from .rest import operations
 from .rest.access import Access
 from .rest.endpoint import (
     ACCESS,
@@ -48,9 +48,9 @@ from .rest.routes import CHECK, routes
 from .rest.server import Deferred, HttpServer
 from .rest.settings import RestConfigError, Settings, read_settings
 from .rest.status import LogLoad
+from .rest.tls_renewal import TlsFiles
 from .rules.reason_codes import Code
 from .rules.steps import Decision, Reason, done
-from .system.remarks import log_failure
 from .system.worker_pool import WorkerPool
 
 logger = logging.getLogger(__name__)
@@ -101,7 +101,7 @@ class RestApi:
         self._settings = _read_settings(config)
         self._access = Access(self._settings)
         self._known_peers = events.known_peers
-        self._waiter = manual.Waiter(node, citus=bool(config.get("citus")))
+        self._waiter = operations.Waiter(node, citus=bool(config.get("citus")))
         self._forwarder = Forwarder(node, config)
         client_for = self._forwarder.client_for
         self._handlers = Handlers(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from .cli._completion import complete_file, complete_flush, complete_member
+from .cli.completion import complete_file, complete_flush, complete_member
 from .cli.options import (
     QUERY_FORMATS,
     NonEmptyString,
@@ -44,7 +44,7 @@ from .cli.options import (
     text_option,
 )
 from .cli.program import Commands, LazyCommands, print_version, start_logging
-from .cli.standby_options import promote_options, swap_options
+from .cli.standby_cluster_options import promote_options, swap_options
 from .cli.upgrade_options import upgrade_options
 from .system import console
 
@@ -77,7 +77,7 @@ def pass_session(command: Callable[..., None], unknown_status: int | None = None
         from .features.poolers.cli import attachments as poolers
         from .features.swap.after_shutdown.cli import FORMER_SOURCE
         from .features.upgrade.cli import attachments as upgrade
-        from .features.warm_cache._doctor import WARM_CACHE
+        from .features.warm_cache.doctor import WARM_CACHE
 
         context = click.get_current_context()
         features = upgrade.UPGRADE, poolers.POOLERS, citus.CITUS, backup.BACKUP, backup.VERIFICATION, FORMER_SOURCE
@@ -351,7 +351,7 @@ def poolers(session: Session, /, cluster_name: str | None, group: int | None, **
 def switchover(
     session: Session, /, cluster_name: str | None, group: int | None, leader_before: str | None, **options: Any
 ) -> None:
-    from .cli.handover import run
+    from .cli.switchover import run
 
     options["leader"] = options["leader"] or leader_before
     run(session, "switchover", cluster_name, group, **options)
@@ -370,7 +370,7 @@ def switchover(
 @option_force
 @pass_session
 def failover(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
-    from .cli.handover import run
+    from .cli.switchover import run
 
     run(session, "failover", cluster_name, group, **options)
 
@@ -499,7 +499,7 @@ def resume(session: Session, /, cluster_name: str | None, group: int | None, wai
 @option_citus_group
 @pass_session
 def show_config(session: Session, /, cluster_name: str | None, group: int | None) -> None:
-    from .cli.edit import show
+    from .cli.edit_config import show
 
     show(session, cluster_name, group)
 
@@ -535,7 +535,7 @@ def edit_config(
     skip_checks: bool,
     **changes: Any,
 ) -> None:
-    from .cli.edit import Changes, edit
+    from .cli.edit_config import Changes, edit
 
     edit(session, cluster_name, group, Changes(**changes), force=force, quiet=quiet, skip_checks=skip_checks)
 
@@ -568,9 +568,9 @@ def failover_time(
 @click.option("--primary-slot-name", help="Use this replication slot on the remote server.")
 @pass_session
 def demote_cluster(session: Session, /, cluster_name: str | None, force: bool, **remote: Any) -> None:
-    from .cli import standby
+    from .cli import standby_cluster
 
-    standby.demote(session, cluster_name, force=force, **remote)
+    standby_cluster.demote(session, cluster_name, force=force, **remote)
 
 
 @ctl.command("promote-cluster", help="Turn a standby cluster into a primary cluster.")

@@ -13,11 +13,12 @@ from concurrent.futures import Future
 from msgspec.structs import replace
 
 from .dcs import ChangeKind
-from .domain._wal_tail import WalPiece, WalReceipt
 from .domain.cluster import HISTORY, MEMBERS, STATUS, Cluster, Member
 from .domain.dynamic import Dynamic
 from .domain.health import Vitals
-from .domain.model import (
+from .domain.node import Answer, NodeStatus, Request
+from .domain.parameter import Catalogue
+from .domain.server import (
     PRIMARY_ROLES,
     Consent,
     DataDir,
@@ -28,39 +29,38 @@ from .domain.model import (
     ServerSnapshot,
     Unfinished,
 )
-from .domain.node import Answer, NodeStatus, Request
-from .domain.parameter import Catalogue
 from .domain.upgrading import Examination
 from .domain.values import slot_name
-from .loop._lock_keeper import LockKeeper
-from .loop._port_watch import PortWatch
-from .loop._reports import Reports
-from .loop._wal_tail import TailReceiver
+from .domain.wal_tail import WalPiece, WalReceipt
+from .loop.demotion.wal_tail import TailReceiver
 from .loop.error_policy import FailedCycles
 from .loop.executor import Executor
 from .loop.feature import Feature
 from .loop.lease_enforcer import MAY_WRITE, LeaseEnforcer
+from .loop.lock_keeper import LockKeeper
 from .loop.log import DEFECT, log_and_continue, logger
 from .loop.long_action import LongAction
 from .loop.observer import Observer, with_current_state
 from .loop.parts import Parts
+from .loop.port_watch import PortWatch
 from .loop.replay_watch import ReplayWatch
+from .loop.report_port import Reports
 from .loop.requests import RequestQueue
 from .loop.scheduler import Scheduler
 from .loop.shutdown import Shutdown
 from .loop.state import LoopState
-from .rules import _status as status
 from .rules import cycle
-from .rules._member_key import record
+from .rules import status_key as status
 from .rules.failover import failsafe
+from .rules.member_key import record
 from .rules.memory import bootstrap_memory, election_memory, observed_memory, recovery_memory, replication_memory
 from .rules.memory.election_memory import VoteRequest
 from .rules.memory.rewind_memory import Rewind
-from .rules.model import Observation
+from .rules.observation import Observation
 from .rules.reason_codes import Code
 from .rules.replication import readers, slots
 from .rules.steps import Decision, Demote, Reason, done
-from .system._waits import waiting
+from .system.declared_waits import waiting
 
 _CYCLE_MARGIN = 1.2  # the next cycle may need this much longer than the last one to renew the lock
 _DCS_WAIT_SHARE = 1 / 6  # the share of a short ttl for which a read or a renewal in failsafe mode waits for the DCS

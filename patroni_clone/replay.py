@@ -22,10 +22,10 @@ except ModuleNotFoundError as missing:
 from . import RELEASE
 from .features.backup.restore import attachments as restore
 from .features.upgrade import attachments as upgrade
-from .loop.wire import WireError, decode, encode
+from .loop.recording_codec import WireError, decode, encode
 from .reports import ROUTINE, account
 from .rules import cycle
-from .rules.model import Observation
+from .rules.observation import Observation
 from .rules.steps import Decision
 from .system import console
 from .system.arguments import Parser

@@ -3,7 +3,7 @@
 session      the configuration and the connections of one run; `settings` finds the configuration
 options      the options that several commands share
 selection    selects members and asks for confirmation
-table        output formats; see also `members`, `progress` and `wrapping`
+table        output formats; see also `member_table`, `progress` and `wrapping`
 listing      list, topology and history
 handover     switchover and failover
 maintenance  restart, reload, reinit and flush

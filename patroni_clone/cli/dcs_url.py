@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from ..config.keys.stores import KNOWN
+from ..config.keys.dcs import KNOWN
 
 _WITH_PORT = {name: dcs.port for name, dcs in KNOWN.items() if dcs.port is not None}
 DEFAULT_PORTS: Mapping[str, int] = {**_WITH_PORT, "exhibitor": 8181}

@@ -10,12 +10,12 @@ from datetime import datetime, timedelta
 import click
 from msgspec import to_builtins
 
-from ..domain.events import Event, Report, Selection, parse_age, parse_kinds
-from ..domain.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, INCIDENT_KINDS, Incident
 from ..domain.python310 import UTC
+from ..domain.reporting.events import Event, Report, Selection, parse_age, parse_kinds
+from ..domain.reporting.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, INCIDENT_KINDS, Incident
 from ..domain.schedule_time import read_moment
-from ..system import event_poll
-from ..system.httpclient import ApiClient, among_members
+from ..peers import event_poll
+from ..peers.httpclient import ApiClient, among_members
 from . import table
 from .explain import _own_member as own_member
 from .session import Session, StoreUnreachable

@@ -19,7 +19,7 @@ from ..domain.python310 import UTC
 from ..domain.timing import Deadline, Timing
 from ..domain.values import lookup, parse_int, slot_name
 from ..reports import DCS_ELECTION_SECONDS, expected_outages, outages_for_program
-from ..system._polling import polls
+from ..system.polling import polls
 from ..watchdog.settings import Settings as WatchdogSettings
 from .session import ApiError, Session, Store, loop_seconds, with_group
 

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import Struct
 
 from ..domain.cluster import Cluster, Member
-from ..domain.diagnosis import CheckResult, Contribution, Contributor, MemberFacts
+from ..domain.reporting.diagnosis import CheckResult, Contribution, Contributor, MemberFacts
 
 
 class CliFeature(Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from .members import Format, remarks, render, render_groups, render_history, timestamp
+from .member_table import Format, remarks, render, render_groups, render_history, timestamp
 from .session import Session
 from .sites import unknown_site_message
 from .wrapping import fitted, terminal_width

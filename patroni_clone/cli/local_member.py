@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..config import ConfigError
-from ..config.versions import of_this_machine
+from ..config.version_placeholder import of_this_machine
 from ..domain.values import lookup
 from ..loop.known_peers import KnownPeers
 from ..postgresql.directory import note_names

@@ -17,9 +17,9 @@ import click
 from ..domain.cluster import Cluster, Failover, Member
 from ..domain.member_status import MemberStatus
 from ..domain.timing import Deadline
-from ..rules.failover import readiness
-from ..system.httpclient import Response
-from .members import dynamic, scheduled_restart, timestamp
+from ..peers.httpclient import Response
+from ..rules.failover import handover_readiness
+from .member_table import dynamic, scheduled_restart, timestamp
 from .progress import Progress, notice_on_interrupt
 from .selection import (
     Target,
@@ -306,7 +306,7 @@ def flush_switchover(session: Session, name: str, group: int | None) -> None:
     scheduled = [
         (number, cluster, request)
         for number, cluster in dcs.read_all().items()
-        if (request := readiness.cancellable(cluster))
+        if (request := handover_readiness.cancellable(cluster))
     ]
     if not scheduled:
         click.echo("No pending scheduled switchover")

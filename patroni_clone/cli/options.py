@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from ._completion import complete_cluster, complete_member
+from .completion import complete_cluster, complete_member
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -12,11 +12,11 @@ import click
 from msgspec import Struct
 
 from ..config import ConfigError
-from ..config.passwords import resolved
+from ..config.secret_sources import resolved
 from ..domain.cluster import Member
 from ..domain.values import mapping_at
 from .listing import repeat, watch_interval
-from .members import timestamp
+from .member_table import timestamp
 from .selection import reachable_members
 from .session import Session, Store
 from .table import as_json, as_yaml, draw

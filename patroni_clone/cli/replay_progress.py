@@ -14,7 +14,7 @@ from ..domain.cluster import Cluster
 from ..domain.replay import READY_SECONDS, REPLAY_WAIT, published_wait, replay_time
 from ..domain.values import format_size
 from ..system.threads import try_start_thread
-from .members import dynamic
+from .member_table import dynamic
 from .progress import Progress, notice_on_interrupt
 from .session import ApiError, Store, with_group
 

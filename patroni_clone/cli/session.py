@@ -22,17 +22,17 @@ from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
 from ..dcs.groups import configured_group
 from ..dcs.location import find_reading
 from ..domain.cluster import Cluster, Member
-from ..domain.diagnosis import UNLESS_SETUP_IS_PENDING
 from ..domain.member_status import MemberStatus
+from ..domain.reporting.diagnosis import UNLESS_SETUP_IS_PENDING
 from ..domain.timing import Timing
-from .endpoints import unreachable_message
+from .dcs_description import unreachable_message
 from .feature import CliFeature
-from .members import dynamic, remarks, render, render_groups
+from .member_table import dynamic, remarks, render, render_groups
 from .settings import Found, load
 from .wrapping import fitted, terminal_width
 
 if TYPE_CHECKING:  # The HTTP client takes several megabytes, and commands that only read the DCS do not need it.
-    from ..system.httpclient import ApiClient, Response
+    from ..peers.httpclient import ApiClient, Response
 
 logger = logging.getLogger(__name__)
 
@@ -232,13 +232,13 @@ class Session:
 
     @cached_property
     def _api(self) -> ApiClient:
-        from ..system.httpclient import ApiClient
+        from ..peers.httpclient import ApiClient
 
         return ApiClient(self.config)
 
     @cached_property
     def _anonymous_api(self) -> ApiClient:
-        from ..system.httpclient import ApiClient
+        from ..peers.httpclient import ApiClient
 
         return ApiClient(self.config, authenticated=False, certified=False)
 
@@ -262,7 +262,7 @@ class Session:
         Raises ApiError if no response arrives within `seconds`, by default `REQUEST_SECONDS`. An `anonymous` request is
         sent without the configured credentials and client certificate.
         """
-        from ..system.httpclient import ApiUnreachable, endpoint_url
+        from ..peers.httpclient import ApiUnreachable, endpoint_url
 
         if not member.api_url:
             raise ApiError(f"member {member.name} has not published the URL of its REST API")
@@ -290,7 +290,7 @@ class Session:
 
     def _recipient_headers(self, member: Member) -> dict[str, str]:
         """Return the headers that name the intended recipient, because an address in the DCS may be wrong."""
-        from ..system.httpclient import ADDRESSEE, CLUSTER
+        from ..peers.httpclient import ADDRESSEE, CLUSTER
 
         names = {dcs.name for dcs in self._stores.values()}
         return {ADDRESSEE: quote(member.name), **({CLUSTER: quote(names.pop())} if len(names) == 1 else {})}

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from ..config import Config, ConfigError
 from ..domain.values import mapping_at
-from . import daemons
+from . import local_daemons
 from .dcs_url import SECTIONS, with_dcs_url
 
 SYSTEM_FILES = (
@@ -65,8 +65,8 @@ def _why_unreadable(file: str) -> str:
 
 def _daemons_files() -> list[tuple[str, list[str]]]:
     return [
-        ("the configuration of a running daemon", daemons.of_processes()),
-        ("the configuration of a systemd unit patroni*.service", daemons.named_by_units()),
+        ("the configuration of a running daemon", local_daemons.of_processes()),
+        ("the configuration of a systemd unit patroni*.service", local_daemons.named_by_units()),
     ]
 
 

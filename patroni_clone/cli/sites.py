@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..domain.cluster import Cluster, Member
-from .members import dynamic
+from .member_table import dynamic
 
 
 def unknown_site_message(name: str, cluster: Cluster, site: str) -> str:

@@ -12,10 +12,10 @@ import click
 from .. import RELEASE, __version__
 from ..domain.cluster import Cluster, Member, primary_role
 from ..domain.values import format_version
-from ..system._polling import polls
-from .check import refuse_unsafe_change
+from ..system.polling import polls
+from .config_checks import refuse_unsafe_change
 from .maintenance import leader_first
-from .members import Format, dynamic, is_paused, render
+from .member_table import Format, dynamic, is_paused, render
 from .selection import check_group, reachable_members
 from .session import ApiError, Session, Store, StoreUnreachable, explain_denial, loop_seconds
 from .wrapping import terminal_width

@@ -17,10 +17,11 @@ from msgspec.structs import replace
 
 from ..config.diagnosis import configuration
 from ..domain.cluster import Cluster, Member
-from ..domain.diagnosis import MemberFacts
 from ..domain.python310 import UTC
+from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.timing import Timing
 from ..domain.values import format_size
+from ..peers.survey import REQUEST_SECONDS, Survey
 from ..reports import (
     Evidence,
     MemberState,
@@ -31,7 +32,6 @@ from ..reports import (
     members_to_ask,
     overview,
 )
-from ..system.survey import REQUEST_SECONDS, Survey
 from ..system.threads import try_start_thread
 from ..system.worker_pool import map_in_parallel
 from . import table

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from ._completion import complete_directory
+from .completion import complete_directory
 from .options import combined, flag, text_option
 
 upgrade_options = combined(

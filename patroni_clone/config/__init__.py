@@ -1,7 +1,7 @@
 """Reads the configuration from files, the environment and the DCS, validates it, and merges it with the defaults.
 
 configuration  `Config`, which loads, reloads and caches the daemon's configuration
-sources        reads the local configuration; see also `document`, `environment` and `passwords`
+sources        reads the local configuration; see also `document`, `environment` and `secret_sources`
 schema         the table of all keys, which `keys` declares
 validation     runs the `checks`
 usable         replaces each invalid value with the default or the previous value
@@ -12,6 +12,6 @@ redact         hides secrets
 from .configuration import Config
 from .document import ConfigError
 from .merging import merge
-from .versions import CACHE
+from .version_placeholder import CACHE
 
 __all__ = ["CACHE", "Config", "ConfigError", "merge"]

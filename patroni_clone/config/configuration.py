@@ -12,14 +12,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ..domain.key import left_empty
+from ..domain.config_key import left_empty
 from ..domain.parameter import Catalogue
 from ..domain.tags import Tags
 from ..domain.timing import MINIMA, Timing, adjusted
 from ..domain.values import lookup, mapping_at, same_values
 from ..system.files import replace_file
-from . import _losses, schema, versions
-from ._programs import command_obstacle
+from . import losses, schema, version_placeholder
 from .checks.fatal import check_dynamic, creation_errors, local_errors, placeholder_passwords, unused_stores
 from .checks.misspelling import protects_data, refuse_if_dangerous
 from .checks.parameters import own_parameter_findings
@@ -28,15 +27,16 @@ from .checks.storable import without_unstorable
 from .checks.unused import unused_keys
 from .dcs_readings import PATRONI, Reading, as_patroni_reads
 from .document import ConfigError, place_of, where_in
+from .fallbacks import file_warnings, prepare_local, usable_dynamic, with_previous_values, without_invalid_values
 from .finding import MOST_NAMED, Finding, abridged
 from .merging import merge
-from .passwords import resolved, unreadable_files
+from .programs import command_obstacle
 from .redact import changes
+from .secret_sources import resolved, unreadable_files
 from .sources import EmptyConfigError, Local, Source, with_current_keys
-from .usable import file_warnings, prepare_local, usable_dynamic, with_previous_values, without_invalid_values
 from .validation import mask_findings, validate_dynamic
-from .verification import with_verification_default
-from .versions import CACHE
+from .verify_members import with_verification_default
+from .version_placeholder import CACHE
 
 logger = logging.getLogger(__name__)
 
@@ -211,7 +211,7 @@ class Config:
         """
         origin = self._choose_dynamic(stored, new_cluster=new_cluster, cached=cached)
         if read := self._read:  # A restart must not end a delay that a reload would keep.
-            former = _losses.with_written_delay(self._written, mapping_at(self.local, "postgresql"))
+            former = losses.with_written_delay(self._written, mapping_at(self.local, "postgresql"))
             self._written, refusals = self._without_mistakes(self._written, former, read)
             if refusals:
                 self._report_refusals(refusals)
@@ -306,16 +306,16 @@ class Config:
         return True
 
     def _losses(self, former: Mapping[str, Any], local: Mapping[str, Any]) -> dict[str, str]:
-        return _losses.losses(*(_losses.of_member(each, self._usable_dynamic) for each in (former, local)))
+        return losses.losses(*(losses.of_member(each, self._usable_dynamic) for each in (former, local)))
 
     def _without_mistakes(
         self, local: Mapping[str, Any], former: Mapping[str, Any], read: Local
     ) -> tuple[dict[str, Any], list[str]]:
         """Undo each change that is irreversible and evidently a mistake. Also return a message for each."""
-        before, refusals = _losses.of_member(former, self._usable_dynamic), []
+        before, refusals = losses.of_member(former, self._usable_dynamic), []
         for path in self._losses(former, local):
-            if why := _losses.mistake(path, read, before):
-                local = _losses.with_previous(local, former, path)
+            if why := losses.mistake(path, read, before):
+                local = losses.with_previous(local, former, path)
                 refusals.append(f"{path} keeps its previous value until the file is corrected. {why}")
         return dict(local), refusals
 
@@ -364,7 +364,7 @@ class Config:
     def hold_wal(self, waits: bool) -> bool:
         """Set whether the server must avoid the WAL archive, because that still belongs to another major version.
 
-        Returns True if this changed the configuration. See `versions.without_archive`.
+        Returns True if this changed the configuration. See `version_placeholder.without_archive`.
         """
         if waits is self._wal_waits:
             return False
@@ -391,15 +391,15 @@ class Config:
         if not self.version or self.version_proved:
             return ""
         try:
-            return versions.present(self._written["postgresql"])
+            return version_placeholder.present(self._written["postgresql"])
         except ConfigError:
             return ""
 
     def for_version(self, version: str) -> dict[str, Any]:
         """Return the effective `postgresql` section as it would be for this major version."""
         written = merge(self._written, self._usable_dynamic, self.timing)["postgresql"]
-        section = versions.filled(written, version)
-        return versions.without_archive(section, written) if self._wal_waits else section
+        section = version_placeholder.filled(written, version)
+        return version_placeholder.without_archive(section, written) if self._wal_waits else section
 
     def load_cache(self) -> bool:
         """Use the dynamic configuration that is cached in the data directory. Return False if none is usable."""
@@ -449,7 +449,7 @@ class Config:
         self.effective = self._with_version(merge(local, self._usable_dynamic, self.timing))
         if self._wal_waits:
             written = merge(self._written, self._usable_dynamic, self.timing)["postgresql"]
-            self.effective["postgresql"] = versions.without_archive(self.effective["postgresql"], written)
+            self.effective["postgresql"] = version_placeholder.without_archive(self.effective["postgresql"], written)
         self._warn_once(self.tags.conflicts)
         server, key = self.effective["postgresql"], "postgresql.recovery_conf"
         self._warn_once(
@@ -461,25 +461,25 @@ class Config:
     def _with_version(self, config: Mapping[str, Any]) -> dict[str, Any]:
         """Return the configuration with `{version}` replaced in its paths and commands. Raises ConfigError."""
         section = config.get("postgresql")
-        if not versions.used(section):
+        if not version_placeholder.used(section):
             return dict(config)
         if not self.version:
             try:
-                found = versions.present(section)
+                found = version_placeholder.present(section)
                 if in_use := self.local.get("postgresql"):  # A reload may name a directory that does not exist yet.
-                    found = versions.present(in_use) or found
+                    found = version_placeholder.present(in_use) or found
             except ConfigError:
                 if not self._lenient:
                     raise
                 return dict(config)
-            self.version, self.version_proved = found or versions.newest_installed(section), bool(found)
-        return {**config, "postgresql": versions.filled(section, self.version or versions.MARK)}
+            self.version, self.version_proved = found or version_placeholder.newest_installed(section), bool(found)
+        return {**config, "postgresql": version_placeholder.filled(section, self.version or version_placeholder.MARK)}
 
     def _keep_previous_paths(self, written: Mapping[str, Any], used: Mapping[str, Any]) -> dict[str, Any]:
         """Return the `postgresql` section as written, but with the old value of each path that needs a restart."""
         section, before = dict(written["postgresql"]), self._written["postgresql"]
         now = self._with_version(written)["postgresql"]
-        for name in versions.PLACES:
+        for name in version_placeholder.PLACES:
             if now.get(name) != used["postgresql"].get(name):
                 section[name] = before.get(name)
         return section

@@ -15,7 +15,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from ..domain.values import mapping_at, parse_bool, parse_int
-from .keys.stores import STORES
+from .keys.dcs import STORES
 from .section import default_of
 
 Reading = Literal["Patroni", "patroni_clone 1.4"]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ..domain.cluster import Cluster
-from ..domain.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..domain.dynamic import Dynamic
 from ..domain.parameter import Catalogue
+from ..domain.reporting.diagnosis import CheckResult, Effect, Topic, hint, ok
 from .checks.fatal import refusal_reason
 from .checks.parameters import NO_SERVER
 from .validation import validate_dynamic

@@ -9,7 +9,7 @@ from ..domain.dynamic import Dynamic
 from ..domain.timing import Timing
 from ..domain.values import mapping_at
 from . import schema
-from ._recovery import merge_recovery
+from .recovery import merge_recovery
 from .section import default_of
 
 

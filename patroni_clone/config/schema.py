@@ -9,10 +9,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Any
 
-from ..domain.key import Key, Kind
+from ..domain.config_key import Key, Kind
 from ..domain.values import similar
-from .keys import member, server, shared, stores
-from .keys.stores import FOREIGN_SECTIONS, STORES
+from .keys import dcs, dynamic, member, server
+from .keys.dcs import FOREIGN_SECTIONS, STORES
 
 __all__ = ["FOREIGN_SECTIONS", "STORES", "Key", "Kind"]
 
@@ -23,7 +23,7 @@ def _with_alternatives(keys: Iterable[Key]) -> Iterator[Key]:
         yield from key.alternatives()
 
 
-KEYS = tuple(_with_alternatives((*member.KEYS, *stores.KEYS, *server.KEYS, *shared.KEYS)))
+KEYS = tuple(_with_alternatives((*member.KEYS, *dcs.KEYS, *server.KEYS, *dynamic.KEYS)))
 LOCAL: Mapping[str, Key] = {key.path: key for key in KEYS if key.scope != "dynamic"}
 DYNAMIC: Mapping[str, Key] = {key.path: key for key in KEYS if key.scope != "local"}
 _SECTIONS = frozenset(key.path.rpartition(".")[0] for key in KEYS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ..domain.key import Key
+from ..domain.config_key import Key
 from .schema import LOCAL
 
 OnInvalid = Callable[[Key, object], None]

@@ -12,14 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ..domain.key import SECRET_SOURCES
+from ..domain.config_key import SECRET_SOURCES
 from ..domain.timing import MINIMA
 from ..domain.values import lookup, patched
 from . import environment
 from .document import MAX_BYTES, ConfigError, Document, Place, Where, parse_document, where_in
 from .finding import Finding
-from .passwords import dispensable_files
 from .schema import STORES, without_all
+from .secret_sources import dispensable_files
 
 
 class EmptyConfigError(ConfigError):

@@ -13,13 +13,13 @@ from typing import Any
 
 from ..domain.parameter import Catalogue
 from ..domain.values import difference, lookup, patched, same_values
-from . import _losses, schema
+from . import losses, schema
 from .checks import backup, dynamic, local, poolers
 from .checks.parameters import NO_SERVER
 from .finding import Finding, ValidationResult
 from .keys.server import CONTROLLED_AT_START
 from .normalize import normalize
-from .readings import departures
+from .patroni_values import departures
 from .redact import masked_values
 
 DYNAMIC_CHECKS = (
@@ -32,7 +32,7 @@ DYNAMIC_CHECKS = (
     dynamic.storable_values,
     dynamic.wal_level,
     dynamic.server_parameters,
-    _losses.recovery_findings,
+    losses.recovery_findings,
     poolers.shared_entries,
     backup.intervals,
 )
@@ -41,7 +41,7 @@ LOCAL_CHECKS = (
     local.values,
     departures,
     local.server_parameters,
-    _losses.recovery_findings,
+    losses.recovery_findings,
     local.storable_values,
     local.names,
     local.tag_names,
@@ -109,7 +109,7 @@ def _findings_of_change(
         for finding in validate_dynamic(after, catalogue, citus=citus).findings
         if finding.whole or finding.text not in known or finding.path in asked
     ]
-    lost = (*backup.removal(before, after), *_losses.findings(before, after))
+    lost = (*backup.removal(before, after), *losses.findings(before, after))
     return (*mask_findings(after, before), *found, *lost, *restart_notes(before, after, catalogue))
 
 

@@ -11,16 +11,16 @@ from typing import Any
 import yaml
 from msgspec.structs import replace
 
-from ..config import _losses, versions
+from ..config import losses, version_placeholder
 from ..config.checks.fatal import local_errors, refusal_reason, unused_stores
 from ..config.checks.spelling import file_findings, variable_findings
 from ..config.checks.storable import has_nul
 from ..config.document import ConfigError, SettingError
+from ..config.fallbacks import usable_dynamic
 from ..config.finding import Finding, error, warning
-from ..config.passwords import read_secrets
 from ..config.redact import redacted
+from ..config.secret_sources import read_secrets
 from ..config.sources import Local, Source, with_current_keys
-from ..config.usable import usable_dynamic
 from ..config.validation import validate_dynamic
 from ..domain.values import lookup
 from ..system.console import prints_unicode
@@ -57,7 +57,7 @@ def validate(
     for finding in found:
         print(finding.line(locations), file=sys.stderr)
     if not other_machine and (effect := _effect_on_delay(read)):
-        print(f"note: {_losses.DELAY}: with this file, {effect}", file=sys.stderr)
+        print(f"note: {losses.DELAY}: with this file, {effect}", file=sys.stderr)
     if any(finding.level == "error" or strict for finding in found):
         return 1
     if show:
@@ -74,7 +74,7 @@ def findings(read: Local, *, ports: bool = True, other_machine: bool = False) ->
     known = {(finding.path, finding.message) for finding in found}
     found += [finding for finding in content.findings(local) if (finding.path, finding.message) not in known]
     try:
-        local = versions.of_this_machine(local)
+        local = version_placeholder.of_this_machine(local)
     except SettingError as refused:
         found.append(_fatal(refused))
     if not other_machine and not has_nul(local):  # The operating system rejects names with a NUL character.
@@ -91,16 +91,16 @@ def _effect_on_delay(read: Local) -> str:
     if local_errors(local):
         return ""
     try:
-        server = versions.of_this_machine(local)["postgresql"]
-        cached = json.loads(read_or_empty(os.path.join(str(server["data_dir"]), versions.CACHE)))
+        server = version_placeholder.of_this_machine(local)["postgresql"]
+        cached = json.loads(read_or_empty(os.path.join(str(server["data_dir"]), version_placeholder.CACHE)))
     except (ConfigError, ValueError):
         return ""
     if refusal_reason(cached) or lookup(cached, "standby_cluster.recovery_min_apply_delay"):
         return ""  # The server's files may have the standby cluster's delay.
-    former, dynamic = _losses.with_written_delay(local, server), usable_dynamic(validate_dynamic(cached))
-    before, after = (_losses.of_member(each, dynamic) for each in (former, local))
-    effect = _losses.losses(before, after).get(_losses.DELAY, "")
-    why = effect and _losses.mistake(_losses.DELAY, read, before)
+    former, dynamic = losses.with_written_delay(local, server), usable_dynamic(validate_dynamic(cached))
+    before, after = (losses.of_member(each, dynamic) for each in (former, local))
+    effect = losses.losses(before, after).get(losses.DELAY, "")
+    why = effect and losses.mistake(losses.DELAY, read, before)
     return f"the daemon keeps the previous value. {why}" if why else effect
 
 

@@ -10,10 +10,10 @@ from ..config import schema
 from ..config.checks.fatal import FIXME
 from ..config.dcs_readings import ambiguities
 from ..config.finding import WRONG_VALUE, Finding, Level, as_advisory, error, report, warning
-from ..config.keys.stores import KNOWN
+from ..config.keys.dcs import KNOWN
 from ..config.sources import with_current_keys
 from ..config.validation import validate_dynamic, validate_local
-from ..domain.key import left_empty
+from ..domain.config_key import left_empty
 from ..domain.values import lookup, parse_bool, parse_int, split_host_port
 from .contradictions import contradictions
 from .effects import effects

@@ -9,8 +9,8 @@ from typing import Any
 
 from ..config import schema
 from ..config.finding import WRONG_VALUE, Finding, as_advisory, error, warning
+from ..config.keys.dcs import KNOWN, WITH_CERTIFICATE
 from ..config.keys.server import INITDB_REFUSED, ROLE_ATTRIBUTES
-from ..config.keys.stores import KNOWN, WITH_CERTIFICATE
 from ..dcs import DcsConfigError
 from ..dcs.errors import InvalidSetting
 from ..domain.values import lookup, mapping_at, parse_bool, sockets_inside, split_host_port

@@ -11,10 +11,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from ..config import CACHE, schema, versions
+from ..config import CACHE, schema, version_placeholder
 from ..config.checks.fatal import check_dynamic
 from ..config.document import ConfigError
-from ..config.readings import meaning
+from ..config.patroni_values import meaning
 from ..config.redact import redacted
 from ..config.sources import Local, Source, with_current_keys
 from ..config.validation import validate_dynamic
@@ -74,7 +74,7 @@ def _format_value(path: str, value: object) -> str:
 
 def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
     """Return the dynamic configuration from the DCS, the cache or `bootstrap.dcs`, in this order, with notes on why."""
-    local = versions.of_this_machine(with_current_keys(read.merged))
+    local = version_placeholder.of_this_machine(with_current_keys(read.merged))
     data, problem = from_store(local)
     if data:
         return Dynamic(data, "dynamic, store"), []

@@ -20,20 +20,20 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from ..config import schema
-from ..config._programs import program_obstacle
 from ..config.checks.parameters import NAME
 from ..config.checks.unused import replica_methods
 from ..config.dcs_readings import ambiguities, as_patroni_reads
 from ..config.finding import Finding, as_advisory, error, warning
-from ..config.keys.stores import KNOWN
+from ..config.keys.dcs import KNOWN
+from ..config.programs import program_obstacle
 from ..config.redact import is_secret
 from ..config.sources import read_path, with_current_keys
-from ..config.versions import program_version
+from ..config.version_placeholder import program_version
 from ..domain.values import format_major, join_host_port, lookup, mapping_at, split_host_port
 from ..postgresql.configuration.guc import Correction, GucCheck
 from ..postgresql.configuration.parameters import TRANSLATED
 from ..postgresql.configuration.parameters import text as written
-from ..postgresql.copies.replica import DEBIANS_COPY
+from ..postgresql.copies.clone import DEBIANS_COPY
 from ..system import programs
 from ..system.addresses import resolve
 from .contradictions import TLS_FILES

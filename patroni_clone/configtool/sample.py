@@ -16,7 +16,7 @@ import yaml
 from ..config import environment, schema
 from ..config.checks.fatal import FIXME
 from ..config.keys import server
-from ..config.versions import program_version
+from ..config.version_placeholder import program_version
 from ..domain import pg_versions as pg
 from ..domain.values import join_host_port, lookup, mapping_at, patched
 from ..system import programs

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..config.document import ConfigError
-from ..config.passwords import resolved
+from ..config.secret_sources import resolved
 from ..dcs import DcsConfigError, DcsError, create_dcs
 from ..dcs.location import located
 from ..domain.timing import Timing

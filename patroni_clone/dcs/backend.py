@@ -13,7 +13,7 @@ from msgspec import Struct, field
 
 from ..config.section import default_of
 from ..domain.cluster import Leader, RawKey, only_moved
-from ..domain.inspection import DcsServer, ProbeResult
+from ..domain.reporting.inspection import DcsServer, ProbeResult
 from ..domain.timing import Timing
 from .errors import DcsConfigError
 

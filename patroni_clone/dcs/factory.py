@@ -6,7 +6,7 @@ import importlib
 from collections.abc import Mapping
 from typing import Any
 
-from ..config.keys.stores import KNOWN
+from ..config.keys.dcs import KNOWN
 from ..config.section import default_of
 from ..domain.timing import Timing
 from ..domain.values import mapping_at

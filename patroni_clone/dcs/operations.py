@@ -27,12 +27,12 @@ from ..domain.cluster import (
     encode_sync,
     parse_status,
 )
-from ..domain.diagnosis import CheckResult
+from ..domain.reporting.diagnosis import CheckResult
 from ..domain.restoring import Restore
 from ..domain.timing import Timing
 from ..domain.upgrading import Upgrade
 from ..domain.values import compact_json
-from ..system.log_once import LogOnce
+from ..log.log_once import LogOnce
 from .backend import Backend, DcsSettings, Grant, OnChange
 from .errors import DcsError, TooLarge
 from .groups import GroupConnections, KeysByGroup

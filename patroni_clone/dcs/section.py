@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..config.section import Section
-from ..domain.key import Key
+from ..domain.config_key import Key
 from .errors import InvalidSetting
 
 _PROBLEMS = {

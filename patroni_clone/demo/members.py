@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import yaml
 
 from ..domain.member_status import MemberStatus
-from ..system.httpclient import ApiClient, ApiUnreachable
+from ..peers.httpclient import ApiClient, ApiUnreachable
 
 T = TypeVar("T")
 LOCALHOST = "127.0.0.1"

@@ -16,7 +16,7 @@ from typing import Any, TypeVar, cast
 
 import psycopg2
 
-from ..cli import daemons
+from ..cli import local_daemons
 from ..domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
 from . import programs
 from .members import LOCALHOST, Member, NotInTime, cluster_view, current_leader, end_all, streaming, wait_until
@@ -257,7 +257,7 @@ class Story:
         self.writer.stop()
         files = {str(m.config_file) for m in self.members}
         children = {m.process.pid for m in self.members if m.process}
-        for pid, file in daemons.processes():
+        for pid, file in local_daemons.processes():
             if file in files and pid not in children:  # The user has killed this daemon and started it again by hand.
                 os.kill(pid, signal.SIGKILL)
         end_all(self.members)

@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from . import timing
-from .key import Key, Kind
+from .config_key import Key, Kind
 from .timing import Timing, adjusted
 from .values import computed_once, lookup, mapping_at, parse_amount, parse_bool, parse_int
 

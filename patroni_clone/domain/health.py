@@ -1,7 +1,7 @@
 """The health of the local server: the results of its probes, its free disk space, and the resulting assessment.
 
 The leader lock decides which member may write, but not whether that member can. The port `HealthChecker` collects the
-`Vitals`, and `rules.health.assessment` assesses them.
+`Vitals`, and `rules.step_down.assessment` assesses them.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct, field
 
-from .model import PgState
+from .server import PgState
 from .tags import TRUE_UNLESS_EMPTY, Tags
 from .values import computed_once, is_true, lookup, parse_int, split_host_port
 
@@ -195,7 +195,7 @@ class Member(Struct, frozen=True, dict=True):
 
     @property
     def trouble(self) -> Mapping[str, Any]:
-        """The known or suspected fault of its server; empty if there is none. See `rules._member_key`."""
+        """The known or suspected fault of its server; empty if there is none. See `rules.member_key`."""
         value = self.data.get("unable") or self.data.get("doubtful")
         return value if isinstance(value, dict) else EMPTY
 

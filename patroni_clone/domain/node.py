@@ -9,15 +9,15 @@ from typing import Any, Protocol
 
 from msgspec import Struct, field
 
-from ._wal_tail import WalPiece, WalReceipt
 from .cluster import Cluster, Member
 from .dynamic import Dynamic
 from .health import Health, Outlook, Vitals
-from .inspection import Timers
-from .model import Consent, FailsafePing, PeerAnswer, ServerSnapshot
 from .parameter import Catalogue
+from .reporting.inspection import Timers
+from .server import Consent, FailsafePing, PeerAnswer, ServerSnapshot
 from .tags import Tags
 from .upgrading import Examination
+from .wal_tail import WalPiece, WalReceipt
 
 
 class ScheduledRestart(Struct, frozen=True):

@@ -13,12 +13,11 @@ from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Any, Protocol
 
-from ._waiver import Waiver
-from ._wal_tail import WalPiece, WalReceipt
 from .cluster import Cluster, Member
 from .health import Vitals, Watch
 from .kept_data import PROTECTED, Disposal
-from .model import (
+from .parameter import Catalogue
+from .server import (
     ClusterWal,
     Consent,
     ControlData,
@@ -40,8 +39,9 @@ from .model import (
     StopMode,
     Upstream,
 )
-from .parameter import Catalogue
 from .upgrading import Examination
+from .waiver import Waiver
+from .wal_tail import WalPiece, WalReceipt
 
 
 class CriticalTask:

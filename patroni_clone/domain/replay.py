@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct, ValidationError, convert
 
-from .model import replay_seconds
+from .server import replay_seconds
 from .values import parse_int
 
 CHECKPOINT_SECONDS = 3600.0

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from .key import Key
+from .config_key import Key
 from .values import parse_amount, parse_bool
 
 TTL, LOOP_WAIT, RETRY_TIMEOUT = 30, 10, 10

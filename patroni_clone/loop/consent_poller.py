@@ -16,9 +16,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import Member
-from ..domain.model import Consent, PgState
+from ..domain.server import Consent, PgState
 from ..rules.failover.failsafe import ANSWER_SECONDS
-from ..rules.model import ConsentRound
+from ..rules.observation import ConsentRound
 from .leader_lock import Lease
 from .log import log_and_continue
 from .parts import Parts

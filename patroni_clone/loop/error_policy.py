@@ -15,11 +15,12 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ..domain.model import PRIMARY_ROLES
-from ..rules import model as m
+from ..domain.server import PRIMARY_ROLES
+from ..rules import observation as m
 from ..rules import steps as s
 from ..rules.memory import election_memory, promotion_memory
-from . import catchup, procedures
+from . import procedures
+from .demotion import catchup
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState

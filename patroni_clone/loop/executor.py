@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Step
 from .feature import Feature
 from .log import logger

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from ..domain.node import Answer, Request
 from ..rules.cycle import FeatureRules
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Procedure, Step
 from .long_action import LongAction
 from .state import LoopState

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ..dcs import DcsError
-from ..domain.model import Role
 from ..domain.ports import CriticalTask
+from ..domain.server import Role
 from ..rules.memory import handover_memory, recovery_memory
 from ..rules.replication import sync
 from ..rules.replication.following import choose_upstream, role_for

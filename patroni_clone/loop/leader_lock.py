@@ -26,7 +26,7 @@ from enum import Enum, auto
 from ..dcs import DcsError, Vacant
 from ..dcs.ports import LeaderLock, RenewalTiming
 from ..domain.cluster import Cluster, Leader, Status
-from ..domain.model import PgState, Role
+from ..domain.server import PgState, Role
 from ..domain.values import parse_bool
 from .failsafe import FailsafeState
 from .log import logger

@@ -19,7 +19,7 @@ this thread is too. The watchdog and the guardian cover that case.
 
 from __future__ import annotations
 
-from ..domain.model import PRIMARY_ROLES, PgState, StopMode
+from ..domain.server import PRIMARY_ROLES, PgState, StopMode
 from ..rules.reason_codes import Code
 from ..rules.replication import sync
 from ..rules.steps import Demote, Reason, done

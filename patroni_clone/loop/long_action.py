@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..domain.ports import CriticalTask
-from ..rules.model import RunningAction
+from ..rules.observation import RunningAction
 from ..rules.steps import Procedure
 from .log import log_and_continue, logger
 from .parts import Parts

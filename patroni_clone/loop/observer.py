@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from ..dcs import DcsError
 from ..domain.cluster import Cluster
-from ..domain.model import DataDir, PgState, Role, ServerSnapshot
+from ..domain.server import DataDir, PgState, Role, ServerSnapshot
 from ..rules.failover import failsafe, foreign_timeline
-from ..rules.health import assessment
 from ..rules.memory import election_memory, observed_memory, promotion_memory
-from ..rules.model import Observation
+from ..rules.observation import Observation
+from ..rules.step_down import assessment
 from .log import log_and_continue, logger
 from .long_action import LongAction
 from .state import LoopState

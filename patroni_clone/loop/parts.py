@@ -20,8 +20,8 @@ from ..domain.ports import (
 )
 from ..domain.tags import Tags
 from ..domain.timing import Timing
-from ..rules._member_key import Identity
-from .hooks import Hooks
+from ..rules.member_key import Identity
+from .demotion.hooks import Hooks
 from .known_peers import KnownPeers
 
 

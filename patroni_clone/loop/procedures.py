@@ -17,13 +17,12 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from ..dcs import DcsError
-from ..domain._waiver import Waiver
 from ..domain.cluster import Member, primary_role
-from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
 from ..domain.node import Answer
 from ..domain.ports import CriticalTask
-from ..rules.failover import _own_failover, lost_wal
-from ..rules.health import assessment
+from ..domain.server import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
+from ..domain.waiver import Waiver
+from ..rules.failover import lost_wal, own_failover
 from ..rules.memory import (
     bootstrap_memory,
     election_memory,
@@ -34,11 +33,12 @@ from ..rules.memory import (
     rewind_memory,
 )
 from ..rules.memory.bootstrap_memory import PostBootstrap
-from ..rules.model import DivergenceFacts, upstream_of
+from ..rules.observation import DivergenceFacts, upstream_of
 from ..rules.remote_cluster.remote import clone_source
-from ..rules.replication.awaited import commits_wait_for
+from ..rules.replication.awaited_standby import commits_wait_for
 from ..rules.startup import paused_restart, reason_to_keep
 from ..rules.startup.bootstrap import clone_sources
+from ..rules.step_down import assessment
 from ..rules.steps import (
     AfterBootstrap,
     Begin,
@@ -62,16 +62,16 @@ from ..rules.steps import (
     StartStandby,
     StepDown,
 )
-from . import _cloning, replaced_data
-from .demotion import demote_cluster, graceful_demote
+from . import cloning, replaced_data
+from .demotion.handover import RESTART, HandOver, report_promoted
+from .demotion.hooks import Refusal
+from .demotion.planned import demote_cluster, graceful_demote
+from .demotion.stepping_down import run_step_down
 from .feature import Feature
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
-from .handover import RESTART, HandOver, report_promoted
-from .hooks import Refusal
 from .log import log_and_continue, logger
 from .long_action import LongAction
 from .state import LoopState
-from .stepping_down import run_step_down
 
 RESTART_ANSWERS = {
     StartResult.UP: Answer(200, "restarted successfully"),
@@ -127,7 +127,7 @@ def _waiver(procedure: Procedure, state: LoopState) -> Waiver:
     if isinstance(procedure, Promote):
         return procedure.waiver
     if isinstance(procedure, StepDown | StartStandby) and state.last is not None:
-        return _own_failover.waiver_for_start(replace(state.last, memory=state.memory))
+        return own_failover.waiver_for_start(replace(state.last, memory=state.memory))
     return Waiver.NONE
 
 
@@ -194,7 +194,7 @@ def _fill_data_directory(
     if not creating:
         state.parts.server.initialize_key_settled()  # the cluster exists, so this member must not remove the key
     only = basebackup_only or _backups_are_unusable(state)
-    if _cloning.clone(state, source, creating=creating, basebackup_only=only):
+    if cloning.clone(state, source, creating=creating, basebackup_only=only):
         logger.info("bootstrapped %s", label)
         return True
     logger.error("failed to bootstrap %s", label)
@@ -293,7 +293,7 @@ def _replace_data(
         logger.error("reinitialize: the data directory was not changed")
         return True
     state.apply(rewind_memory.RESET)
-    if not _cloning.clone(state, source, basebackup_only=basebackup_only):
+    if not cloning.clone(state, source, basebackup_only=basebackup_only):
         logger.error("failed to reinitialize from %s", source.name)
         return False
     logger.info("reinitialized from %s", source.name)

@@ -16,7 +16,7 @@ from msgspec.structs import fields, replace
 
 from ..domain.upgrading import Phase
 from ..rules.memory.loop_memory import GROUP_OF
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Decision
 
 _PACKAGE = __name__.partition(".")[0] + "."

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from ..domain.kept_data import Disposal
-from ..domain.model import ControlData, ServerSnapshot, Upstream
+from ..domain.server import ControlData, ServerSnapshot, Upstream
 from ..domain.values import format_lsn
 from ..rules.memory.rewind_memory import Rewind
-from ..rules.model import DivergenceFacts
+from ..rules.observation import DivergenceFacts
 from ..rules.startup import reason_to_keep
 from .state import LoopState
 

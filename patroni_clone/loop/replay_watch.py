@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ..rules.asking import AnswersNeeded
 from ..rules.failover.candidates import requested
-from ..rules.model import Answers, Observation
+from ..rules.observation import Answers, Observation
 from ..rules.replication import blocked_replay
 from ..rules.steps import AskPeers, Decision
 from .log import log_and_continue, logger

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 from ..dcs import DcsError, TooLarge
 from ..domain import node
 from ..domain.cluster import Cluster, Failover
-from ..domain.model import Role, StartResult, Upstream
 from ..domain.node import Answer, Request, ScheduledRestart
+from ..domain.server import Role, StartResult, Upstream
 from ..domain.timing import NOTHING_SET
 from ..domain.values import patched, same_values
-from ..rules import changes
-from ..rules.failover import leader_on_request, readiness
+from ..rules import config_changes
+from ..rules.failover import handover_readiness, leader_on_request
 from ..rules.memory import handover_memory
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.remote_cluster import remote
@@ -301,7 +301,7 @@ class RequestQueue:
                 return pending.answer(503, "the config key is missing or invalid")
             new, revision = patched(base, request.content), config.revision if config is not None else None
         else:
-            if refusal := changes.lost_standby(current or {}, request.content):  # the API may not know of it yet
+            if refusal := config_changes.lost_standby(current or {}, request.content):  # the API may not know of it yet
                 return pending.answer(412, refusal)
             new, revision = dict(request.content), None
         new = new or dict(NOTHING_SET)
@@ -348,7 +348,7 @@ class RequestQueue:
 
     def _cancel_switchover(self, _: node.CancelSwitchover, pending: _Pending) -> None:
         cluster: Cluster = self._parts.dcs.get_cluster()
-        failover = readiness.cancellable(cluster)
+        failover = handover_readiness.cancellable(cluster)
         if failover is None:
             return pending.answer(404, "no switchover is scheduled")
         if self._parts.dcs.manual_failover(None, None, revision=failover.revision):

@@ -5,16 +5,16 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ..domain.health import Ability
-from ..domain.model import PgState
 from ..domain.ports import Alarm
+from ..domain.server import PgState
 from ..rules import cycle
 from ..rules.failover import clean_stop, leader_on_request, precedence, quorum_barrier
-from ..rules.health import crash_failover
 from ..rules.memory import replication_memory
 from ..rules.memory.rewind_memory import Rewind
-from ..rules.model import Answers
+from ..rules.observation import Answers
 from ..rules.replication import sync, sync_standbys
 from ..rules.startup import recovery
+from ..rules.step_down import crash_failover
 from .log import log_and_continue, logger
 from .long_action import LongAction
 from .state import LoopState

@@ -7,20 +7,20 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from ..domain.cluster import Status
-from ..domain.model import PRIMARY_ROLES, PgState, ShutdownLsns, StopMode
+from ..domain.server import PRIMARY_ROLES, PgState, ShutdownLsns, StopMode
 from ..rules import protected_commits
 from ..rules.failover import candidates
-from ..rules.health import assessment, step_down
 from ..rules.memory import election_memory, handover_memory, health_memory
-from ..rules.model import Answers, Observation, RunningAction
+from ..rules.observation import Answers, Observation, RunningAction
 from ..rules.reason_codes import Code
 from ..rules.replication import sync
 from ..rules.startup import bootstrap
+from ..rules.step_down import assessment, unable_primary
 from ..rules.steps import GracefulDemote, KillHungPrimary, Reason, ReleaseLock, Step, StepDown, done
-from .catchup import wait_for_catchup
+from .demotion.catchup import wait_for_catchup
+from .demotion.handover import SHUTDOWN, HandOver
 from .executor import Executor
 from .following import leave_sync
-from .handover import SHUTDOWN, HandOver
 from .log import log_and_continue, logger
 from .long_action import LongAction
 from .state import LoopState
@@ -217,7 +217,7 @@ class Shutdown:
         assert obs is not None
         answers = Answers(renewed=True, peers=parts.peers.ask(candidates.candidates(obs)))
         running = RunningAction("the daemon's shutdown", now, GracefulDemote(None))
-        decision = step_down.end_action(replace(obs, answers=answers), running)
+        decision = unable_primary.end_action(replace(obs, answers=answers), running)
         if decision is not None and any(isinstance(step, KillHungPrimary) for step in decision.steps):
             logger.warning("%s", decision.reasons[0].text)
             state.note(decision)

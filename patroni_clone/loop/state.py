@@ -13,15 +13,15 @@ from ..dcs import DcsError
 from ..domain.cluster import CleanStop, Cluster, Status
 from ..domain.dynamic import Dynamic
 from ..domain.election_note import is_damaged, parse_election_note
-from ..domain.incidents import Incident
-from ..domain.model import Role, ShutdownLsns
 from ..domain.node import Answer, ScheduledRestart
+from ..domain.reporting.incidents import Incident
+from ..domain.server import Role, ShutdownLsns
 from ..rules.failover.candidates import requested
 from ..rules.failover.failsafe import led_by
-from ..rules.health import leader_changes
 from ..rules.memory import LoopMemory, election_memory, promotion_memory, rewind_memory
 from ..rules.memory.rewind_memory import Rewind
-from ..rules.model import Answers, Observation
+from ..rules.observation import Answers, Observation
+from ..rules.step_down import leader_changes
 from ..rules.steps import Decision, UpdateMemory
 from .consent_poller import ConsentPoller
 from .failsafe import FailsafeState

@@ -7,8 +7,8 @@ import re
 import signal
 
 from ..domain import pg_versions as pg
-from ..domain.model import RecoveryChange, Role, ServerSnapshot, StartResult, StopMode, Upstream
-from ..system._polling import wait_until
+from ..domain.server import RecoveryChange, Role, ServerSnapshot, StartResult, StopMode, Upstream
+from ..system.polling import wait_until
 from .configuration.conninfo import parse_conninfo
 from .follow import Follower
 from .lifecycle import stop

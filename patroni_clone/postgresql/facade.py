@@ -9,11 +9,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ..config.versions import archive_hook
-from ..domain._waiver import Waiver
-from ..domain.diagnosis import RefusedLogin
+from ..config.version_placeholder import archive_hook
 from ..domain.kept_data import PROTECTED, Disposal
-from ..domain.model import (
+from ..domain.parameter import Catalogue
+from ..domain.ports import CriticalTask
+from ..domain.reporting.diagnosis import RefusedLogin
+from ..domain.server import (
     PRIMARY_ROLES,
     ClusterWal,
     ControlData,
@@ -33,34 +34,34 @@ from ..domain.model import (
     StopMode,
     Upstream,
 )
-from ..domain.parameter import Catalogue
-from ..domain.ports import CriticalTask
 from ..domain.timing import Timing
+from ..domain.waiver import Waiver
+from .archiving import remaining_wal
+from .archiving.archive_gap import ArchiveGap
+from .archiving.saved_segments import save_unarchived, undo_moves
 from .configuration import Configuration, recovery
 from .configuration.parameters import manages_standby_slots
 from .copies.bootstrap import Bootstrapper
 from .copies.rewind import Rewinder
 from .detach import detach
-from .directory._tablespace_use import missing_tablespace
 from .directory.kept_copies import Keeper
+from .directory.tablespace_use import missing_tablespace
 from .feature import ServerFeature, ServerFeatures
 from .follow import Follower
-from .health._libraries import LibraryCheck
+from .health.libraries import LibraryCheck
 from .health.wal_end import has_record_after, stored_commit_end
 from .housekeeping import Cleanup, Housekeeper
-from .lifecycle import _restore_commands, archive, foreign_history, stop
 from .lifecycle import crash_recovery as single_user
+from .lifecycle import foreign_history, restore_commands, stop
 from .lifecycle import promote as promotion
-from .lifecycle._promotion_attempt import PromotionAttempt, withdraw_remark
-from .lifecycle._saved_segments import save_unarchived, undo_moves
-from .lifecycle.archive_gap import ArchiveGap
 from .lifecycle.checkpoint_wait import run_checkpoint
+from .lifecycle.promotion_attempt import PromotionAttempt, withdraw_remark
 from .lifecycle.replication_login import is_refusal
 from .lifecycle.spare_wal import held_open
 from .lifecycle.start import Starter
 from .monitor import Monitor
 from .provisioning import Provisioner
-from .server import address, conflicts, controldata, postmaster, timelines
+from .server import address, conflicts, controldata, postmaster
 from .server.connection import QueryError, run_once
 from .server.flushed_wal import wal_ends_before
 from .server.installed import InstalledVersion
@@ -70,6 +71,7 @@ from .server.settings import PgSettings
 from .slots import Slots
 from .slots.logical_slots import LogicalSlots
 from .slots.managed import ManagedSlots
+from .wal import timelines
 
 logger = logging.getLogger(__name__)
 
@@ -190,7 +192,7 @@ class Postgresql:
 
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
         seen, limit = self._monitor.live_status(published=published), self.settings.limits.needless_restore_command
-        waits = seen.starting or (seen.replaying and _restore_commands.command_seconds(self.runtime) >= limit)
+        waits = seen.starting or (seen.replaying and restore_commands.command_seconds(self.runtime) >= limit)
         commits = stored_commit_end(self.settings) if waits and not self.runtime.disk_silent() else 0
         return replace(seen, installed_version=self._installed.now(), stored_commit_end=commits)
 
@@ -423,7 +425,7 @@ class Postgresql:
         self._follower.cluster_wal = wal
 
     def give_up_archive(self, waited: float) -> bool:
-        return _restore_commands.give_up_archive(self.runtime, waited)
+        return restore_commands.give_up_archive(self.runtime, waited)
 
     def promote(self, *, wait_seconds: float, task: CriticalTask | None = None) -> bool:
         if self.runtime.commands.cancelled:
@@ -453,25 +455,25 @@ class Postgresql:
         timelines.release(self.settings.wal_dir)
 
     def archives_wal(self) -> bool:
-        return archive.archives_wal(self.settings)
+        return remaining_wal.archives_wal(self.settings)
 
     def archive_complete_segments(self, *, only_save: bool = False) -> None:
         if not only_save:
-            archive.archive_ready_segments(self.settings, self.runtime.commands, self.runtime.wal_budget)
+            remaining_wal.archive_ready_segments(self.settings, self.runtime.commands, self.runtime.wal_budget)
         if not self.runtime.commands.cancelled:
             save_unarchived(self.settings, self.runtime.wal_budget)
 
     def archive_shutdown_checkpoint(self) -> bool:
         if self.runtime.commands.cancelled:
             return False
-        archive.archive_ready_segments(self.settings, self.runtime.commands)
-        return archive.archive_shutdown_checkpoint(self.settings, self.runtime.commands, self.control_data())
+        remaining_wal.archive_ready_segments(self.settings, self.runtime.commands)
+        return remaining_wal.archive_shutdown_checkpoint(self.settings, self.runtime.commands, self.control_data())
 
     def checkpoint(self, timeout: float | None = None) -> str | None:
         statement = stop.checkpoint_statement(self.runtime.known_major)
         if timeout is not None:  # a caller with a timeout must not wait for the disk
             return run_checkpoint(self.runtime, statement, timeout) or None
-        archive.skip_incomplete_segments(self.settings)
+        remaining_wal.skip_incomplete_segments(self.settings)
         try:
             run_once(self.runtime.long_conn_kwargs(), statement, timeout=None)
         except QueryError as error:
@@ -607,5 +609,5 @@ def _options(settings: PgSettings) -> ServerOptions:
         removed_members=settings.removed_members,
         dcs_on_members=settings.dcs_on_members,
         has_pre_promote=bool(settings.pre_promote),
-        has_restore_command=archive.has_restore_command(settings),
+        has_restore_command=remaining_wal.has_restore_command(settings),
     )

@@ -16,25 +16,25 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..domain import pg_versions as pg
-from ..domain._waiver import Waiver
-from ..domain.model import ClusterWal, PgState, RecoveryChange, Role, StartResult, StopMode, Upstream
 from ..domain.ports import CriticalTask
+from ..domain.server import ClusterWal, PgState, RecoveryChange, Role, StartResult, StopMode, Upstream
 from ..domain.values import format_lsn
+from ..domain.waiver import Waiver
+from .archiving.wal_backlog import keep_before_following
 from .configuration import Configuration, recovery
 from .configuration.configfiles import ConfigError
 from .configuration.conninfo import source_conn
 from .configuration.guc import SETTINGS_QUERY, SettingRow
 from .directory import primary_slots
 from .lifecycle import foreign_history, stop
-from .lifecycle._wal_backlog import keep_before_following
 from .lifecycle.replication_login import ReplicationLogin
 from .lifecycle.start import Starter
 from .monitor import Monitor
-from .server import cut_off, timelines
 from .server.callbacks import Action
 from .server.connection import QueryError, run_once
 from .server.runtime import ServerRuntime
 from .server.settings import CONNECT_TIMEOUT
+from .wal import incomplete_record, timelines
 
 logger = logging.getLogger(__name__)
 
@@ -261,9 +261,9 @@ class Follower:
             self.configuration.reload_server(announce=not role_change)
         return StartResult.UP if runtime.state is PgState.RUNNING else StartResult.STARTING
 
-    def _repair_cut_off(self, found: cut_off.CutOff) -> bool:
+    def _repair_cut_off(self, found: incomplete_record.CutOff) -> bool:
         try:
-            cut_off.repair(found)
+            incomplete_record.repair(found)
         except OSError as error:
             logger.error("The incomplete WAL record that a crash left on this standby could not be removed: %s", error)
             return False

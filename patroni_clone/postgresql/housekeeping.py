@@ -7,15 +7,15 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
-from ..domain.model import PgState
+from ..domain.server import PgState
 from ..domain.timing import Deadline
 from ..system.threads import start_thread
-from .directory._tablespace_use import record_tablespaces
+from .archiving.archive_gap import ArchiveGap
+from .archiving.saved_segments import gap_remark
+from .archiving.wal_backlog import WalBacklog
 from .directory.kept_copies import Keeper
 from .directory.kept_listing import KeptListing
-from .lifecycle._saved_segments import gap_remark
-from .lifecycle._wal_backlog import WalBacklog
-from .lifecycle.archive_gap import ArchiveGap
+from .directory.tablespace_use import record_tablespaces
 from .server.runtime import ServerRuntime
 
 logger = logging.getLogger(__name__)

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ..domain import pg_versions as pg
-from ..domain.model import ControlData, DataDir, PgState, Role, ServerSnapshot
 from ..domain.parameter import Catalogue, Parameter
 from ..domain.replay import RateMeter
+from ..domain.server import ControlData, DataDir, PgState, Role, ServerSnapshot
 from ..domain.timing import Deadline
 from ..domain.values import parse_int, parse_lsn
 from ..system.threads import try_start_thread
@@ -28,14 +28,15 @@ from .directory import unfinished
 from .health import collations, crashed_primary, plugins
 from .health.commit_settings import CommitSettings
 from .health.wal_end import replayed_all
-from .lifecycle._unexpected_exit import note_exit
 from .lifecycle.replication_monitor import ReplicationMonitor
 from .lifecycle.start import Starter
-from .server import conflicts, controldata, cut_off, timelines
+from .lifecycle.unexpected_exit import note_exit
+from .server import conflicts, controldata
 from .server.connection import Connection, QueryError, Unreachable, run_once
 from .server.postmaster import read_pid_file
 from .server.runtime import ServerRuntime
 from .server.status import CONNECTIONS_QUERY, StatusRow, monitoring_statement
+from .wal import incomplete_record, timelines
 
 logger = logging.getLogger(__name__)
 
@@ -101,7 +102,7 @@ class Monitor:
         self.starter = starter
         self.replication = ReplicationMonitor(runtime, on_stream)
         self.receiver: Receiver | None = None
-        self.cut_off: cut_off.CutOff | None = None
+        self.cut_off: incomplete_record.CutOff | None = None
         """The incomplete WAL record that keeps this standby from streaming, if there is one."""
         self.closing = False
         """True if the postmaster was last seen in a shutdown that the daemon had not begun."""
@@ -465,12 +466,12 @@ class Monitor:
             return True
         return not deadline.passed and self.starter.isready_code() == 1
 
-    def _find_cut_off(self, snapshot: ServerSnapshot) -> cut_off.CutOff | None:
+    def _find_cut_off(self, snapshot: ServerSnapshot) -> incomplete_record.CutOff | None:
         if not snapshot.in_recovery or snapshot.receiving or snapshot.receive_lsn <= snapshot.replay_lsn:
             return None
         if self.runtime.disk_silent():
             return None
-        return cut_off.find(self.runtime.settings.wal_dir, snapshot.replay_lsn, snapshot.receive_lsn)
+        return incomplete_record.find(self.runtime.settings.wal_dir, snapshot.replay_lsn, snapshot.receive_lsn)
 
     def _with_timeline(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
         """Add the timeline of a standby that has no walreceiver, using the replication protocol.
@@ -612,7 +613,7 @@ class Monitor:
         return known.content if known and stamp and stamp == known.settings_stamp else self.control_data()
 
 
-def _without_false_position(snapshot: ServerSnapshot, found: cut_off.CutOff | None) -> ServerSnapshot:
+def _without_false_position(snapshot: ServerSnapshot, found: incomplete_record.CutOff | None) -> ServerSnapshot:
     """Correct the position of a standby that is stuck at an incomplete record.
 
     A refused walreceiver reports the LSN that it requested as received, on a timeline of which it has nothing. The

@@ -12,21 +12,21 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from ..domain.kept_data import GOOD_PAGE, PROTECTED, Disposal
-from ..domain.model import DataDir, PgState, Role, Unfinished, Upstream
 from ..domain.ports import CriticalTask
-from ..system.remarks import Remarks
+from ..domain.server import DataDir, PgState, Role, Unfinished, Upstream
+from ..log.remarks import Remarks
+from .archiving import saved_segments as saved
 from .copies.bootstrap import Bootstrapper
+from .copies.clone import ReplicaBuilder
 from .copies.damaged_pages import has_damaged_page
-from .copies.replica import ReplicaBuilder
 from .copies.rewind import Rewinder
 from .directory import links, other_files, reuse, unfinished
-from .directory.directories import invalidate, linked_directories, move_aside
 from .directory.disk_usage import CloneSpace
 from .directory.kept_copies import Keeper, keeps_good_page, kept_directories
-from .lifecycle import _saved_segments as saved
+from .directory.removal import invalidate, linked_directories, move_aside
 from .monitor import Monitor
 from .server import controldata, orphans
-from .server._logins import Logins
+from .server.logins import Logins
 from .server.runtime import ServerRuntime
 from .server.settings import PgSettings
 

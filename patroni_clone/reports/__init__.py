@@ -16,33 +16,33 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ..postgresql._streaming import Segment, removed_segment
-    from ..postgresql.server._logins import Logins
-    from ._events.decision_log import account
-    from ._events.incident_reports import guardian_kill
-    from ._findings.findings import is_accepted
-    from ._findings.threats import certificates as certificate_findings
-    from ._findings.threats import fencing as fencing_findings
-    from ._findings.threats import server_findings
-    from ._forecast.explain import explain
-    from ._forecast.explanation import AwaitedLines, Explanation, Facts
-    from ._forecast.outages import DCS_ELECTION_SECONDS
-    from ._forecast.outages import expected as expected_outages
-    from ._forecast.risks import for_program as outages_for_program
-    from ._forecast.site_loss import outcomes as site_loss_outcomes
-    from ._inspector.collector import Inspector
-    from ._inspector.configuration_file import checks as configuration_file_checks
-    from ._inspector.schedule import Check, Intervals, no_checks
-    from ._inspector.switchover import refusal as switchover_refusal
-    from ._loop_reports import LoopReports
-    from ._probes.client_programs import find_older_pg_dump
-    from ._probes.leader_watch import LeaderWatch
-    from ._probes.sites import dcs_majority
-    from ._probes.tls import file_expiry_time, server_expiry_time
-    from ._probes.tls import inspect as inspect_certificates
-    from ._recording.recorder import ROUTINE, Recorder
-    from ._state.overview import Evidence, MemberState, Overview, Problem, State, combined, members_to_ask, overview
-    from ._state.verdict import commits_with, requested_successors
+    from ..postgresql.server.logins import Logins
+    from ..postgresql.streaming_diagnosis import Segment, removed_segment
+    from .events.decision_log import account
+    from .events.incident_reports import guardian_kill
+    from .findings.root_causes import is_accepted
+    from .findings.threats import certificates as certificate_findings
+    from .findings.threats import fencing as fencing_findings
+    from .findings.threats import server_findings
+    from .forecast.explain import explain
+    from .forecast.explanation import AwaitedLines, Explanation, Facts
+    from .forecast.outages import DCS_ELECTION_SECONDS
+    from .forecast.outages import expected as expected_outages
+    from .forecast.risks import for_program as outages_for_program
+    from .forecast.site_loss import outcomes as site_loss_outcomes
+    from .inspector.collector import Inspector
+    from .inspector.configuration_file import checks as configuration_file_checks
+    from .inspector.schedule import Check, Intervals, no_checks
+    from .inspector.switchover import refusal as switchover_refusal
+    from .loop_reports import LoopReports
+    from .probes.client_programs import find_older_pg_dump
+    from .probes.leader_watch import LeaderWatch
+    from .probes.sites import dcs_majority
+    from .probes.tls import file_expiry_time, server_expiry_time
+    from .probes.tls import inspect as inspect_certificates
+    from .recording.recorder import ROUTINE, Recorder
+    from .state.overview import Evidence, MemberState, Overview, Problem, State, combined, members_to_ask, overview
+    from .state.verdict import commits_with, requested_successors
 
 __all__ = [
     "DCS_ELECTION_SECONDS",

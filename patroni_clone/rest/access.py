@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterable
 from urllib.parse import urlsplit
 
 from ..domain.cluster import Cluster
-from ..system._waits import waiting
+from ..peers.httpclient import CERTIFICATE_WANTED, WRONG_PASSWORD
 from ..system.addresses import MEMBER_NAMES, UnknownAddress, is_local, resolve
-from ..system.httpclient import CERTIFICATE_WANTED, WRONG_PASSWORD
+from ..system.declared_waits import waiting
 from ..system.threads import start_thread
-from .commands import changes_backups, new_commands
 from .http import HttpRequest, Response, json_object, text
+from .privileged_settings import changes_backups, new_commands
 from .settings import Settings
 
 logger = logging.getLogger(__name__)

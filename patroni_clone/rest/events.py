@@ -12,13 +12,13 @@ from typing import Any
 from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
-from ..domain.events import DEFAULT_LIMIT, MAX_LIMIT, Event, Report, Selection, parse_age, parse_kinds
-from ..domain.incidents import Incident
 from ..domain.node import Node
 from ..domain.python310 import UTC
+from ..domain.reporting.events import DEFAULT_LIMIT, MAX_LIMIT, Event, Report, Selection, parse_age, parse_kinds
+from ..domain.reporting.incidents import Incident
 from ..domain.values import is_true
-from ..system import event_poll
-from ..system.httpclient import ApiClient
+from ..peers import event_poll
+from ..peers.httpclient import ApiClient
 from .http import HttpRequest, Response, json_response, refuse
 
 

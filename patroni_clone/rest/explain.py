@@ -9,21 +9,21 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from ..dcs import DcsError
-from ..domain._hints import without_commands
 from ..domain.cluster import Cluster, Failover
-from ..domain.diagnosis import MemberFacts
 from ..domain.dynamic import Dynamic
 from ..domain.health import PLACES
-from ..domain.inspection import Inspection
-from ..domain.model import PeerAnswer
 from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
 from ..domain.replay import MAX_WAIT_SECONDS, REPLAY_WAIT, parse_wait_seconds
+from ..domain.reporting.diagnosis import MemberFacts
+from ..domain.reporting.hints import without_commands
+from ..domain.reporting.inspection import Inspection
+from ..domain.server import PeerAnswer
 from ..reports import AwaitedLines, Explanation, Facts, site_loss_outcomes
 from ..reports import explain as explained
 from ..rules.data_version import comparable
-from ..rules.health.step_down import describe_faults
 from ..rules.replication import slot_copies
+from ..rules.step_down.unable_primary import describe_faults
 from .http import Reply, error_page, refuse
 from .overview import Ask, leader_confirms_view
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ..domain.cluster import Member
-from ..domain.diagnosis import Contribution, Contributor
+from ..domain.reporting.diagnosis import Contribution, Contributor
 from .endpoint import Endpoint
 from .handlers import FeatureReports
 

@@ -15,7 +15,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ..domain.node import Node
-from ..system.httpclient import ADDRESSEE, CLUSTER, ApiClient, ApiUnreachable, among_members, endpoint_url
+from ..peers.httpclient import ADDRESSEE, CLUSTER, ApiClient, ApiUnreachable, among_members, endpoint_url
 from .access import ORIGIN
 from .http import ERROR_PAGE, HARMLESS, JSON, TEXT, HttpRequest, Response, error_page, text
 

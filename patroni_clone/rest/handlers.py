@@ -20,20 +20,20 @@ from msgspec.structs import replace
 
 from ..config.redact import concealed, mask_for
 from ..domain.cluster import Cluster
-from ..domain.diagnosis import MemberFacts
-from ..domain.inspection import InspectionRequest
-from ..domain.model import PgState
 from ..domain.node import Node, Reload
 from ..domain.parameter import Catalogue
+from ..domain.reporting.diagnosis import MemberFacts
+from ..domain.reporting.inspection import InspectionRequest
+from ..domain.server import PgState
 from ..domain.timing import Deadline
+from ..log.log_once import LogOnce
+from ..peers.httpclient import ADDRESSEE, CLUSTER, ApiClient
 from ..reports import AwaitedLines
-from ..system.httpclient import ADDRESSEE, CLUSTER, ApiClient
-from ..system.log_once import LogOnce
 from ..system.worker_pool import WorkerPool
-from . import _wal_tail, events, fields, manual
-from .checks import bad_query, health, liveness, readiness
+from . import events, operations, unknown_fields, wal_tail
 from .documents import cluster_document, failsafe_ping, misdirected
 from .explain import explain
+from .health_checks import bad_query, health, liveness, readiness
 from .http import BARE, JSON, HttpRequest, Response, error_page, json_object, json_response, refuse, text
 from .metrics import MetricSource, metrics
 from .overview import MAX_AGE, Reporter
@@ -67,7 +67,7 @@ class Handlers:
     def __init__(
         self,
         node: Node,
-        waiter: manual.Waiter,
+        waiter: operations.Waiter,
         logs: LogLoad | None,
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         *,
@@ -189,7 +189,7 @@ class Handlers:
     def cluster(self, request: HttpRequest) -> Response:
         cluster = self.view(request, fresh=True)
         scope = self.node.status().scope
-        return json_response(200, cluster_document(cluster, manual.dynamic_of(cluster, self.node), scope))
+        return json_response(200, cluster_document(cluster, operations.dynamic_of(cluster, self.node), scope))
 
     def explain(self, request: HttpRequest) -> Response:
         awaited = [feature.awaited for feature in self._features]
@@ -268,7 +268,7 @@ class Handlers:
         newer = self.node.status().cluster_at < self._changed_at
         config = self.node.fresh_cluster().config if newer else None
         before = config.data if config and config.valid else None
-        answer = manual.change_config(request, self.waiter, before, shows_secrets=may_read_secrets())
+        answer = operations.change_config(request, self.waiter, before, shows_secrets=may_read_secrets())
         self._changed_at = time.monotonic()
         return answer
 
@@ -288,21 +288,23 @@ class Handlers:
         return misdirected({k: unquote(v) for k, v in named.items() if v}, status.name, status.scope)
 
     def restart(self, request: HttpRequest) -> Response:
-        return manual.restart(request, self.node, self.waiter)
+        return operations.restart(request, self.node, self.waiter)
 
     def cancel_restart(self, request: HttpRequest) -> Response:
-        return manual.cancel_restart(self.waiter)
+        return operations.cancel_restart(self.waiter)
 
     def reinitialize(self, request: HttpRequest) -> Response:
-        return fields.report_ignored(request, fields.REINITIALIZE, lambda: manual.reinitialize(request, self.waiter))
+        return unknown_fields.report_ignored(
+            request, unknown_fields.REINITIALIZE, lambda: operations.reinitialize(request, self.waiter)
+        )
 
     def hand_over(self, request: HttpRequest) -> Response:
-        handler = manual.SwitchoverHandler(request, self.node, self.waiter, self.reporter.check_switchover)
-        known = (*fields.HANDOVER_WITH_SITE, "hold", "replay_wait", "without_archive")
-        return fields.report_ignored(request, known, handler.run)
+        handler = operations.SwitchoverHandler(request, self.node, self.waiter, self.reporter.check_switchover)
+        known = (*unknown_fields.HANDOVER_WITH_SITE, "hold", "replay_wait", "without_archive")
+        return unknown_fields.report_ignored(request, known, handler.run)
 
     def cancel_switchover(self, request: HttpRequest) -> Response:
-        return manual.cancel_switchover(self.waiter)
+        return operations.cancel_switchover(self.waiter)
 
     def failsafe(self, request: HttpRequest) -> Response:
         content = json_object(request, required=True)
@@ -317,7 +319,7 @@ class Handlers:
         return text(200, "Accepted", *((("lsn", str(answer.position)),) if answer.position else ()))
 
     def wal(self, request: HttpRequest) -> Response:
-        return _wal_tail.receive(request, self.node)
+        return wal_tail.receive(request, self.node)
 
     def vote(self, request: HttpRequest) -> Response:
         content = json_object(request, required=True)

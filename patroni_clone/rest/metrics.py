@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from .. import RELEASE, __version__
 from ..domain import pg_versions as pg
 from ..domain.cluster import Member
-from ..domain.diagnosis import MemberFacts
-from ..domain.inspection import Inspection
-from ..domain.model import PgState, Role
+from ..domain.reporting.diagnosis import MemberFacts
+from ..domain.reporting.inspection import Inspection
+from ..domain.server import PgState, Role
 from ..reports import Overview, State, certificate_findings, fencing_findings, is_accepted, server_findings
 from .overview import Summary
 from .status import Facts

@@ -17,17 +17,17 @@ from msgspec.structs import replace
 
 from ..config.diagnosis import configuration
 from ..domain.cluster import Cluster, Member
-from ..domain.diagnosis import Contributor, MemberFacts
-from ..domain.inspection import Inspection, InspectionRequest
 from ..domain.node import Node, NodeStatus
 from ..domain.ports import SwitchoverCheck
 from ..domain.python310 import UTC
+from ..domain.reporting.diagnosis import Contributor, MemberFacts
+from ..domain.reporting.inspection import Inspection, InspectionRequest
 from ..reports import Evidence, Overview, State, members_to_ask, overview
 from ..system.worker_pool import WorkerPool
 from .status import Facts
 
 Ask = Callable[[Sequence[Member]], Sequence[MemberFacts]]
-"""Queries the members within a bounded time; see `system.survey`."""
+"""Queries the members within a bounded time; see `peers.survey`."""
 AskLeader = Callable[[Member, int], object]
 """Returns the leader's response to GET /summary with this `max_age`, or None, within a bounded time."""
 

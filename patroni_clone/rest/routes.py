@@ -10,10 +10,10 @@ from functools import cache
 
 from . import schemas as s
 from .endpoint import ACCESS, EVENTS, INSPECTION, OPERATION, OVERVIEW, STATUS, STORE, WAL, Answer, Body, Endpoint, text
-from .fields import REMARKS
 from .handlers import Handlers
 from .http import Response, json_response
 from .openapi import description
+from .unknown_fields import REMARKS
 
 
 def _checks(summary: str, *paths: str, query: tuple[str, ...] = ()) -> tuple[Endpoint, ...]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ..domain.events import DEFAULT_LIMIT, KINDS, MAX_LIMIT
-from ..domain.incidents import STATUSES
-from ..domain.model import PgState, Role
+from ..domain.reporting.events import DEFAULT_LIMIT, KINDS, MAX_LIMIT
+from ..domain.reporting.incidents import STATUSES
+from ..domain.server import PgState, Role
 from ..reports import State
 from .endpoint import Schema
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from .. import __version__
 from ..config.section import Section, default_of
-from ..domain.key import Key
+from ..domain.config_key import Key
 from ..domain.values import join_host_port, parse_int, split_host_port
 from .server import Timeouts
 

@@ -12,10 +12,10 @@ from .. import RELEASE, __version__
 from ..domain import pg_versions as pg
 from ..domain.health import Fault, sizes, told
 from ..domain.member_status import FAULT_TIMERS
-from ..domain.model import PgState, Role, ServerSnapshot
 from ..domain.node import NodeStatus
 from ..domain.python310 import UTC
 from ..domain.replay import REPLAY_WAIT
+from ..domain.server import PgState, Role, ServerSnapshot
 from ..rules.replication.slot_copies import usable_slots
 
 _ANSWERING = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)

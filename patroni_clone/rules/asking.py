@@ -15,7 +15,7 @@ from functools import wraps
 from typing import ParamSpec, TypeVar
 
 from ..domain.cluster import Member
-from .model import Observation
+from .observation import Observation
 from .steps import AskPeers, Decision, Step, ask
 
 _Arguments = ParamSpec("_Arguments")

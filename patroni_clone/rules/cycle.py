@@ -12,20 +12,20 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import valid_system_identifier
-from ..domain.model import DataDir, PgState, Role
+from ..domain.server import DataDir, PgState, Role
 from . import in_progress, leading, upkeep
 from .asking import asks
 from .failover import clean_stop, election, failsafe, leader_on_request, quorum_barrier, unlisted_primary
 from .failover.candidates import requested
 from .failover.still_writing import switchover_under_way
-from .health import crash_failover, step_down
 from .memory import bootstrap_memory
 from .memory.rewind_memory import Rewind
-from .model import Observation
+from .observation import Observation
 from .remote_cluster import remote, standby_cluster
-from .replication import _updated_standby, sync
+from .replication import sync, updated_standby
 from .replication.following import follow
 from .startup import bootstrap, divergence, recovery
+from .step_down import crash_failover, unable_primary
 from .steps import (
     AbortStart,
     Acquire,
@@ -148,7 +148,7 @@ def _action_in_progress(obs: Observation) -> Decision | None:
 
 def _unable(obs: Observation) -> Decision | None:
     """Step down if this member holds the leader lock and its server cannot serve."""
-    return step_down.decide(obs)
+    return unable_primary.decide(obs)
 
 
 def _starting(obs: Observation) -> Decision | None:
@@ -358,7 +358,7 @@ def _leader_known(obs: Observation) -> Decision | None:
     if not decision.idle:
         return decision
     restart = _restart_after_smart_shutdown(obs) or leader_on_request.scheduled_restart(obs)
-    restart = restart or _updated_standby.restart(obs, decision.steps)
+    restart = restart or updated_standby.restart(obs, decision.steps)
     if restart is not None:
         return restart
     if obs.server.running and obs.server.in_recovery is None:

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ..domain.cluster import Cluster
-from ..domain.model import PeerAnswer
+from ..domain.server import PeerAnswer
 from ..domain.upgrading import Phase, Upgrade
-from .model import Observation
+from .observation import Observation
 
 WAITING, IN_PROGRESS, FAILED, KEPT = "waiting", "in progress", "failed, trying again", "kept"
 """What a member with older data publishes about them."""

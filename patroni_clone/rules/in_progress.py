@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from ..domain.model import PRIMARY_ROLES, RecoveryChange, Role
+from ..domain.server import PRIMARY_ROLES, RecoveryChange, Role
 from .asking import asks
 from .failover import leader_on_request
 from .failover.candidates import check_candidates, requested
-from .health import step_down
 from .leading import is_renewed, start_timed_out
 from .memory import recovery_memory
-from .model import Observation, RunningAction
+from .observation import Observation, RunningAction
 from .reason_codes import Code
 from .remote_cluster import remote
 from .replication.following import choose_upstream, role_for
+from .step_down import unable_primary
 from .steps import (
     AbortStart,
     CancelAction,
@@ -46,7 +46,7 @@ def action(obs: Observation) -> Decision:
         ended = (
             _abort_for_failover(obs, running)
             or _crash_recovery_overdue(obs, running)
-            or step_down.end_action(obs, running)
+            or unable_primary.end_action(obs, running)
             or _upstream_changed(obs, running)
         )
         return ended or done(f"updated leader lock during {running.name}")
@@ -156,7 +156,7 @@ def starting(obs: Observation) -> Decision | None:
         return done("stopped PostgreSQL while starting up because leader key was lost", Demote())
     limit = obs.memory.recovery.start_timeout or obs.dynamic.primary_start_timeout
     left = limit - (obs.now - obs.server.state_since)
-    if left <= 0 and (not obs.memory.faults.read_only or step_down.replay_timed_out(obs)):
+    if left <= 0 and (not obs.memory.faults.read_only or unable_primary.replay_timed_out(obs)):
         return start_timed_out(obs, limit)
     requested = leader_on_request.process(obs) or _redirect_standby_leader(obs)
     if requested is not None:

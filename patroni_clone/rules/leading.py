@@ -4,30 +4,30 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ..domain.model import Role
-from . import _status as status
+from ..domain.server import Role
 from . import protected_commits
+from . import status_key as status
 from .asking import AnswersNeeded, asks
 from .failover import (
-    _old_data,
-    _own_failover,
     failsafe,
     history,
     leader_on_request,
     lost_wal,
+    old_data,
     outdated_dcs,
+    own_failover,
     positions,
     quorum_barrier,
 )
 from .failover.candidates import check_candidates, requested
-from .health import assessment
 from .memory import election_memory, promotion_memory, recovery_memory
 from .memory.promotion_memory import Checkpoint
-from .model import Observation
+from .observation import Observation
 from .reason_codes import Code
 from .remote_cluster import remote, standby_cluster
 from .replication import sync
 from .replication.following import follow
+from .step_down import assessment
 from .steps import (
     ActivateWatchdog,
     AnnouncePromotion,
@@ -188,7 +188,7 @@ def _pre_promote_failed(obs: Observation) -> Decision | None:
 def _missed_promotion(obs: Observation) -> Decision | None:
     """Demote a primary that has the lock again although another member was promoted while it was frozen."""
     mine, newest = obs.server.timeline, obs.cluster.timeline
-    if not obs.server.primary or obs.pause or not 0 < mine < newest or _old_data.replaced_by_hand(obs):
+    if not obs.server.primary or obs.pause or not 0 < mine < newest or old_data.replaced_by_hand(obs):
         return None
     text = f"My timeline {mine} is behind last known cluster timeline {newest}"
     reason = Reason(Code.TIMELINE, text, value=mine, limit=newest, warning=True)
@@ -207,7 +207,7 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
         return _postpone(obs, done("Postponing promotion because the request for it could not be removed from DCS"))
     if obs.memory.promotion.lock_inherited:
         return _verify_found_lock(obs)
-    waiver = _own_failover.waiver_for_promotion(obs)
+    waiver = own_failover.waiver_for_promotion(obs)
     prepared = quorum_barrier.wait_for_promises(obs) or sync.before_promotion(obs)
     if prepared is not None:
         return _postpone(obs, prepared)

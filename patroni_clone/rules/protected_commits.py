@@ -13,9 +13,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ..domain.cluster import CleanStop, FlushedWal
-from ..domain.model import LocalPosition, RemotePosition
+from ..domain.server import LocalPosition, RemotePosition
 from ..domain.syncnames import standby_name
-from .model import DivergenceFacts, Observation
+from .observation import DivergenceFacts, Observation
 from .remote_cluster import remote
 from .replication.quorum import Required
 from .replication.sync import in_force

@@ -12,10 +12,10 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-from ..domain._waiver import Waiver
 from ..domain.cluster import Member, Status
-from ..domain.incidents import Incident
-from ..domain.model import HistoryLine, PgState, Role, ServerSnapshot, Upstream
+from ..domain.reporting.incidents import Incident
+from ..domain.server import HistoryLine, PgState, Role, ServerSnapshot, Upstream
+from ..domain.waiver import Waiver
 from .reason_codes import Code
 
 # --------------------------------------------------------------------------------------------- reasons
@@ -541,7 +541,7 @@ class Decision(Struct, frozen=True):
     """Steps to carry out in order.
 
     A `message` ends the cycle. Without one, the rules are evaluated again. `idle` marks a message that only says that
-    this member is healthy and has nothing to do. `kind` is one of `domain.events.KINDS`, or empty if the steps and
+    this member is healthy and has nothing to do. `kind` is one of `domain.reporting.events.KINDS`, or empty if the steps and
     reasons show the kind of event. Only `LoopState.report` sets `incident`."""
 
     steps: tuple[Step, ...] = ()

@@ -11,17 +11,16 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from ..domain.cluster import primary_role, valid_system_identifier
-from ..domain.model import PgState, Role
+from ..domain.server import PgState, Role
 from .failover import (
-    _old_data,
-    _own_failover,
     foreign_timeline,
     leader_on_request,
     lost_wal,
+    old_data,
     outdated_dcs,
+    own_failover,
     quorum_barrier,
 )
-from .health import assessment, crash_failover, step_down
 from .memory import (
     bootstrap_memory,
     election_memory,
@@ -33,10 +32,11 @@ from .memory import (
     rewind_memory,
 )
 from .memory.rewind_memory import Rewind
-from .model import Observation
+from .observation import Observation
 from .remote_cluster import remote
-from .replication import fallbacks, sync
+from .replication import sync, upstream_choice
 from .startup import bootstrap, divergence
+from .step_down import assessment, crash_failover, unable_primary
 from .steps import (
     Log,
     PrepareWatchdog,
@@ -53,7 +53,7 @@ Steps = Sequence[Step]
 def _pause(obs: Observation) -> Steps:
     """Note the start or end of a pause. Check for divergence afterwards, because an operator may have promoted a
     server. For a primary whose data were replaced, the pause lasts until the keys describe those data."""
-    if obs.pause is obs.memory.observed.was_paused or _old_data.replaced_by_hand(obs):
+    if obs.pause is obs.memory.observed.was_paused or old_data.replaced_by_hand(obs):
         return ()
     if obs.pause:
         return (observed_memory.PAUSE_BEGUN,)
@@ -307,7 +307,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _note_switchover_end,
     sync.note_checkpointer,
     sync.keep_on_standby,
-    fallbacks.update_choice,
+    upstream_choice.update_choice,
     _note_voter_addresses,
     _note_wal_sources,
     quorum_barrier.forget_expired_vote,
@@ -318,13 +318,13 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     foreign_timeline.note_written_timeline,
     _forget_failsafe_position,
     _forget_promotion,
-    _own_failover.update_memory,
+    own_failover.update_memory,
     _note_cluster_exists,
     _restore_member_key,
     _restore_shared_keys,
     _log_unreadable_keys,
     _note_disk_faults,
-    step_down.note_health,
+    unable_primary.note_health,
     crash_failover.note_primary,
     _log_waits,
 )

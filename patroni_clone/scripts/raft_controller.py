@@ -15,14 +15,14 @@ from typing import Any
 
 from .. import __version__
 from ..config.document import ConfigError
-from ..config.passwords import resolved
+from ..config.secret_sources import resolved
 from ..config.sources import Source
 from ..dcs import DcsConfigError, DcsError
 from ..domain.timing import Timing
 from ..domain.values import mapping_at
+from ..log.writer import Logs
 from ..system import console
 from ..system.arguments import Parser
-from ..system.log import Logs
 from ..system.notify import Notifier
 
 logger = logging.getLogger(__name__)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from ..domain.cluster import RawKey
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Begin, Decision, Log, Note, UpdateMemory
 from .ports import Node
 from .world import World

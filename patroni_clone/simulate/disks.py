@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from ..domain.health import DiskSpace, Fault, Probe, Vitals, Watch
-from ..domain.model import PgState, Role
+from ..domain.server import PgState, Role
 from ..postgresql.health.probe_history import ProbeHistory
 from .data import FIRST, RECORD, Commit
 from .ports import Node

@@ -15,10 +15,10 @@ from ..domain.cluster import CONFIG, INITIALIZE, STATUS, Cluster, SyncState, par
 from ..domain.dynamic import Dynamic
 from ..domain.election_note import parse_election_note
 from ..domain.health import CRASH_LOOP, MAX_LEADER_INTERVAL
-from ..domain.incidents import Incident
-from ..domain.model import PeerAnswer
+from ..domain.reporting.incidents import Incident
+from ..domain.server import PeerAnswer
 from ..domain.upgrading import Phase
-from ..reports._events import outcome
+from ..reports.events import outcome
 from ..rules.memory.rewind_memory import Rewind
 from .data import FIRST, RECORD, Data, Promise
 from .ports import Node, Server, World

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from ..domain.cluster import STATUS, SYNC, Cluster, parse_status
 from ..domain.dynamic import Dynamic
-from ..domain.model import Role
+from ..domain.server import Role
 from ..domain.upgrading import Phase
 from ..features.backup.restore import steps as restore
 from ..features.upgrade.steps import Rollback, UpgradeReplica
-from ..rules.health.step_down import CRASHED, UNREACHABLE
 from ..rules.memory.rewind_memory import Rewind
-from ..rules.model import Observation
+from ..rules.observation import Observation
+from ..rules.step_down.unable_primary import CRASHED, UNREACHABLE
 from ..rules.steps import (
     AbortStart,
     AfterBootstrap,

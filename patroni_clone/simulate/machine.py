@@ -8,13 +8,13 @@ from functools import partial
 from typing import Any
 
 from ..dcs import DcsError
-from ..domain._wal_tail import WalPiece, WalReceipt
 from ..domain.cluster import Member
 from ..domain.health import told
-from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState
+from ..domain.server import Consent, FailsafePing, PeerAnswer, PgState
 from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
 from ..domain.upgrading import Examination, unexamined
+from ..domain.wal_tail import WalPiece, WalReceipt
 from ..features.backup.restore.attachments import restore_feature
 from ..features.upgrade.attachments import UPGRADE
 from ..features.upgrade.primary import settle_key
@@ -22,7 +22,7 @@ from ..ha import HaLoop
 from ..loop.known_peers import KnownPeers
 from ..loop.parts import Parts
 from ..reports import LoopReports
-from ..rules._member_key import Identity
+from ..rules.member_key import Identity
 from .disks import SimDisk
 from .kernel import Host, SimRuntime
 from .ports import World

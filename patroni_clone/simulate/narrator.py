@@ -8,9 +8,9 @@ import logging
 from msgspec import Struct
 
 from ..domain.cluster import MEMBERS, STATUS, RawKey
-from ..reports._recording.recorder import ROUTINE
+from ..reports.recording.recorder import ROUTINE
 from ..rules import steps as s
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from .machine import SimNode
 from .ports import Node
 from .world import World

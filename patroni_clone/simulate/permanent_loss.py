@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from ..domain.model import Role
+from ..domain.server import Role
 from . import excuses
 from .events import cut_from_store, leader_of, remote_server_down, stuck_checkpointer, stuck_replay
 from .machine import SimNode

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
 from ..domain.cluster import RawKey, SyncState
-from ..domain.model import PeerAnswer, PgState, Role, ServerSnapshot
+from ..domain.server import PeerAnswer, PgState, Role, ServerSnapshot
 from ..domain.tags import Tags
 from ..domain.timing import Timing
 from ..ha import HaLoop
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Decision
 from .archive import Archive
 from .data import Data, Promise, RestoredDirectory

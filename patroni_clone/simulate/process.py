@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import NoReturn
 
-from ..domain._waiver import Waiver
-from ..domain.model import (
+from ..domain.ports import CriticalTask
+from ..domain.server import (
     HistoryLine,
     PgState,
     RecoveryChange,
@@ -22,7 +22,7 @@ from ..domain.model import (
     Unfinished,
     Upstream,
 )
-from ..domain.ports import CriticalTask
+from ..domain.waiver import Waiver
 from .data import Data, RestoredDirectory
 from .kernel import EPOCH
 from .ports import Node, Server

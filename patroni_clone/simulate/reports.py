@@ -13,22 +13,22 @@ from math import inf
 from msgspec.structs import replace
 
 from ..domain.cluster import INITIALIZE
-from ..domain.diagnosis import MemberFacts
-from ..domain.incidents import Incident
-from ..domain.inspection import DcsServer
 from ..domain.member_status import read_status
+from ..domain.reporting.diagnosis import MemberFacts
+from ..domain.reporting.incidents import Incident
+from ..domain.reporting.inspection import DcsServer
 from ..domain.syncnames import parse_standby_names
-from ..reports._events import incident_reports, story
-from ..reports._events.signs_of_life import LeaderContact, may_block_commits
-from ..reports._forecast import explain
-from ..reports._forecast.explanation import Facts
-from ..reports._forecast.outages import Outage
-from ..reports._state import overview, timers
-from ..rest import checks as rest_checks
+from ..peers.requests import parse_answer
+from ..reports.events import failover_summary, incident_reports
+from ..reports.events.signs_of_life import LeaderContact, may_block_commits
+from ..reports.forecast import explain
+from ..reports.forecast.explanation import Facts
+from ..reports.forecast.outages import Outage
+from ..reports.state import overview, timers
+from ..rest import health_checks as rest_checks
 from ..rest import status as rest_status
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Acquire, Decision
-from ..system.peers import parse_answer
 from . import excuses
 from .data import RECORD, Commit
 from .dcs_servers import StoreOnMembers
@@ -56,7 +56,7 @@ class Auditor:
         self._promised_by: float | None = None
         self._witnesses: object = None
         self._failed_renewals = 0
-        self._stories: dict[object, tuple[story.Story, incident_reports.Tracker]] = {}
+        self._stories: dict[object, tuple[failover_summary.Story, incident_reports.Tracker]] = {}
         self._ledger = [0.0]
         self._hung_at: list[float] = []
         self._written_at: dict[int, float | None] = {}
@@ -246,8 +246,8 @@ class Auditor:
         if obs.server.primary:
             self._try_commit()
         world, obs = self._world, self._with_replay_time(node, obs)
-        before, tracker = self._stories.get(node.loop) or (story.Story(), incident_reports.Tracker())
-        after = story.advance(before, obs, decision, self._contact(node, obs))[0]
+        before, tracker = self._stories.get(node.loop) or (failover_summary.Story(), incident_reports.Tracker())
+        after = failover_summary.advance(before, obs, decision, self._contact(node, obs))[0]
         tracker, incidents = incident_reports.advance(tracker, obs, decision, before, after)
         self._stories[node.loop] = after, tracker
         if any(isinstance(step, Acquire) for step in decision.steps):

@@ -6,8 +6,8 @@ import random
 from collections.abc import Mapping
 from typing import Any
 
-from ..domain.model import PgState, Role
 from ..domain.restoring import Reached, RestoredData, RestorePlan, Stage
+from ..domain.server import PgState, Role
 from ..domain.values import parse_lsn
 from ..features.backup.restore.port import RestoreError, Restorer
 from .archive import Archive

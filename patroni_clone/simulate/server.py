@@ -9,7 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..domain.kept_data import PROTECTED, Disposal
-from ..domain.model import (
+from ..domain.parameter import Catalogue
+from ..domain.ports import CriticalTask
+from ..domain.server import (
     ClusterWal,
     ControlData,
     DataDir,
@@ -29,8 +31,6 @@ from ..domain.model import (
     Upstream,
     WalSender,
 )
-from ..domain.parameter import Catalogue
-from ..domain.ports import CriticalTask
 from ..domain.syncnames import parse_standby_names
 from ..domain.values import format_lsn
 from . import slots

@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from ..domain import dynamic
-from ..domain.key import Key
+from ..domain.config_key import Key
 from ..domain.timing import adjusted
 
 _LEFT_OUT = (

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ..domain.model import PeerAnswer
-from ..rules.health import assessment
-from ..rules.model import Observation
+from ..domain.server import PeerAnswer
+from ..rules.observation import Observation
 from ..rules.reason_codes import Code
+from ..rules.step_down import assessment
 from ..rules.steps import Acquire, Decision
 from . import excuses
 from .ports import Node, World

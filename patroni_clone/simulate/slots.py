@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from ..domain.model import SlotInfo, SlotPlan
+from ..domain.server import SlotInfo, SlotPlan
 from .data import FIRST, Data
 from .invariants import slot_advanced, slot_dropped
 from .ports import Node

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from ..domain.model import Upstream
+from ..domain.server import Upstream
 from ..domain.syncnames import parse_standby_names
 from ..domain.upgrading import Examination, Upgrade
 from ..features.upgrade.port import UpgradeError, Upgrader

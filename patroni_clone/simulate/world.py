@@ -10,13 +10,13 @@ from typing import Any, Literal
 
 from ..domain.cluster import CONFIG, HISTORY, SYNC, RawKey, SyncState, parse_config, parse_history, parse_sync
 from ..domain.dynamic import Dynamic
-from ..domain.model import Role
+from ..domain.server import Role
 from ..domain.tags import Tags
 from ..domain.timing import adjusted
 from ..domain.upgrading import Phase
 from ..domain.values import compact_json, patched
 from ..rules.memory.rewind_memory import Rewind
-from ..rules.model import Observation
+from ..rules.observation import Observation
 from ..rules.steps import Decision
 from . import excuses, invariants, site_invariants
 from .archive import Archive

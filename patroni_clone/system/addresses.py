@@ -9,7 +9,7 @@ import time
 from functools import lru_cache
 from typing import Any
 
-from ._waits import LOOKUP_SECONDS, waiting
+from .declared_waits import LOOKUP_SECONDS, waiting
 from .threads import try_start_thread
 
 _RETRY_SECONDS = 5.0  # The pause after a failed lookup. It is short, because a member may boot before the DNS server.

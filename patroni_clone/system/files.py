@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from ._waits import waiting
+from .declared_waits import waiting
 
 _MFD_CLOEXEC = 1
 

@@ -12,7 +12,7 @@ import socket
 import sys
 from contextlib import suppress
 
-from .claim import peer_pid
+from .data_directory_lock import peer_pid
 
 _SUCCEEDED, _FAILED = b"0", b"1"
 _BACKLOG = 16

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..domain.timing import Timing
+from ..log.log_once import LogOnce
 from ..system import pidfd
-from ..system.log_once import LogOnce
 from .devices import DRIVERS, Device, nowayout
 from .guardian_client import Guard
 from .settings import GUARDIAN, Mode, Settings, seconds_to_give

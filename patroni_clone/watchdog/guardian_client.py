@@ -14,9 +14,10 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from ..system import helper, journal, pidfd
+from ..log import journal
+from ..log.log_once import LogOnce
+from ..system import helper_processes, pidfd
 from ..system.files import memory_file
-from ..system.log_once import LogOnce
 from . import guardian
 
 logger = logging.getLogger(__name__)
@@ -294,7 +295,7 @@ class Guard:
 
     def _popen(self, directory: str, argument: str, shared: tuple[int, ...] = ()) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
-            helper.command(guardian.__file__, directory, self._program, argument),
+            helper_processes.command(guardian.__file__, directory, self._program, argument),
             pass_fds=shared,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

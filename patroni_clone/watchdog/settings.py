@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import Struct
 
 from ..config.section import Section, default_of
-from ..domain.key import Key
+from ..domain.config_key import Key
 from ..domain.timing import Timing
 from ..domain.values import parse_int
 

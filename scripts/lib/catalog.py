@@ -7,7 +7,7 @@ from importlib import import_module
 from pathlib import Path
 
 import patroni_clone
-from patroni_clone.domain.diagnosis import Definition
+from patroni_clone.domain.reporting.diagnosis import Definition
 
 
 def sources() -> dict[str, str]:

@@ -25,15 +25,15 @@ from patroni_clone import __main__ as daemon
 from patroni_clone import ctl, replay
 from patroni_clone.config import schema
 from patroni_clone.config.keys.server import CONTROLLED
-from patroni_clone.domain.diagnosis import Definition
-from patroni_clone.domain.key import Reload, Scope
+from patroni_clone.domain.config_key import Reload, Scope
+from patroni_clone.domain.reporting.diagnosis import Definition
 from patroni_clone.features.backup import rest as backup_rest
 from patroni_clone.features.backup.restore import rest as restore_rest
 from patroni_clone.features.backup.verify import attachments as verify_rest
 from patroni_clone.features.poolers import rest as poolers_rest
 from patroni_clone.features.swap.after_shutdown import attachments as source_rest
 from patroni_clone.features.upgrade import rest as upgrade_rest
-from patroni_clone.features.warm_cache import _rest as warm_cache_rest
+from patroni_clone.features.warm_cache import rest as warm_cache_rest
 from patroni_clone.rest import schemas
 from patroni_clone.rest.endpoint import Endpoint
 from patroni_clone.rest.routes import endpoints

@@ -14,7 +14,7 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
-from patroni_clone.system.httpclient import ApiClient, ApiUnreachable
+from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.watchdog import guardian
 from tests.support.beside_patroni import Side
 from tests.support.cluster import LOOP_WAIT, TTL, TestCluster, end_guardian, running_cluster

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import Member
-from patroni_clone.domain.inspection import Need, ProbeResult, read_inspection
+from patroni_clone.domain.reporting.inspection import Need, ProbeResult, read_inspection
 from tests.support.cluster import REPLICATION, REWIND, SUPERUSER, TestCluster
 from tests.support.overview import until_state
 from tests.support.setup_cluster import setup_cluster

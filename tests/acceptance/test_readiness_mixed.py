@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from patroni_clone.domain.inspection import Need, read_inspection
+from patroni_clone.domain.reporting.inspection import Need, read_inspection
 from tests.support.cluster import foreign_launcher, running_cluster
 from tests.support.kubernetes import patroni_program
 from tests.support.overview import until_state

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.cli import daemons
+from patroni_clone.cli import local_daemons
 from patroni_clone.demo.members import wait_until
 from patroni_clone.demo.programs import find_bin_dir
 from patroni_clone.demo.story import Story
@@ -93,7 +93,7 @@ def test_a_daemon_that_was_started_by_hand_is_ended_too() -> None:
         story = Story(Path(where), find_bin_dir())
         file = str(story.members[0].config_file)
         by_hand = subprocess.Popen([sys.executable, "-m", "patroni_clone", file])
-        wait_until(lambda: file in daemons.of_processes(), 60, "its command line, which is empty at first")
+        wait_until(lambda: file in local_daemons.of_processes(), 60, "its command line, which is empty at first")
         story.end()
         assert by_hand.wait(60) == -signal.SIGKILL
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import ServerSnapshot
-from patroni_clone.postgresql.health._libraries import LibraryCheck
+from patroni_clone.domain.server import ServerSnapshot
+from patroni_clone.postgresql.health.libraries import LibraryCheck
 from patroni_clone.postgresql.server.installed import InstalledVersion
 from tests.support.postgres import eventually, member_config, primary
 from tests.support.rules import mentions

@@ -20,10 +20,10 @@ from selenium import webdriver
 from patroni_clone.dcs import DcsError
 from patroni_clone.demo.members import Member
 from patroni_clone.domain.cluster import ClusterConfig, Failover, Leader
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, Restart
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.system.httpclient import ApiClient, ApiUnreachable
+from patroni_clone.domain.server import Role
+from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
 from tests.support import api
 from tests.support.browser import browser
 from tests.support.certificates import CertificateAuthority

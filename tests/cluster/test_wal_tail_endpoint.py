@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import Member
-from patroni_clone.domain._wal_tail import PIECE_BYTES
+from patroni_clone.domain.wal_tail import PIECE_BYTES
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import TestCluster
 from tests.support.full_disk import SmallDisk

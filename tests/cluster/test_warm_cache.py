@@ -9,7 +9,7 @@ from contextlib import suppress
 import psutil
 import pytest
 
-from patroni_clone.features.warm_cache._budget import read_by_sessions
+from patroni_clone.features.warm_cache.budget import read_by_sessions
 from tests.support.cluster import foreign_launcher, running_cluster
 from tests.support.kubernetes import patroni_program
 from tests.support.own_disks import cluster_on_own_disks, may_hang

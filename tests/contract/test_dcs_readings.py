@@ -12,9 +12,9 @@ from uuid import uuid4
 
 import pytest
 
-from patroni_clone._startup import dcs_reading
 from patroni_clone.config import Config
 from patroni_clone.config.sources import Source
+from patroni_clone.daemon import dcs_reading
 from patroni_clone.dcs import DcsError, DcsRefused, create_dcs
 from patroni_clone.dcs.location import located
 from patroni_clone.domain.timing import Timing

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import urllib3
 
-from patroni_clone.cli.endpoints import unreachable_message
+from patroni_clone.cli.dcs_description import unreachable_message
 from patroni_clone.dcs import Dcs, DcsConfigError, DcsError, create_dcs
 from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.dcs.etcd_common.endpoints import Endpoint

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.cli.endpoints import unreachable_message
+from patroni_clone.cli.dcs_description import unreachable_message
 from patroni_clone.dcs import DcsError, DcsSettings, Vacant
 from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.etcd3 import Etcd3

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from patroni_clone.cli.endpoints import unreachable_message
+from patroni_clone.cli.dcs_description import unreachable_message
 from patroni_clone.dcs import Dcs, DcsError, Vacant
 from patroni_clone.dcs.etcd3.wire import AUTHENTICATE, MEMBER_LIST, RANGE, AuthenticateResponse, Header, RangeResponse
 from patroni_clone.dcs.etcd_common import servers

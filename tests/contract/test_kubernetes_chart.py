@@ -18,10 +18,10 @@ import yaml
 from click.testing import CliRunner
 
 from patroni_clone import RELEASE
-from patroni_clone.config.keys.stores import KNOWN
+from patroni_clone.config.keys.dcs import KNOWN
 from patroni_clone.ctl import ctl
 from patroni_clone.dcs.kubernetes.members import KIND
-from patroni_clone.postgresql.server.commands import user_options
+from patroni_clone.postgresql.server.child_programs import user_options
 from tests.support.book import TOP
 from tests.support.certificates import CertificateAuthority
 from tests.support.chart import (

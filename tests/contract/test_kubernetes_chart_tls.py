@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from patroni_clone.system.httpclient import ApiUnreachable
-from patroni_clone.system.member_client import MemberClient
+from patroni_clone.peers.httpclient import ApiUnreachable
+from patroni_clone.peers.member_client import MemberClient
 from tests.support.certificates import CertificateAuthority
 from tests.support.chart import (
     CHART,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone._startup.name_check import is_in_use
+from patroni_clone.daemon.name_check import is_in_use
 from patroni_clone.dcs import ChangeKind
 from tests.contract.conftest import DcsFixture
 from tests.support.etcd import wait_until

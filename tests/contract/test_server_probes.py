@@ -14,7 +14,7 @@ from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.etcd_common.endpoints import EtcdSettings
 from patroni_clone.dcs.etcd_common.probe import probe_servers
 from patroni_clone.dcs.etcd_common.servers import Servers
-from patroni_clone.reports._probes.member import certificates
+from patroni_clone.reports.probes.member import certificates
 from tests.support.certificates import CertificateAuthority
 from tests.support.etcd import EtcdCluster, etcdctl, wait_until
 from tests.support.ports import free_ports

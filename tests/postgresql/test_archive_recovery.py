@@ -15,17 +15,17 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import PgState, RewindResult, Role, StartResult, StopMode
+from patroni_clone.domain.server import PgState, RewindResult, Role, StartResult, StopMode
+from patroni_clone.log.remarks import Remarks
 from patroni_clone.postgresql import PgSettings
+from patroni_clone.postgresql.archiving import remaining_wal as archive
+from patroni_clone.postgresql.archiving.remaining_wal import archive_ready_segments
+from patroni_clone.postgresql.archiving.saved_segments import gap_remark, save_unarchived
 from patroni_clone.postgresql.configuration.parameters import value_after_restart
 from patroni_clone.postgresql.directory.note_names import ARCHIVE_GAP
 from patroni_clone.postgresql.directory.sidecar_notes import Note
-from patroni_clone.postgresql.lifecycle import archive
-from patroni_clone.postgresql.lifecycle._saved_segments import gap_remark, save_unarchived
-from patroni_clone.postgresql.lifecycle.archive import archive_ready_segments
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.wal_budget import WalBudget
-from patroni_clone.system.remarks import Remarks
 from tests.support.postgres import (
     NO_SLOTS,
     REPLICATION,

@@ -16,8 +16,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone import Config
-from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.domain.restoring import RestorePlan, Stage
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore import private_server

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg2
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
+from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.configuration.roles import application_roles, role_statement
 from tests.support import layout
 from tests.support.ports import free_ports

@@ -5,10 +5,10 @@ import subprocess
 import pytest
 from psycopg2.extensions import make_dsn
 
-from patroni_clone.features.setup.installing._buffercache import CREATE
-from patroni_clone.features.warm_cache._list_messages import ListRequest
+from patroni_clone.features.setup.installing.buffercache import CREATE
 from patroni_clone.features.warm_cache._lister import list_cache
-from patroni_clone.features.warm_cache._ranges import decode
+from patroni_clone.features.warm_cache.list_messages import ListRequest
+from patroni_clone.features.warm_cache.ranges import decode
 from tests.support.postgres import member_config, primary, short_directory
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RewindResult, StartResult
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import RewindResult, StartResult
 from tests.support import layout
 from tests.support.postgres import Member, member_config, primary
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from tests.support.postgres import eventually, member_config, primary
 
 pytestmark = pytest.mark.ci

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Progress, Role, StartResult, Unfinished, Upstream
-from patroni_clone.postgresql.copies.replica import DEBIANS_COPY, ReplicaBuilder
+from patroni_clone.domain.server import Progress, Role, StartResult, Unfinished, Upstream
+from patroni_clone.postgresql.copies.clone import DEBIANS_COPY, ReplicaBuilder
 from patroni_clone.postgresql.directory import unfinished
-from patroni_clone.postgresql.directory.directories import move_aside, remove_data_directory
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.directory.removal import move_aside, remove_data_directory
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support import layout
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby, with_limits
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import psycopg2
 import pytest
 
-from patroni_clone.domain.model import StartResult
+from patroni_clone.domain.server import StartResult
 from patroni_clone.postgresql.health.collations import complaint
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 

@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 
-from patroni_clone.domain.diagnosis import CheckResult
-from patroni_clone.reports._findings import local_commits
-from patroni_clone.rules._member_key import local_committer_fields
+from patroni_clone.domain.reporting.diagnosis import CheckResult
+from patroni_clone.reports.findings import local_commits
+from patroni_clone.rules.member_key import local_committer_fields
 from tests.support.api import member, view
 from tests.support.postgres import Member, connect, eventually, member_config, primary
 

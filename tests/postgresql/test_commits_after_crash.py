@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
+from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.health.checker import HealthChecker
 from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, stored_commit_end
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.controldata import read_control_data
-from patroni_clone.postgresql.server.last_commit import WalReader
+from patroni_clone.postgresql.wal.last_commit import WalReader
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 _MESSAGE = "SELECT pg_logical_emit_message(true, 'test', repeat('x', {}))"

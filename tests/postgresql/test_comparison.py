@@ -14,16 +14,16 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from patroni_clone.domain import cluster as keys
-from patroni_clone.domain.diagnosis import CheckResult, MemberFacts
-from patroni_clone.domain.inspection import Inspection, read_inspection
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.loop.wire import encode
-from patroni_clone.postgresql.server._logins import Logins
+from patroni_clone.domain.reporting.diagnosis import CheckResult, MemberFacts
+from patroni_clone.domain.reporting.inspection import Inspection, read_inspection
+from patroni_clone.loop.recording_codec import encode
 from patroni_clone.postgresql.server.controldata import read_control_data
-from patroni_clone.reports._findings.comparison import differences
-from patroni_clone.reports._findings.situation import situation_of
-from patroni_clone.reports._probes.fingerprint import Fingerprinter
-from patroni_clone.reports._probes.member import examine_configuration
+from patroni_clone.postgresql.server.logins import Logins
+from patroni_clone.reports.findings.comparison import differences
+from patroni_clone.reports.findings.situation import situation_of
+from patroni_clone.reports.probes.fingerprint import Fingerprinter
+from patroni_clone.reports.probes.member import examine_configuration
 from tests.support.postgres import NO_SLOTS, Member, member_config, primary, short_directory, standby
 
 Pair = tuple[Member, Member]

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.server import Role
 from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 
 

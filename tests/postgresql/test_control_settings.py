@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.server.controldata import settings_stamp
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, programs_in, standby
 from tests.support.versions import BINARIES, OLDER, chosen

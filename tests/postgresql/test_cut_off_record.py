@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult, StopMode
+from patroni_clone.domain.server import RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.health.wal_end import replayed_all
 from tests.support.postgres import Member, eventually

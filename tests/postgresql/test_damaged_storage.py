@@ -9,15 +9,15 @@ from pathlib import Path
 import psycopg2
 import pytest
 
-from patroni_clone.domain.inspection import Finding
 from patroni_clone.domain.kept_data import Disposal
-from patroni_clone.domain.model import Role, StopMode
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.postgresql.directory._tablespace_use import record_tablespaces
+from patroni_clone.domain.reporting.inspection import Finding
+from patroni_clone.domain.server import Role, StopMode
 from patroni_clone.postgresql.directory.kept_copies import Keeper
-from patroni_clone.postgresql.server._logins import Logins
-from patroni_clone.reports._probes.fingerprint import Fingerprinter
-from patroni_clone.reports._probes.member import examine_configuration
+from patroni_clone.postgresql.directory.tablespace_use import record_tablespaces
+from patroni_clone.postgresql.server.logins import Logins
+from patroni_clone.reports.probes.fingerprint import Fingerprinter
+from patroni_clone.reports.probes.member import examine_configuration
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, short_directory, standby
 
 pytestmark = pytest.mark.ci

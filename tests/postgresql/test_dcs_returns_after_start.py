@@ -7,8 +7,8 @@ from pathlib import Path
 
 import yaml
 
-from patroni_clone._startup.startup_guard import StartupGuard
 from patroni_clone.config import Config
+from patroni_clone.daemon.startup_guard import StartupGuard
 from tests.support.api import call
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult
-from patroni_clone.postgresql.directory.directories import linked_directories
+from patroni_clone.domain.server import RecoveryChange, Role, StartResult
+from patroni_clone.postgresql.directory.removal import linked_directories
 from tests.support import layout
 from tests.support.certificates import CertificateAuthority
 from tests.support.data_files import write

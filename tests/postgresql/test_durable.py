@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RewindResult, Role, StartResult
-from patroni_clone.postgresql.server import durable
-from patroni_clone.postgresql.server.durable import make_durable
+from patroni_clone.domain.server import RewindResult, Role, StartResult
+from patroni_clone.postgresql.server import fsync
+from patroni_clone.postgresql.server.fsync import make_durable
 from patroni_clone.postgresql.server.settings import PgSettings
 from tests.support.postgres import member_config, primary
 from tests.support.servers import checkpointed, fresh, pair, promote
@@ -27,7 +27,7 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> set[str]:
         found.add(os.readlink(f"/proc/self/fd/{descriptor}"))
         sync(descriptor)
 
-    monkeypatch.setattr(durable.os, "fsync", noticed)
+    monkeypatch.setattr(fsync.os, "fsync", noticed)
     return found
 
 
@@ -47,7 +47,7 @@ def test_what_cannot_be_written_is_reported(tmp_path: Path, monkeypatch: pytest.
     def fails(_: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(durable.os, "fsync", fails)
+    monkeypatch.setattr(fsync.os, "fsync", fails)
     with pytest.raises(OSError, match="Input/output"):
         make_durable(str(tmp_path))
     make_durable(str(tmp_path), lambda: True)  # given up
@@ -64,7 +64,7 @@ def test_file_systems_that_sync_no_directories_will_do(tmp_path: Path, monkeypat
             raise OSError(errno.EINVAL, "Invalid argument")
         synced.append(os.readlink(f"/proc/self/fd/{descriptor}"))
 
-    monkeypatch.setattr(durable.os, "fsync", files_only)
+    monkeypatch.setattr(fsync.os, "fsync", files_only)
     (tmp_path / "PG_VERSION").write_text("15")
     make_durable(str(tmp_path))
     assert synced == [str(tmp_path / "PG_VERSION")]

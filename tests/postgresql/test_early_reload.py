@@ -6,7 +6,7 @@ import os
 import sys
 from pathlib import Path
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 
 

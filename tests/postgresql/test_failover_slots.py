@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role, SlotInfo, SlotPlan
+from patroni_clone.domain.server import Role, SlotInfo, SlotPlan
 from patroni_clone.postgresql.slots.failover_slots import FailoverSlots
 from tests.support.postgres import Member, connect, eventually, member_config, primary, standby
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RewindResult, StopMode
+from patroni_clone.domain.server import RewindResult, StopMode
 from patroni_clone.postgresql.server import syncfs
-from patroni_clone.reports._probes import queries
+from patroni_clone.reports.probes import queries
 from tests.support.postgres import Member, bin_dir, eventually, member_config, primary
 from tests.support.servers import checkpointed, comes_back, pair, promote
 

@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from tests.support.layout import copy_running
 from tests.support.postgres import member_config, primary
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.features.setup import certificates
 from patroni_clone.features.setup.configuration import Layout
 from patroni_clone.features.setup.follow.source import file_problems

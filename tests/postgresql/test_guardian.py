@@ -21,7 +21,7 @@ import psycopg2
 import psycopg2.extras
 import pytest
 
-from patroni_clone.domain.model import SlotPlan
+from patroni_clone.domain.server import SlotPlan
 from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.server import processes
 from patroni_clone.watchdog import Watchdog, guardian

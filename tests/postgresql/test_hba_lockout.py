@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg2
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import Member, connect, member_config, primary
 

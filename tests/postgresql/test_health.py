@@ -19,7 +19,7 @@ import psycopg2
 import pytest
 
 from patroni_clone.domain.health import Fault, Probe, ProbeState, Vitals
-from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
+from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.directory import ballast
 from patroni_clone.postgresql.health.commit import commit
 from patroni_clone.postgresql.health.connect import ConnectProber

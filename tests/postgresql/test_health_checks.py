@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from patroni_clone.api import RestApi
-from patroni_clone.domain.model import PgState, Role, ServerSnapshot
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.loop.observer import with_current_state
 from tests.support.api import GivenNode, call, node_status
 from tests.support.ports import free_ports

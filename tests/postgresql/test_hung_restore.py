@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role, StartResult, StopMode
+from patroni_clone.domain.server import Role, StartResult, StopMode
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 HANGS = "test -e {0}/lost && touch {0}/hung && sleep 600; false %p"

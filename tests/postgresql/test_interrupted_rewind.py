@@ -14,10 +14,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from patroni_clone.domain.model import LocalPosition, RewindResult, Role, StartResult
+from patroni_clone.domain.server import LocalPosition, RewindResult, Role, StartResult
 from patroni_clone.postgresql.directory import rewind_marker
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup import divergence
 from tests.support.postgres import (
     NO_SLOTS,

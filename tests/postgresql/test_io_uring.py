@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from tests.support.postgres import bin_dir, member_config, primary, programs_in
 from tests.support.versions import chosen
 

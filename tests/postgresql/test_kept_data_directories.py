@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     ControlData,
     HistoryLine,
     LocalPosition,
@@ -27,7 +27,7 @@ from patroni_clone.domain.model import (
 from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.reason_to_keep import reason_to_keep
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, settings_of, standby
 

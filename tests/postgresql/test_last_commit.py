@@ -6,8 +6,8 @@ import random
 from contextlib import closing
 from pathlib import Path
 
-from patroni_clone.domain.model import StopMode
-from patroni_clone.postgresql.server.last_commit import commit_end
+from patroni_clone.domain.server import StopMode
+from patroni_clone.postgresql.wal.last_commit import commit_end
 from tests.support.postgres import connect, member_config, primary
 
 QUIET = {"autovacuum": "off", "wal_keep_size": "64MB"}

@@ -15,8 +15,8 @@ import psutil
 import psycopg2
 import pytest
 
-from patroni_clone.domain.model import DataDir, PgState, RecoveryChange, Role, ShutdownLsns, StartResult, StopMode
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import DataDir, PgState, RecoveryChange, Role, ShutdownLsns, StartResult, StopMode
 from patroni_clone.postgresql.server import controldata
 from tests.support import standstill
 from tests.support.certificates import CertificateAuthority

@@ -12,16 +12,17 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain._waiver import Waiver
-from patroni_clone.domain.model import ControlData, Role, StartResult, StopMode, Upstream
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import ControlData, Role, StartResult, StopMode, Upstream
+from patroni_clone.domain.waiver import Waiver
+from patroni_clone.postgresql.archiving import remaining_wal
 from patroni_clone.postgresql.directory import note_names, rewind_marker
 from patroni_clone.postgresql.directory.sidecar_notes import Note
-from patroni_clone.postgresql.lifecycle import archive, checkpoint_wait, obstacles, promote, replication_monitor
-from patroni_clone.postgresql.lifecycle._restore_commands import give_up_archive
+from patroni_clone.postgresql.lifecycle import checkpoint_wait, promote, replication_monitor, start_diagnosis
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.lifecycle.replication_login import ReplicationLogin
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.lifecycle.restore_commands import give_up_archive
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary
 
 pytestmark = pytest.mark.ci
@@ -127,10 +128,10 @@ def test_a_dry_start_leaves_the_last_options_as_they_were(stopped: Member) -> No
     assert stopped.server.start(Role.PRIMARY) is StartResult.UP
     assert stopped.server.stop()
     before = options.read_text()
-    assert obstacles.fatal_error(argv, settings.data_dir) == ""
+    assert start_diagnosis.fatal_error(argv, settings.data_dir) == ""
     assert options.read_text() == before
     options.unlink()
-    assert obstacles.fatal_error(argv, settings.data_dir) == ""
+    assert start_diagnosis.fatal_error(argv, settings.data_dir) == ""
     assert not options.exists()
 
 
@@ -151,9 +152,9 @@ def test_a_checkpoint_runs_although_no_thread_is_available(tmp_path: Path, monke
 
 
 def test_a_standby_without_an_upstream_names_the_segment_that_it_awaits(replica: Member) -> None:
-    assert obstacles.awaited_segment(None, 0) == ""
+    assert start_diagnosis.awaited_segment(None, 0) == ""
     postmaster = replica.server.runtime.postmaster()
-    assert eventually(lambda: obstacles.awaited_segment(postmaster, 1, waits_for_wal=True), 10)
+    assert eventually(lambda: start_diagnosis.awaited_segment(postmaster, 1, waits_for_wal=True), 10)
 
 
 def test_a_refused_replication_login_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -315,14 +316,14 @@ def test_a_segment_is_archived_only_with_the_mode_and_a_command(
     stopped: Member, mode: str, command: str, waits: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     ready = with_ready_segment(stopped, mode, command)
-    archive.archive_ready_segments(stopped.settings, Commands())
+    remaining_wal.archive_ready_segments(stopped.settings, Commands())
     assert (ready.exists(), "there is no archive_command" in caplog.text) == (waits, not command)
 
 
 @pytest.mark.parametrize(("mode", "waits"), [("on", False), ("always", True)])
 def test_copied_wal_stays_ready_only_if_standbys_archive(stopped: Member, mode: str, waits: bool) -> None:
     ready = with_ready_segment(stopped, mode, "true")
-    archive.mark_copied_wal_archived(stopped.settings)
+    remaining_wal.mark_copied_wal_archived(stopped.settings)
     assert ready.exists() is waits
 
 
@@ -335,4 +336,4 @@ def test_only_the_checkpoint_of_a_clean_shutdown_is_archived(
 ) -> None:
     with_ready_segment(stopped, "on", command)
     control = ControlData({"Database cluster state": state, "Latest checkpoint's REDO WAL file": SEGMENT})
-    assert archive.archive_shutdown_checkpoint(stopped.settings, Commands(), control) is archived
+    assert remaining_wal.archive_shutdown_checkpoint(stopped.settings, Commands(), control) is archived

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import LocalPosition, RemotePosition, RewindResult, Role, StartResult, StopMode
+from patroni_clone.domain.server import LocalPosition, RemotePosition, RewindResult, Role, StartResult, StopMode
 from patroni_clone.postgresql.configuration.recovery import remove_signals
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
 from tests.support.layout import copy_running
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 

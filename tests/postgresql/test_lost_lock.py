@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, StopMode
+from patroni_clone.domain.server import PgState, Role, StopMode
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from tests.support.postgres import NO_SLOTS, bin_dir, connect, eventually, member_config, primary, standby
 

@@ -13,11 +13,11 @@ from typing import TypeVar
 import psycopg2
 import pytest
 
-from patroni_clone.domain.model import Progress, RewindResult, Role, StartResult, Upstream
+from patroni_clone.domain.server import Progress, RewindResult, Role, StartResult, Upstream
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.source_watch import SourceWatch
 from patroni_clone.postgresql.directory.rewind_marker import marked
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary, standby, with_limits
 from tests.support.proxy import Proxy

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult, StopMode
+from patroni_clone.domain.server import Role, StartResult, StopMode
 from tests.support.postgres import member_config, primary
 from tests.support.versions import chosen
 

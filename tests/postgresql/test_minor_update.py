@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from tests.support import minor_update
 from tests.support.minor_update import NEW_PARAMETER
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby

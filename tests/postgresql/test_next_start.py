@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.configuration import next_start
 from tests.support.postgres import Member, member_config, primary
 

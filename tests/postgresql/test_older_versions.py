@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RecoveryChange, RewindResult, Role, StartResult
+from patroni_clone.domain.server import RecoveryChange, RewindResult, Role, StartResult
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.features.upgrade.postgresql.collations import collation_versions
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, standby

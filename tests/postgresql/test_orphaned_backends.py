@@ -14,7 +14,7 @@ import psutil
 import psycopg2
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, StartResult
+from patroni_clone.domain.server import PgState, Role, StartResult
 from patroni_clone.postgresql.server.postmaster import await_ends, kill_backends
 from tests.support.postgres import Member, connect, eventually, member_config, primary, with_word
 

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.server.orphans import stop_orphans, workers
 from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually, member_config, primary
 
 _DAEMON = """
 import sys
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.orphans import marker_environment
 Commands().run(["sh", "-c", sys.argv[2]], env=marker_environment(sys.argv[1]))
 """

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import StartResult
+from patroni_clone.domain.server import StartResult
 from patroni_clone.features.upgrade.postgresql import Upgrader
 from tests.support.postgres import Member, eventually, member_config, primary
 from tests.support.versions import BINARIES, chosen

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from patroni_clone.domain.model import Role, StartResult, Upstream
+from patroni_clone.domain.server import Role, StartResult, Upstream
 from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import Member, eventually, member_config, primary
 from tests.support.versions import chosen

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.features.poolers import failover
 from patroni_clone.features.poolers.events import Occasion
 from patroni_clone.features.poolers.messages import Inspection

@@ -15,11 +15,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, SlotPlan, StartResult, StopMode
+from patroni_clone.domain.server import PgState, Role, SlotPlan, StartResult, StopMode
 from patroni_clone.postgresql import monitor
 from patroni_clone.postgresql.configuration import manager
 from patroni_clone.postgresql.server import postmaster
-from patroni_clone.postgresql.server.commands import Commands, child_environment, user_options
+from patroni_clone.postgresql.server.child_programs import Commands, child_environment, user_options
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, running_with, standby
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from patroni_clone.domain.model import SlotPlan
+from patroni_clone.domain.server import SlotPlan
 from patroni_clone.postgresql.server.connection import run_once
 from patroni_clone.postgresql.slots.slot_copy import leader_slots
 from tests.support.postgres import member_config, primary

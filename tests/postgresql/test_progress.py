@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Progress, RewindResult
-from patroni_clone.postgresql.server.progress import ProgressReader, without_counts
+from patroni_clone.domain.server import Progress, RewindResult
+from patroni_clone.postgresql.server.copy_progress import ProgressReader, without_counts
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 

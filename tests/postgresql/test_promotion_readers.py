@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult, StopMode
+from patroni_clone.domain.server import Role, StartResult, StopMode
 from tests.support.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary, standby
 from tests.support.versions import chosen
 

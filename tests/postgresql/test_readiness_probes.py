@@ -16,17 +16,17 @@ import yaml
 from patroni_clone.config import Config
 from patroni_clone.dcs import create_dcs
 from patroni_clone.domain import cluster as keys
-from patroni_clone.domain.diagnosis import MemberFacts, Severity
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.inspection import Cause, InspectionRequest, Need, Outcome, ProbeResult
 from patroni_clone.domain.member_status import MemberStatus
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.postgresql.server._logins import Logins
+from patroni_clone.domain.reporting.diagnosis import MemberFacts, Severity
+from patroni_clone.domain.reporting.inspection import Cause, InspectionRequest, Need, Outcome, ProbeResult
 from patroni_clone.postgresql.server.connection import QueryError, run_once
-from patroni_clone.reports._inspector.collector import Inspector
-from patroni_clone.reports._probes import addresses, extensions, local, queries, servers, successors, tls
-from patroni_clone.reports._probes.member import ServerCertificate
-from patroni_clone.reports._probes.primary import NEEDS, probe, probe_from_outside
+from patroni_clone.postgresql.server.logins import Logins
+from patroni_clone.reports.inspector.collector import Inspector
+from patroni_clone.reports.probes import addresses, extensions, local, queries, servers, successors, tls
+from patroni_clone.reports.probes.member import ServerCertificate
+from patroni_clone.reports.probes.primary import NEEDS, probe, probe_from_outside
 from patroni_clone.watchdog import Watchdog
 from tests.support.api import GivenNode
 from tests.support.ports import free_ports
@@ -298,7 +298,7 @@ def test_a_long_probe_reaches_the_last_database_and_then_repeats_only_that(
         sessions.append(time.sleep(2 * (len(sessions) == 1)))  # The first database takes the time of one query.
         return []
 
-    monkeypatch.setattr("patroni_clone.reports._probes.extensions.SECONDS", 2)
+    monkeypatch.setattr("patroni_clone.reports.probes.extensions.SECONDS", 2)
     logins = Logins(server.server.runtime, slow_member_names)
     update = "UPDATE pg_proc SET probin = '$libdir/{}' WHERE proname = 'plpgsql_validator'"
     server.query(update.format("missing"), dbname="shop")

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from patroni_clone import Config
-from patroni_clone.domain.model import Role, StopMode
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.features.rebuild._attachments import Rebuilds
-from patroni_clone.features.rebuild._examination import Examination
-from patroni_clone.features.rebuild._rules import Postponed
+from patroni_clone.domain.server import Role, StopMode
+from patroni_clone.features.rebuild.attachments import Rebuilds
+from patroni_clone.features.rebuild.examination import Examination
+from patroni_clone.features.rebuild.rules import Postponed
 from tests.support import rules
 from tests.support.data_files import write
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby

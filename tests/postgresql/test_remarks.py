@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RecoveryChange, Role, SlotPlan, StartResult, StopMode
-from patroni_clone.system.remarks import for_member_key
+from patroni_clone.domain.server import RecoveryChange, Role, SlotPlan, StartResult, StopMode
+from patroni_clone.log.remarks import for_member_key
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import DataDir, Role, StartResult
+from patroni_clone.domain.server import DataDir, Role, StartResult
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from tests.support import layout
 from tests.support.postgres import NO_SLOTS, Member, member_config, primary

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.lifecycle.replication_monitor import SILENT_SECONDS
 from tests.support import standstill
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import HistoryLine, Role, StartResult
+from patroni_clone.domain.server import HistoryLine, Role, StartResult
 from patroni_clone.domain.values import parse_lsn
-from patroni_clone.postgresql.lifecycle import archive_gap
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.archiving import archive_gap
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult
+from patroni_clone.domain.server import RecoveryChange, Role, StartResult
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, short_directory, standby
 

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from patroni_clone import Config
 from patroni_clone.domain.cluster import Cluster, Leader
 from patroni_clone.domain.cluster import Member as ClusterMember
-from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.domain.restoring import RestorePlan, Stage
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.features.backup import readiness
 from patroni_clone.features.backup.restore import private_server
 from patroni_clone.features.backup.restore.port import RestoreError

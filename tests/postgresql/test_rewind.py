@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     LocalPosition,
     RecoveryChange,
     RemotePosition,
@@ -22,7 +22,7 @@ from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.directory import rewind_marker
 from patroni_clone.postgresql.lifecycle.crash_recovery import has_unfinished_backup
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.divergence import resolve, verdict
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby

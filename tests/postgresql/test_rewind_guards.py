@@ -9,18 +9,18 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import HistoryLine, LocalPosition, RemotePosition, RewindResult, Role, Upstream
+from patroni_clone.domain.server import HistoryLine, LocalPosition, RemotePosition, RewindResult, Role, Upstream
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.copies import lineage
 from patroni_clone.postgresql.copies.backup_history import why_unusable
-from patroni_clone.postgresql.copies.replica import ReplicaBuilder
+from patroni_clone.postgresql.copies.clone import ReplicaBuilder
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.tablespaces import previous_locations
-from patroni_clone.postgresql.directory import directories, links
+from patroni_clone.postgresql.directory import links, removal
 from patroni_clone.postgresql.directory.rewind_marker import mark, marked
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data
 from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
 from tests.support.postgres import (
@@ -271,7 +271,7 @@ def test_a_clone_puts_a_tablespace_where_the_replaced_data_had_it(member: Script
     (member.data / "pg_tblspc/16400").rename(member.data / f"pg_tblspc/{oid}")
     links.remember(str(member.data))
     assert previous_locations(member.settings, source.upstream, []) == []
-    assert directories.remove_data_directory(str(member.data))
+    assert removal.remove_data_directory(str(member.data))
     assert previous_locations(member.settings, source.upstream, []) == [
         f"--tablespace-mapping={theirs}={member.top}/mine"
     ]

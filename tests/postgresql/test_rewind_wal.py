@@ -9,10 +9,10 @@ from threading import Thread
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import HistoryLine, PgState, RewindResult, Role, SlotPlan, StartResult, StopMode
+from patroni_clone.domain.server import HistoryLine, PgState, RewindResult, Role, SlotPlan, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.copies.missing_wal import MissingWal, common_wal
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.postgres import eventually
 from tests.support.servers import checkpointed, comes_back, pair, promote
 

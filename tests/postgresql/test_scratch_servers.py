@@ -12,8 +12,8 @@ from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
 from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
 from patroni_clone.features.upgrade.postgresql.target import Target
-from patroni_clone.postgresql.lifecycle.obstacles import fatal_error
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.lifecycle.start_diagnosis import fatal_error
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.conversion import NEW, PLAIN
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 

@@ -11,12 +11,12 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult
+from patroni_clone.domain.server import RecoveryChange, Role, StartResult
 from patroni_clone.features.backup import standbys
 from patroni_clone.features.backup.settings import Settings
-from patroni_clone.postgresql.copies.replica import ReplicaBuilder
-from patroni_clone.postgresql.lifecycle.archive import run_command
-from patroni_clone.postgresql.server.commands import SCRIPTS, Commands
+from patroni_clone.postgresql.archiving.remaining_wal import run_command
+from patroni_clone.postgresql.copies.clone import ReplicaBuilder
+from patroni_clone.postgresql.server.child_programs import SCRIPTS, Commands
 from patroni_clone.postgresql.server.connection import Unreachable, _libpq_defaults, run_once
 from tests.support.postgres import (
     NO_SLOTS,

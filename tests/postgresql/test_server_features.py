@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.feature import ServerFeature
 from tests.support.postgres import Member, eventually, member_config, primary, settings_of

@@ -12,16 +12,17 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import PgState
-from patroni_clone.features.backup import _repositories, pgbackrest
+from patroni_clone.domain.server import PgState
+from patroni_clone.features.backup import pgbackrest
+from patroni_clone.features.backup import repositories as _repositories
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.server import with_restore_command
 from patroni_clone.features.backup.settings import Settings
 from patroni_clone.features.backup.verify.scratch_directory import Scratch
+from patroni_clone.postgresql.archiving.remaining_wal import run_command
+from patroni_clone.postgresql.archiving.wal_backlog import WalBacklog
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
-from patroni_clone.postgresql.lifecycle._wal_backlog import WalBacklog
-from patroni_clone.postgresql.lifecycle.archive import run_command
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.postgres import Member, member_config, primary, programs_in
 from tests.support.versions import BINARIES
 

@@ -14,11 +14,11 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.config import merge
-from patroni_clone.domain.model import Role, ServerSnapshot, SlotInfo, SlotPlan, StartResult
+from patroni_clone.domain.server import Role, ServerSnapshot, SlotInfo, SlotPlan, StartResult
 from patroni_clone.postgresql.directory import primary_slots
-from patroni_clone.postgresql.server._logins import Logins
+from patroni_clone.postgresql.server.logins import Logins
 from patroni_clone.postgresql.slots import Slots
-from patroni_clone.reports._probes import local
+from patroni_clone.reports.probes import local
 from tests.support import decoding
 from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary, standby
 

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import RecoveryChange, Role, SlotPlan, StopMode
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import RecoveryChange, Role, SlotPlan, StopMode
 from tests.support import decoding
 from tests.support.decoding import SLOT, WANTED
 from tests.support.postgres import Member, eventually, member_config, primary, standby

@@ -7,9 +7,9 @@ from pathlib import Path
 from msgspec import to_builtins
 
 from patroni_clone.postgresql.copies import sort_order
-from patroni_clone.postgresql.server._logins import Logins
 from patroni_clone.postgresql.server.connection import run_once
-from patroni_clone.reports._probes.catalogs import find_outdated_indexes
+from patroni_clone.postgresql.server.logins import Logins
+from patroni_clone.reports.probes.catalogs import find_outdated_indexes
 from tests.support.postgres import member_config, primary
 
 SCHEMA = """

@@ -15,7 +15,7 @@ import psycopg2
 import pytest
 from psycopg2.extras import PhysicalReplicationConnection
 
-from patroni_clone.domain.model import ShutdownLsns, StartResult
+from patroni_clone.domain.server import ShutdownLsns, StartResult
 from tests.support.postgres import NO_SLOTS, REPLICATION, Member, eventually, member_config, primary, standby
 from tests.support.versions import chosen
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult, StopMode
+from patroni_clone.domain.server import RecoveryChange, Role, StartResult, StopMode
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 

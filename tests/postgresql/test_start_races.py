@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, StartResult
+from patroni_clone.domain.server import PgState, Role, StartResult
 from patroni_clone.postgresql.server import processes
 from tests.support.postgres import Member, eventually, member_config, primary
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, ServerSnapshot, StartResult
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot, StartResult
 from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.server import controldata
 from patroni_clone.postgresql.server.connection import Connection, QueryError, Unreachable

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import ServerSnapshot
+from patroni_clone.domain.server import ServerSnapshot
 from patroni_clone.postgresql.server.connection import Connection, Unreachable
 from tests.support.api import LivingNode, call, node_status, parse, running
 from tests.support.postgres import Member, connect, eventually, member_config, primary

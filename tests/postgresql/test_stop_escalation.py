@@ -14,7 +14,7 @@ from typing import IO, Any
 
 import pytest
 
-from patroni_clone.domain.model import PgState, StartResult, StopMode
+from patroni_clone.domain.server import PgState, StartResult, StopMode
 from patroni_clone.postgresql.health import HealthChecker
 from patroni_clone.postgresql.server import processes
 from patroni_clone.watchdog.guardian_client import Guard

@@ -14,13 +14,13 @@ from msgspec.structs import replace
 from patroni_clone.config import Config
 from patroni_clone.dcs import create_dcs
 from patroni_clone.domain import cluster as keys
-from patroni_clone.domain.inspection import Inspection, InspectionRequest
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.postgresql import _streaming as streaming
-from patroni_clone.postgresql.server._logins import Logins
-from patroni_clone.reports._inspector.collector import Inspector
-from patroni_clone.reports._probes import other_primaries
+from patroni_clone.domain.reporting.inspection import Inspection, InspectionRequest
+from patroni_clone.domain.server import Role
+from patroni_clone.postgresql import streaming_diagnosis as streaming
+from patroni_clone.postgresql.server.logins import Logins
+from patroni_clone.reports.inspector.collector import Inspector
+from patroni_clone.reports.probes import other_primaries
 from patroni_clone.watchdog import Watchdog
 from tests.support.api import GivenNode
 from tests.support.certificates import CertificateAuthority

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.inspection import Need, ProbeResult
-from patroni_clone.postgresql.server._logins import Logins
-from patroni_clone.reports._probes import successors
-from patroni_clone.system.httpclient import ApiClient
+from patroni_clone.domain.reporting.inspection import Need, ProbeResult
+from patroni_clone.peers.httpclient import ApiClient
+from patroni_clone.postgresql.server.logins import Logins
+from patroni_clone.reports.probes import successors
 from tests.support import api
 from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import Member, member_config, primary

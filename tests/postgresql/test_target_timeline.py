@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import ClusterWal, RecoveryChange, Role, StartResult, StopMode
+from patroni_clone.domain.server import ClusterWal, RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.domain.values import format_lsn
 from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import RewindResult, Role, StartResult, StopMode
+from patroni_clone.domain.server import RewindResult, Role, StartResult, StopMode
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
 from patroni_clone.system.files import read_or_empty
 from tests.support import layout

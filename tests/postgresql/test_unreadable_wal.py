@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import LocalPosition, RemotePosition, Role, StartResult, StopMode
+from patroni_clone.domain.server import LocalPosition, RemotePosition, Role, StartResult, StopMode
 from patroni_clone.domain.wal_names import segment_name
-from patroni_clone.postgresql.health import _wal_tail
+from patroni_clone.postgresql.health import wal_tail
 from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, has_record_after, replayed_all, wal_end
 from tests.support.postgres import Member, member_config, primary
 
@@ -34,7 +34,7 @@ def wrong_readers(member: Member, received: int, flushed: int) -> list[str]:
     """Return the readers that deny the commits between the two positions."""
     settings = member.settings
     try:
-        tail_end = _wal_tail.flush(settings, 1, received)
+        tail_end = wal_tail.flush(settings, 1, received)
     except OSError:
         tail_end = flushed
     denied = {
@@ -102,4 +102,4 @@ def test_the_first_segment_of_a_promoted_server_is_readable(tmp_path: Path) -> N
         assert member.server.stop(StopMode.IMMEDIATE)
         segment = Path(member.settings.wal_dir, segment_name(2, flushed, SEGMENT)).read_bytes()
         assert any(segment[-PAGE:])
-        assert _wal_tail.flush(member.settings, 2, received) >= flushed
+        assert wal_tail.flush(member.settings, 2, received) >= flushed

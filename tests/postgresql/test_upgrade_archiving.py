@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.domain.upgrading import Examination, Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader

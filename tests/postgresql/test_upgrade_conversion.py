@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role, ShutdownLsns, StartResult
+from patroni_clone.domain.server import Role, ShutdownLsns, StartResult
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.features.upgrade.port import UpgradeError
@@ -22,11 +22,11 @@ from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_o
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
 from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
 from patroni_clone.features.upgrade.postgresql.target import Target
-from patroni_clone.postgresql.directory import _replaced_version
+from patroni_clone.postgresql.directory import replaced_version
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.directory.note_names import FORMER
 from patroni_clone.postgresql.directory.sidecar_notes import Note, noted_place
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data, read_head, run_tool
 from tests.support.conversion import NEW, PLAIN, in_new_version, later
 from tests.support.postgres import (
@@ -184,7 +184,7 @@ def test_a_replica_that_was_down_replays_what_it_missed_and_comes_along_by_links
             with in_new_version(two, "") as along:
                 assert along.server.follow(new.upstream, Role.REPLICA) is StartResult.UP
                 assert Path(planned.replaced_dir, "PG_VERSION").exists()
-                _replaced_version.remove(name, FORMER)
+                replaced_version.remove(name, FORMER)
                 assert not Path(planned.replaced_dir, "PG_VERSION").exists(), "the next daemon removes them, too"
                 eventually(lambda: along.server.observe().replication_state == "streaming")
                 eventually(lambda: along.query("SELECT count(*) FROM plain") == [(20002,)])

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role, ShutdownLsns, StartResult
+from patroni_clone.domain.server import Role, ShutdownLsns, StartResult
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.comparison import differences
 from patroni_clone.features.upgrade.port import UpgradeError

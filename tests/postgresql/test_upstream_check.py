@@ -6,8 +6,8 @@ from pathlib import Path
 
 import yaml
 
-from patroni_clone._startup.upstream_check import wait_for_upstream
 from patroni_clone.config import Config
+from patroni_clone.daemon.upstream_check import wait_for_upstream
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from tests.support.postgres import NO_SLOTS, member_config, primary, short_directory, standby
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import RecoveryChange, Role, StartResult
+from patroni_clone.domain.server import RecoveryChange, Role, StartResult
 from patroni_clone.domain.syncnames import standby_name, standby_names
 from patroni_clone.postgresql.server.connection import run_once
 from tests.support.certificates import CertificateAuthority

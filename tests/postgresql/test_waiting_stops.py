@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from patroni_clone.postgresql.lifecycle import stop
 from tests.support.postgres import connect, eventually, member_config, primary
 from tests.support.wal_receivers import silent_consumer

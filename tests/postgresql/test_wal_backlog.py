@@ -17,11 +17,11 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import PgState, RewindResult, Role, StartResult, StopMode, Upstream
+from patroni_clone.domain.server import PgState, RewindResult, Role, StartResult, StopMode, Upstream
 from patroni_clone.postgresql import housekeeping
-from patroni_clone.postgresql.lifecycle import _wal_backlog, archive
-from patroni_clone.postgresql.lifecycle._saved_segments import _CLONE_WAL_BYTES
-from patroni_clone.postgresql.lifecycle._wal_backlog import WalBacklog
+from patroni_clone.postgresql.archiving import remaining_wal, wal_backlog
+from patroni_clone.postgresql.archiving.saved_segments import _CLONE_WAL_BYTES
+from patroni_clone.postgresql.archiving.wal_backlog import WalBacklog
 from patroni_clone.postgresql.server import wal_budget
 from patroni_clone.system.free_space import disk_space
 from tests.support.postgres import Member, eventually, member_config, primary, standby
@@ -35,7 +35,7 @@ NO_SERVER = Upstream("n2", {"host": "127.0.0.1", "port": "1"})
 
 @pytest.fixture(autouse=True)
 def full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_wal_backlog, "_FULL_SEGMENTS", 1 << 40)
+    monkeypatch.setattr(wal_backlog, "_FULL_SEGMENTS", 1 << 40)
 
 
 def config(directory: Path, name: str) -> dict[str, object]:
@@ -136,7 +136,7 @@ def test_a_full_archive_gets_no_more_short_files_than_from_the_server(tmp_path: 
         write_segments(member, 4)
         restart_read_only(member)
         WalBacklog(member.server.runtime).attempt()
-        assert os.listdir(tmp_path / "archive") == archive._ready_segments(member.settings.wal_dir)[:1]
+        assert os.listdir(tmp_path / "archive") == remaining_wal._ready_segments(member.settings.wal_dir)[:1]
 
 
 @pytest.mark.parametrize("occasion", ["full disk", "saved"])
@@ -154,7 +154,7 @@ def test_a_segment_that_the_successor_has_archived_is_not_overwritten(tmp_path: 
             member.server.archive_complete_segments(only_save=True)
         member.server.runtime.set_state(PgState.START_FAILED)
         WalBacklog(member.server.runtime).attempt()
-        assert not archive._ready_segments(member.settings.wal_dir)
+        assert not remaining_wal._ready_segments(member.settings.wal_dir)
         assert filecmp.cmp(original, directory / name, shallow=False)
 
 
@@ -176,7 +176,7 @@ def test_a_former_primary_completes_a_segment_that_only_one_of_two_archives_has(
 def test_a_file_is_marked_as_archived_even_if_the_daemon_stops_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run_command = archive.run_command
+    run_command = remaining_wal.run_command
 
     def run_and_exit(*arguments: object) -> None:
         assert run_command(*arguments).ok
@@ -187,14 +187,14 @@ def test_a_file_is_marked_as_archived_even_if_the_daemon_stops_meanwhile(
         member.query("CHECKPOINT")
         restart_read_only(member)
         (tmp_path / "archive").mkdir()
-        monkeypatch.setattr(archive, "run_command", run_and_exit)
+        monkeypatch.setattr(remaining_wal, "run_command", run_and_exit)
         with pytest.raises(SystemExit):
             WalBacklog(member.server.runtime).attempt()
         assert len(archived(tmp_path)) == 1
-        monkeypatch.setattr(archive, "run_command", run_command)
+        monkeypatch.setattr(remaining_wal, "run_command", run_command)
         Member.of(member.config, DYNAMIC).server.observe()
         eventually(lambda: not present(member, names[:1]))
-        assert not archive._ready_segments(member.settings.wal_dir)
+        assert not remaining_wal._ready_segments(member.settings.wal_dir)
 
 
 @pytest.mark.parametrize("diverges", [False, True])
@@ -245,7 +245,7 @@ def test_saved_segments_that_the_archive_refuses_do_not_hold_up_the_others(tmp_p
         restart_read_only(member)
         member.server.archive_complete_segments(only_save=True)
         (tmp_path / "archive").mkdir()
-        for name in archive._ready_segments(member.settings.wal_dir)[:-2]:
+        for name in remaining_wal._ready_segments(member.settings.wal_dir)[:-2]:
             shutil.copy(Path(member.settings.wal_dir, name), tmp_path / "archive")
         WalBacklog(member.server.runtime).attempt()
         assert set(names) <= archived(tmp_path)
@@ -325,7 +325,9 @@ def test_no_gap_is_reported_for_wal_that_is_archived_before_the_standby_removes_
             note.write_text("000000010000000000000000")
         assert member.server.stop(StopMode.IMMEDIATE)
         assert member.server.follow(NO_SERVER, Role.REPLICA) is StartResult.UP
-        archive._mark_archived(member.settings, first := archive._ready_segments(member.settings.wal_dir)[0])
+        remaining_wal._mark_archived(
+            member.settings, first := remaining_wal._ready_segments(member.settings.wal_dir)[0]
+        )
         assert note.exists()
         (tmp_path / "archive").mkdir()
         WalBacklog(member.server.runtime).attempt()
@@ -338,7 +340,7 @@ def test_a_former_primary_with_free_space_saves_its_wal_after_a_shutdown_only_if
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
     """A command that fails does not hold up the shutdown, so a copy would be the only delay of the rejoin."""
-    monkeypatch.setattr(_wal_backlog, "_FULL_SEGMENTS", 0)
+    monkeypatch.setattr(wal_backlog, "_FULL_SEGMENTS", 0)
     archiving = {"archive_mode": "on", "archive_command": "sleep 60" if hangs else "false"}
     with primary(member_config(tmp_path, parameters=archiving), DYNAMIC) as member:
         member.query("CREATE TABLE t (n int)")
@@ -352,7 +354,7 @@ def test_a_crashed_primary_saves_its_wal_although_its_disk_is_no_longer_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a completely full disk the server cannot start, so it follows only after the operator has freed space."""
-    monkeypatch.setattr(_wal_backlog, "_FULL_SEGMENTS", 0)
+    monkeypatch.setattr(wal_backlog, "_FULL_SEGMENTS", 0)
     with archiving_primary(tmp_path) as member:
         [name] = write_segments(member, 1)
         assert member.server.stop(StopMode.IMMEDIATE)
@@ -368,10 +370,10 @@ def test_the_gap_stays_reported_if_the_standby_removes_the_wal_during_an_upload(
         write_segments(member, 2)
         assert member.server.stop(StopMode.IMMEDIATE)
         member.server.archive_complete_segments(only_save=True)
-        names = archive._ready_segments(member.settings.wal_dir)
+        names = remaining_wal._ready_segments(member.settings.wal_dir)
         for name in names:  # A restartpoint does this.
             os.unlink(f"{member.settings.wal_dir}/{name}")
-        archive._mark_archived(member.settings, names[0])
+        remaining_wal._mark_archived(member.settings, names[0])
         assert Path(f"{member.settings.data_dir}.archive-gap").exists()
 
 
@@ -410,8 +412,8 @@ def test_the_size_of_a_clone_into_an_empty_directory_counts_against_saved_wal(
 
 
 def test_no_archived_wal_is_removed_unless_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_wal_backlog, "_FULL_SEGMENTS", 0)
-    monkeypatch.setattr(_wal_backlog, "_BATCH", 1)
+    monkeypatch.setattr(wal_backlog, "_FULL_SEGMENTS", 0)
+    monkeypatch.setattr(wal_backlog, "_BATCH", 1)
     with archiving_primary(tmp_path) as member:
         names = write_segments(member, 4)
         member.query("CHECKPOINT")

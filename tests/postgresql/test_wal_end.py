@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult, StopMode
+from patroni_clone.domain.server import Role, StartResult, StopMode
 from patroni_clone.postgresql.health.wal_end import wal_end
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 

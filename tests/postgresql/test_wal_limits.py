@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-from patroni_clone.domain.model import PgState, StartResult
+from patroni_clone.domain.server import PgState, StartResult
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 

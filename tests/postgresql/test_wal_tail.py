@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain._wal_tail import MAX_TAIL_BYTES
-from patroni_clone.domain.model import Role, StartResult, StopMode
+from patroni_clone.domain.server import Role, StartResult, StopMode
 from patroni_clone.domain.wal_names import segment_name
-from patroni_clone.postgresql.health import _wal_tail
+from patroni_clone.domain.wal_tail import MAX_TAIL_BYTES
+from patroni_clone.postgresql.health import wal_tail
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 from tests.support.versions import OLDER, ONLY, chosen
 
@@ -148,8 +148,8 @@ class TestTheEnd:
         """A standby that has everything is told that there is no further record."""
         position = commit(server)
         expected = ending(server)
-        end = _wal_tail.flush(server.settings, 1, position)
-        assert end == expected == _wal_tail.flush(server.settings, 1, end)
+        end = wal_tail.flush(server.settings, 1, position)
+        assert end == expected == wal_tail.flush(server.settings, 1, end)
         assert end == end_of_recovery(server)
 
     def test_recycled_segments_do_not_count(self, server: Member) -> None:
@@ -162,7 +162,7 @@ class TestTheEnd:
         expected = fill_up_to(server, PAGE)
         crash(server)
         assert segment(server, expected).read_bytes()[expected % SEGMENT :].strip(b"\0"), "it holds older records"
-        assert _wal_tail.flush(server.settings, 1, position) == expected == end_of_recovery(server)
+        assert wal_tail.flush(server.settings, 1, position) == expected == end_of_recovery(server)
 
     def test_a_tail_beyond_the_limit_or_of_other_wal_has_no_end(self, server: Member) -> None:
         position = commit(server)
@@ -171,10 +171,10 @@ class TestTheEnd:
             end = commit(server)
         crash(server, end)
         with pytest.raises(OSError, match="lack more than 128 MB"):
-            _wal_tail.flush(server.settings, 1, position)
+            wal_tail.flush(server.settings, 1, position)
         for timeline, start in ((2, end), (1, end + 8), (1, end + 3 * PAGE), (1, end + SEGMENT)):
             with pytest.raises(OSError, match=r"cannot be read|does not continue|No such file"):
-                _wal_tail.flush(server.settings, timeline, start)
+                wal_tail.flush(server.settings, timeline, start)
 
     def test_a_gap_before_the_last_checkpoint_is_not_the_end(self, server: Member) -> None:
         """A server that has recovered meanwhile removes old segments."""
@@ -187,7 +187,7 @@ class TestTheEnd:
         crash(server)
         segment(server, position + SEGMENT).unlink()
         with pytest.raises(OSError, match="does not continue"):
-            _wal_tail.flush(server.settings, 1, position)
+            wal_tail.flush(server.settings, 1, position)
 
 
 @pytest.mark.ci
@@ -207,20 +207,20 @@ def test_both_sides_flush_and_a_promoted_standby_stores_nothing(
         commit(first, SEGMENT)
         crash(first)
         monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.append(os.fstat(descriptor).st_ino))
-        end, runtime = _wal_tail.flush(first.settings, 1, position), second.server.runtime
+        end, runtime = wal_tail.flush(first.settings, 1, position), second.server.runtime
         assert {segment(first, lsn).stat().st_ino for lsn in (start, end)} <= set(flushed)
-        while piece := _wal_tail.read(first.settings, 1, position, end):
+        while piece := wal_tail.read(first.settings, 1, position, end):
             flushed.clear()
-            _wal_tail.store(runtime, 1, position, piece)
+            wal_tail.store(runtime, 1, position, piece)
             assert flushed[-1] == segment(second, position).stat().st_ino
             position += len(piece)
-        _wal_tail.store(runtime, 1, end, b"")  # This wakes the replay.
+        wal_tail.store(runtime, 1, end, b"")  # This wakes the replay.
         eventually(lambda: second.server.observe().replay_lsn == end)
         assert Path(second.settings.wal_dir, "archive_status", f"{segment(second, start).name}.done").exists()
         with pytest.raises(OSError, match="does not fit"):
-            _wal_tail.store(runtime, 1, end + -end % SEGMENT - 1, b"xx")
+            wal_tail.store(runtime, 1, end + -end % SEGMENT - 1, b"xx")
 
         assert second.server.promote(wait_seconds=60)
         second.server.set_role(Role.REPLICA)  # The role may change only after the server was told to promote.
         with pytest.raises(OSError, match="being promoted"):
-            _wal_tail.store(runtime, 1, end, b"late")
+            wal_tail.store(runtime, 1, end, b"late")

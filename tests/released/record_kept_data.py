@@ -14,11 +14,12 @@ import sys
 import tempfile
 from pathlib import Path
 
+from patroni_clone.features.rebuild._daily_limit import record_rebuild
+from patroni_clone.features.warm_cache._ranges import Segment, encode
+
 from patroni_clone.domain.election_note import ElectionNote
 from patroni_clone.domain.kept_data import UNCOMPARED
-from patroni_clone.features.rebuild._daily_limit import record_rebuild
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
-from patroni_clone.features.warm_cache._ranges import Segment, encode
 from patroni_clone.postgresql.directory.kept_copies import write_label
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 

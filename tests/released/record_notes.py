@@ -21,9 +21,9 @@ def record(root: Path, out: Path) -> None:
     from patroni_clone.postgresql.directory.filled_places import FilledPlaces
     from patroni_clone.postgresql.upgrade import kept
     from patroni_clone.postgresql.upgrade.conversion import Conversion
+    from patroni_clone.rules.model import Rewind
 
     from patroni_clone.postgresql.directory.kept_verdict import NotedVerdict
-    from patroni_clone.rules.model import Rewind
 
     def keep(what: str, name: str = "data") -> None:
         (out / f"{name}.{what}").write_text((root / f"data.{what}").read_text().replace(str(root), ROOT))

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from patroni_clone.domain.cluster import RawKey
-from patroni_clone.reports._recording.recorder import line
-from patroni_clone.rules.model import Observation
+from patroni_clone.reports.recording.recorder import line
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import Decision
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.history import simulate

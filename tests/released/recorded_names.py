@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 import patroni_clone.replay  # noqa: F401 (It loads the steps of the features.)
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import Decision
 
 

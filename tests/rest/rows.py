@@ -13,7 +13,6 @@ from typing import Any
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import ClusterConfig, History, SyncState
-from patroni_clone.domain.model import Consent, PeerAnswer, PgState, Role
 from patroni_clone.domain.node import (
     Answer,
     CancelRestart,
@@ -27,6 +26,7 @@ from patroni_clone.domain.node import (
     WriteFailover,
 )
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.server import Consent, PeerAnswer, PgState, Role
 from tests.support.api import MB, GivenNode, member, node_status, snapshot, view
 
 Given = Callable[[], GivenNode]

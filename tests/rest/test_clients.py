@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, ChangeConfig
+from patroni_clone.domain.server import Role
 from tests.support.api import GivenNode, LivingNode, node_status, running
 from tests.support.certificates import CertificateAuthority
 from tests.support.programs import needed

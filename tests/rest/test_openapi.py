@@ -11,10 +11,10 @@ from hypothesis import HealthCheck, Phase, given, settings
 from schemathesis import GenerationMode
 from schemathesis.specs.openapi import checks as openapi_checks
 
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, ChangeConfig, Request
+from patroni_clone.domain.server import Role
 from patroni_clone.features.upgrade import rest as upgrade_rest
-from patroni_clone.rest import manual
+from patroni_clone.rest import operations
 from patroni_clone.rest.endpoint import Endpoint
 from patroni_clone.rest.routes import endpoints
 from tests.support.api import GivenNode, call, node_status, running, view
@@ -41,7 +41,7 @@ def base() -> Iterator[str]:
     cluster = view(failsafe={"n0": "http://127.0.0.1:8008/patroni"})
     node = GivenNode(node_status(Role.REPLICA, cluster=cluster, dynamic={"failsafe_mode": True}), answer=_answer)
     with pytest.MonkeyPatch.context() as patch, running(node) as (_api, port):
-        patch.setattr(manual, "SETTLE_SECONDS", 0.0)  # a failover key that is not there has been cleared
+        patch.setattr(operations, "SETTLE_SECONDS", 0.0)  # a failover key that is not there has been cleared
         yield f"http://127.0.0.1:{port}"
 
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from patroni_clone.dcs import DcsError
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, CancelRestart, Reinitialize, Reload, Restart
+from patroni_clone.domain.server import Role
+from patroni_clone.peers.httpclient import ApiClient
 from patroni_clone.rest import forward
 from patroni_clone.rest.page import FILES
-from patroni_clone.system.httpclient import ApiClient
 from tests.support.api import GivenNode, Parsed, call, member, node_status, running, view
 from tests.support.certificates import CertificateAuthority
 from tests.support.ports import free_ports

@@ -19,13 +19,13 @@ from patroni_clone import RELEASE
 from patroni_clone.dcs import DcsError
 from patroni_clone.demo.members import wait_until
 from patroni_clone.domain.cluster import ClusterConfig, Failover, History, Member, Status, SyncState
-from patroni_clone.domain.diagnosis import Contribution, MemberFacts
-from patroni_clone.domain.events import Event
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
-from patroni_clone.domain.incidents import DONE, Incident
-from patroni_clone.domain.model import PgState, Progress, Role
 from patroni_clone.domain.node import Answer
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.diagnosis import Contribution, MemberFacts
+from patroni_clone.domain.reporting.events import Event
+from patroni_clone.domain.reporting.incidents import DONE, Incident
+from patroni_clone.domain.server import PgState, Progress, Role
 from patroni_clone.rest import forward
 from patroni_clone.rest.events import EventSource
 from patroni_clone.rest.overview import Reporter

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.daemon import _Daemon
-from patroni_clone.domain.model import FailsafePing, Role, StopMode
+from patroni_clone.daemon.main import _Daemon
 from patroni_clone.domain.node import Reinitialize, Request, Restart, ScheduleRestart, WriteFailover
-from patroni_clone.loop.hooks import Hooks
+from patroni_clone.domain.server import FailsafePing, Role, StopMode
+from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.rules import cycle
 from patroni_clone.rules.steps import Demote
 from patroni_clone.simulate.machine import SimNode, SimPeers

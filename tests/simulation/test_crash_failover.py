@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.domain.model import ServerSnapshot, SlotInfo, WalSender
+from patroni_clone.domain.server import ServerSnapshot, SlotInfo, WalSender
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.health import crash_failover
+from patroni_clone.rules.step_down import crash_failover
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.disks import SimDisk
 from patroni_clone.simulate.machine import SimNode

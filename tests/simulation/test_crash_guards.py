@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import PgState
-from patroni_clone.loop import _wal_tail
-from patroni_clone.loop._wal_tail import TailSender
-from patroni_clone.rules.health import crash_failover
+from patroni_clone.domain.server import PgState
+from patroni_clone.loop.demotion import wal_tail
+from patroni_clone.loop.demotion.wal_tail import TailSender
+from patroni_clone.rules.step_down import crash_failover
 from patroni_clone.simulate.data import RECORD
 from patroni_clone.simulate.disks import SimDisk
 from patroni_clone.simulate.machine import SimNode, SimPeers
@@ -65,7 +65,7 @@ def after(patch: pytest.MonkeyPatch, owner: type, name: str, event: Callable[[],
 def test_no_further_wal_is_sent_for_a_failover_that_cannot_succeed(
     step: tuple[type, str], event: Any, pieces: int, reason: str, monkeypatch: Any, faults: Any, caplog: Any
 ) -> None:
-    monkeypatch.setattr(_wal_tail, "MAX_TAIL_BYTES", 10 * RECORD)
+    monkeypatch.setattr(wal_tail, "MAX_TAIL_BYTES", 10 * RECORD)
     with cluster("async", crash_failover_send_wal=True) as (world, first):
         write(first, 3)
         sent = after(monkeypatch, SimPeers, "send_wal", lambda: None)

@@ -13,7 +13,7 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import HISTORY, INITIALIZE
 from patroni_clone.domain.node import Reinitialize, Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules import changes
+from patroni_clone.rules import config_changes
 from patroni_clone.rules.failover import history
 from patroni_clone.simulate.data import Data
 from patroni_clone.simulate.machine import SimNode, SimNote
@@ -206,12 +206,12 @@ def test_a_former_primary_that_missed_a_failover_becomes_the_leader_only_on_requ
     world.run(40.0)
     assert former.server.writable
     assert leader(world) is None
-    assert f"failover --candidate {former.name}" in changes.refusal("demo", former.loop.view, {})
+    assert f"failover --candidate {former.name}" in config_changes.refusal("demo", former.loop.view, {})
     if choice == "failover":
         world.commits.take_back()
         submit(former, WriteFailover(None, former.name))
         world.run(30.0)
-        assert not changes.refusal("demo", former.loop.view, {})
+        assert not config_changes.refusal("demo", former.loop.view, {})
     generation = former.server.generation
     resume(world)
     assert writable(world) == [leader(world)]

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import INITIALIZE
-from patroni_clone.domain.model import PeerAnswer, RewindResult, RewindSupport
 from patroni_clone.domain.node import Reinitialize
+from patroni_clone.domain.server import PeerAnswer, RewindResult, RewindSupport
 from patroni_clone.features.backup.restore.requests import CancelRestore
 from patroni_clone.rules.memory import rewind_memory
 from patroni_clone.simulate import restores

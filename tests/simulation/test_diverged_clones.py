@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Restart, WriteFailover
+from patroni_clone.domain.server import Role
 from patroni_clone.rules.memory import election_memory
 from patroni_clone.simulate.data import FIRST, RECORD
 from patroni_clone.simulate.machine import SimNode

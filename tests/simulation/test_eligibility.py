@@ -4,12 +4,12 @@ import pytest
 
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.failover import _eligibility
+from patroni_clone.rules.failover import eligibility
 from patroni_clone.rules.reason_codes import Code
 from tests.support.simulation.cluster import leader, others, settled, submit, until_led
 from tests.support.simulation.operator import Operator
 
-DRAINED = _eligibility.Bar(
+DRAINED = eligibility.Bar(
     Code.MEMBER,
     lambda dynamic, tags, answer: "drained" in tags.raw,
     "the tag drained is set",
@@ -21,7 +21,7 @@ DRAINED = _eligibility.Bar(
 @pytest.fixture
 def cluster(monkeypatch):
     """Return a function that starts a cluster whose first standby is drained, and returns it with its members."""
-    monkeypatch.setattr(_eligibility, "BARS", (*_eligibility.BARS, DRAINED))
+    monkeypatch.setattr(eligibility, "BARS", (*eligibility.BARS, DRAINED))
 
     def start(nodes):
         world, primary = settled(1, nodes=nodes, untagged=True, dynamic={"maximum_lag_on_failover": 1 << 30})

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.server import Role
 from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.rules import steps
-from patroni_clone.rules.model import Answers, Observation
+from patroni_clone.rules.observation import Answers, Observation
 from patroni_clone.simulate.machine import SimNode, SimNote
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import others, paused

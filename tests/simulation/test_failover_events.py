@@ -6,9 +6,9 @@ from pathlib import Path
 
 from patroni_clone.dcs.kubernetes.events import event_for
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.domain.events import Selection
+from patroni_clone.domain.reporting.events import Selection
 from patroni_clone.domain.tags import Tags
-from patroni_clone.reports._recording.recorder import Recorder
+from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rules.steps import Decision
 from tests.support.simulation.cluster import others, settled, until_led
 

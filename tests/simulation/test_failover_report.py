@@ -8,9 +8,9 @@ import re
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.loop import handover
+from patroni_clone.loop.demotion import handover
 from patroni_clone.loop.leader_lock import Lease
-from patroni_clone.reports._events import story
+from patroni_clone.reports.events import failover_summary
 from patroni_clone.simulate import history
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.data import FIRST, RECORD, Commit
@@ -75,7 +75,7 @@ def test_a_bug_in_the_story_changes_no_decision(faults: pytest.MonkeyPatch) -> N
         raise ValueError("a bug")
 
     usual = actions()
-    faults.setattr(story, "advance", fail)
+    faults.setattr(failover_summary, "advance", fail)
     assert actions() == usual
     assert any("primary, timeline 2" in line for line in usual)
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.failsafe import FailsafeState
-from patroni_clone.rules import model as m
+from patroni_clone.rules import observation as m
 from patroni_clone.rules import steps as s
 from patroni_clone.rules.failover import failsafe
 from patroni_clone.simulate.__main__ import Plan, run

@@ -8,8 +8,8 @@ import pytest
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.domain.model import PgState, StopMode
 from patroni_clone.domain.node import ChangeConfig
+from patroni_clone.domain.server import PgState, StopMode
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.state import LoopState

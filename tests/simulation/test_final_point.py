@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.failover_time import for_new_cluster
-from patroni_clone.loop import stepping_down
+from patroni_clone.loop.demotion import stepping_down
 from patroni_clone.rules.steps import StepDown
 from patroni_clone.simulate.disks import SimDisk
 from patroni_clone.simulate.machine import SimPeers

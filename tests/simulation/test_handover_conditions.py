@@ -10,13 +10,21 @@ from msgspec.structs import force_setattr, replace
 
 from patroni_clone.domain.cluster import FAILOVER, Failover, Status
 from patroni_clone.domain.health import Ability, Fault
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.loop import handover
-from patroni_clone.loop.demotion import _name_candidate, demote_cluster, graceful_demote
-from patroni_clone.loop.handover import DEMOTE_CLUSTER, RESTART, SHUTDOWN, SWITCHOVER, UPGRADE, HandOver, Policy
-from patroni_clone.loop.hooks import Hooks, Refusal
+from patroni_clone.domain.server import Role
+from patroni_clone.loop.demotion import handover
+from patroni_clone.loop.demotion.handover import (
+    DEMOTE_CLUSTER,
+    RESTART,
+    SHUTDOWN,
+    SWITCHOVER,
+    UPGRADE,
+    HandOver,
+    Policy,
+)
+from patroni_clone.loop.demotion.hooks import Hooks, Refusal
+from patroni_clone.loop.demotion.planned import _name_candidate, demote_cluster, graceful_demote
 from patroni_clone.loop.log import DEFECT
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.steps import DemoteCluster, GracefulDemote

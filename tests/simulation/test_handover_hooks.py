@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import force_setattr
 
 from patroni_clone.domain.node import Restart, WriteFailover
-from patroni_clone.loop.hooks import Hooks, Plan, Refusal
+from patroni_clone.loop.demotion.hooks import Hooks, Plan, Refusal
 from tests.support.simulation.hooks import Observed
 
 

@@ -10,15 +10,15 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover
-from patroni_clone.domain.events import Selection
-from patroni_clone.domain.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, Incident, combine
-from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import CancelSwitchover, ChangeConfig, Restart, ScheduleRestart, WriteFailover
-from patroni_clone.reports._events import incident_reports, missed
-from patroni_clone.reports._events.decision_log import account
-from patroni_clone.reports._events.story import Story
-from patroni_clone.reports._recording.recorder import Recorder
-from patroni_clone.rules.model import Answers, Observation, RunningAction
+from patroni_clone.domain.reporting.events import Selection
+from patroni_clone.domain.reporting.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, Incident, combine
+from patroni_clone.domain.server import PgState
+from patroni_clone.reports.events import incident_reports, missed
+from patroni_clone.reports.events.decision_log import account
+from patroni_clone.reports.events.failover_summary import Story
+from patroni_clone.reports.recording.recorder import Recorder
+from patroni_clone.rules.observation import Answers, Observation, RunningAction
 from patroni_clone.rules.steps import ClearFailover, ask, done
 from patroni_clone.simulate.machine import SimNode
 from tests.support import rules

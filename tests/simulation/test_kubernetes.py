@@ -20,7 +20,7 @@ from patroni_clone.dcs.kubernetes.client import Request
 from patroni_clone.dcs.kubernetes.layout import PODS
 from patroni_clone.dcs.kubernetes.lock import LockObserver, Record
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.domain.model import PgState
+from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.events import leader_of

@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import FAILSAFE, LEADER, CleanStop, Status
-from patroni_clone.domain.model import FailsafePing, PgState, Role, StopMode
+from patroni_clone.domain.server import FailsafePing, PgState, Role, StopMode
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.loop.log import DEFECT
 from patroni_clone.rules import steps
-from patroni_clone.rules.model import Answers, Observation
+from patroni_clone.rules.observation import Answers, Observation
 from patroni_clone.rules.steps import Decision
 from patroni_clone.simulate import machine
 from patroni_clone.simulate.machine import SimNode

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import LEADER, MEMBERS
-from patroni_clone.domain.model import PgState
+from patroni_clone.domain.server import PgState
 from patroni_clone.simulate import machine
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import led, paused

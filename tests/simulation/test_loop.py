@@ -23,8 +23,8 @@ from patroni_clone.domain.cluster import (
     parse_status,
     parse_sync,
 )
-from patroni_clone.domain.model import PgState, Role, StopMode, Upstream
 from patroni_clone.domain.node import ChangeConfig, Reinitialize, Request, Restart, ScheduleRestart, WriteFailover
+from patroni_clone.domain.server import PgState, Role, StopMode, Upstream
 from patroni_clone.domain.timing import Timing
 from patroni_clone.ha import HaLoop
 from patroni_clone.loop import procedures
@@ -32,7 +32,7 @@ from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.rest.status import Facts
 from patroni_clone.rules.memory import promotion_memory
 from patroni_clone.rules.memory.promotion_memory import Checkpoint
-from patroni_clone.rules.model import RunningAction
+from patroni_clone.rules.observation import RunningAction
 from patroni_clone.rules.steps import AnnouncePromotion, DeleteSync, RewindFrom, StartCheckpoint, WriteSync
 from patroni_clone.simulate.data import FIRST
 from patroni_clone.simulate.machine import SimNode

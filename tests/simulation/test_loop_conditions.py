@@ -10,20 +10,21 @@ from msgspec.structs import force_setattr, replace
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CONFIG, CleanStop, Status
 from patroni_clone.domain.health import Ability, Fault
-from patroni_clone.domain.model import FailsafePing, PgState, Role, ShutdownLsns, StartResult, StopMode, Unfinished
 from patroni_clone.domain.node import ChangeConfig, Reinitialize
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import FailsafePing, PgState, Role, ShutdownLsns, StartResult, StopMode, Unfinished
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import _cloning, catchup, handover, procedures, replaced_data, wire
-from patroni_clone.loop.demotion import _is_replaceable, graceful_demote
+from patroni_clone.loop import cloning, procedures, recording_codec, replaced_data
+from patroni_clone.loop.demotion import catchup, handover
+from patroni_clone.loop.demotion.hooks import Hooks
+from patroni_clone.loop.demotion.planned import _is_replaceable, graceful_demote
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.loop.following import _crashed_past_switchpoint, start_after_demotion
-from patroni_clone.loop.hooks import Hooks
 from patroni_clone.loop.observer import with_current_state
 from patroni_clone.loop.shutdown import Shutdown
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import health_memory
-from patroni_clone.rules.model import upstream_of
+from patroni_clone.rules.observation import upstream_of
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, settled, until_led
 from tests.support.simulation.inside import (
@@ -131,7 +132,7 @@ def test_the_wal_of_damaged_data_is_not_compared(primary: SimNode, faults: Any, 
 
 
 def test_a_subclass_of_a_number_can_be_recorded() -> None:
-    assert wire.encode(type("Lsn", (int,), {})(7)) == 7
+    assert recording_codec.encode(type("Lsn", (int,), {})(7)) == 7
 
 
 def test_an_empty_configuration_does_not_replace_that_of_the_dcs(primary: SimNode, monkeypatch: Any) -> None:
@@ -209,7 +210,7 @@ def test_a_failed_clone_causes_no_pause_outside_a_rebuild(primary: SimNode, faul
     standby = others(primary.world, primary)[0]
     state = state_of(standby)
     faults.setattr(standby.server, "clone", lambda *_, **__: False)
-    assert not call(standby, lambda: _cloning.clone(state, upstream_of(state.view.leader_member), basebackup_only=True))
+    assert not call(standby, lambda: cloning.clone(state, upstream_of(state.view.leader_member), basebackup_only=True))
     assert state.memory.bootstrap.clone_pause is None
 
 

@@ -13,12 +13,13 @@ from patroni_clone.dcs import Dcs
 from patroni_clone.dcs.ports import RenewalTiming
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import demotion, handover, procedures
+from patroni_clone.loop import procedures
+from patroni_clone.loop.demotion import handover, planned
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.state import LoopState
-from patroni_clone.rules import _status as status
 from patroni_clone.rules import cycle, leading
-from patroni_clone.rules import model as m
+from patroni_clone.rules import observation as m
+from patroni_clone.rules import status_key as status
 from patroni_clone.rules.failover import (
     election,
     election_on_request,
@@ -121,7 +122,7 @@ def released_before_the_checkpoint_arrived(patch: Patch) -> None:
 @mutant(breaks="while clients can commit")
 def released_before_the_stop(patch: Patch) -> None:
     """A switchover gives up the lock first and stops the server afterwards."""
-    original = demotion.graceful_demote
+    original = planned.graceful_demote
 
     def work(procedure: Any, state: LoopState, task: Any) -> bool:
         state.lease.release(None)

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.health import Fault
-from patroni_clone.loop import stepping_down
+from patroni_clone.loop.demotion import stepping_down
 from patroni_clone.postgresql.health.probe_history import ProbeHistory
-from patroni_clone.rules.health import assessment
-from patroni_clone.rules.health import step_down as rules
 from patroni_clone.rules.leading import NO_ROOM
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
+from patroni_clone.rules.step_down import assessment
+from patroni_clone.rules.step_down import unable_primary as rules
 from patroni_clone.rules.steps import Decision
 from patroni_clone.simulate.__main__ import Plan
 from tests.support.simulation.mutants import Case, Patch

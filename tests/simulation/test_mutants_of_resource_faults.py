@@ -12,7 +12,7 @@ from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.lease_enforcer import LeaseEnforcer
 from patroni_clone.rules import leading
 from patroni_clone.rules.failover import clean_stop
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import Decision, done
 from patroni_clone.simulate import world

@@ -12,7 +12,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.values import patched
 from patroni_clone.rules.failover import clean_stop, election, missing_peers, quorum_barrier
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.remote_cluster import remote
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.startup import reason_to_keep

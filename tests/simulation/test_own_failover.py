@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain._waiver import Waiver
 from patroni_clone.domain.failover_time import for_new_cluster
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.failover import _own_failover
+from patroni_clone.domain.waiver import Waiver
+from patroni_clone.rules.failover import own_failover
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import candidate, leader, others, submit, until_led
@@ -210,7 +210,7 @@ def test_a_slow_pre_promote_is_awaited_although_the_former_primary_runs_again(fa
 
 
 def test_the_next_crash_failover_is_tried_only_after_some_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_own_failover, "_RETRY_SECONDS", 200.0)
+    monkeypatch.setattr(own_failover, "_RETRY_SECONDS", 200.0)
     with cluster("quorum", crash_failover_send_wal=True) as (world, first):
         attempts = pre_promote_fails(world, first)
         for pause, tried in ((20.0, True), (200.0, False), (0.0, True)):

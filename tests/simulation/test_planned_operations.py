@@ -17,8 +17,8 @@ from patroni_clone.domain.cluster import (
     encode_failover,
     encode_sync,
 )
-from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import ChangeConfig, Restart, WriteFailover
+from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.state import LoopState
 from patroni_clone.simulate.machine import SimNode

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from msgspec.structs import force_setattr, replace
 
-from patroni_clone.domain._waiver import Waiver
 from patroni_clone.domain.kept_data import Disposal
-from patroni_clone.domain.model import HistoryLine, RewindResult, Role, StartResult
 from patroni_clone.domain.node import Answer, Reinitialize, Request, Restart, WriteFailover
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import HistoryLine, RewindResult, Role, StartResult
 from patroni_clone.domain.tags import Tags
+from patroni_clone.domain.waiver import Waiver
 from patroni_clone.loop import following, replaced_data
-from patroni_clone.loop.hooks import Hooks
+from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import bootstrap_memory, promotion_memory
 from patroni_clone.rules.memory.rewind_memory import Rewind

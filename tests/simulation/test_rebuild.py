@@ -12,17 +12,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.inspection import Need, ProbeResult
 from patroni_clone.domain.kept_data import KeptDirectory
 from patroni_clone.domain.node import Reinitialize, Reload
-from patroni_clone.features.rebuild import _attachments, _daily_limit, _examination, _rules, _source, _wal_reset
+from patroni_clone.domain.reporting.inspection import Need, ProbeResult
+from patroni_clone.features.rebuild import attachments, clone_source, daily_limit, examination, rules, wal_reset
 from patroni_clone.ha import HaLoop
 from patroni_clone.loop import replaced_data
-from patroni_clone.postgresql._streaming import Segment
 from patroni_clone.postgresql.directory.kept_copies import write_label
 from patroni_clone.postgresql.directory.sidecar_notes import stamp
 from patroni_clone.postgresql.server.connection import QueryError
 from patroni_clone.postgresql.server.runtime import ServerRuntime
+from patroni_clone.postgresql.streaming_diagnosis import Segment
 from patroni_clone.simulate import machine
 from tests.support.postgres import member_config, settings_of
 from tests.support.simulation.cluster import others, settled, until_led
@@ -48,19 +48,19 @@ class Standby:
         patch.setattr(self.node.server, "observe", self.observe)
         patch.setattr(self.node.server, "clone", self.clone)
         patch.setattr(machine, "HaLoop", self.create_loop)
-        patch.setattr(_attachments, "time", SimpleNamespace(monotonic=lambda: self.world.kernel.now))
-        patch.setattr(_attachments, "try_start_thread", lambda *task: [self.parts.runtime.spawn(*task)])
-        patch.setattr(_examination, "removed_segment", returning(SEGMENT))
-        patch.setattr(_examination, "value_after_restart", returning(""))
-        patch.setattr(_wal_reset, "was_reset", returning(False))
-        patch.setattr(_examination, "has_damaged_page", returning(False))
-        patch.setattr(_source, "probes", returning(()))
+        patch.setattr(attachments, "time", SimpleNamespace(monotonic=lambda: self.world.kernel.now))
+        patch.setattr(attachments, "try_start_thread", lambda *task: [self.parts.runtime.spawn(*task)])
+        patch.setattr(examination, "removed_segment", returning(SEGMENT))
+        patch.setattr(examination, "value_after_restart", returning(""))
+        patch.setattr(wal_reset, "was_reset", returning(False))
+        patch.setattr(examination, "has_damaged_page", returning(False))
+        patch.setattr(clone_source, "probes", returning(()))
         self.restart_daemon()
 
     def create_loop(self, parts: Any, features: Any, **options: Any) -> HaLoop:
         if parts.name == self.node.name:
             config: Any = SimpleNamespace(effective={})
-            self.parts, self.feature = parts, _attachments.Rebuilds(config, self.runtime, returning("an archive"))
+            self.parts, self.feature = parts, attachments.Rebuilds(config, self.runtime, returning("an archive"))
             features = (*features, self.feature.loop)
         return HaLoop(parts, features=features, **options)
 
@@ -90,7 +90,7 @@ class Standby:
         return [check.run().rebuild_obstacle for check in self.feature.checks(self.node.loop.status())]
 
     def claims(self) -> bool:
-        return _rules.CLAIM in self.world.store.keys[f"members/{self.node.name}"].value
+        return rules.CLAIM in self.world.store.keys[f"members/{self.node.name}"].value
 
 
 @pytest.fixture
@@ -113,21 +113,21 @@ def test_a_standby_is_rebuilt_only_with_the_setting(standby: Standby) -> None:
 
 
 def setting(name: str, value: str) -> Any:
-    return _examination, "value_after_restart", lambda _, wanted: value if wanted == name else ""
+    return examination, "value_after_restart", lambda _, wanted: value if wanted == name else ""
 
 
 @pytest.mark.parametrize(
     ("fault", "words"),
     [
-        ((_examination, "removed_segment", returning(None)), ""),
-        ((_examination, "removed_segment", lambda _, lsn, source=None: None if source else SEGMENT), "may still have"),
+        ((examination, "removed_segment", returning(None)), ""),
+        ((examination, "removed_segment", lambda _, lsn, source=None: None if source else SEGMENT), "may still have"),
         (setting("recovery_min_apply_delay", "1h"), "delayed"),
         (setting("restore_command", "false"), "an archive"),
-        ((_daily_limit, "is_reached", returning(True)), "less than a day"),
-        ((_daily_limit, "is_reached", raising(OSError("read-only"))), "cannot be recorded"),
-        ((_wal_reset, "was_reset", raising(QueryError("denied"))), "rewind credentials"),
-        ((_examination, "has_damaged_page", returning(True)), "damaged page"),
-        ((_source, "probes", returning((ProbeResult(Need.FILES).conclude("a file of root"),))), "a file of root"),
+        ((daily_limit, "is_reached", returning(True)), "less than a day"),
+        ((daily_limit, "is_reached", raising(OSError("read-only"))), "cannot be recorded"),
+        ((wal_reset, "was_reset", raising(QueryError("denied"))), "rewind credentials"),
+        ((examination, "has_damaged_page", returning(True)), "damaged page"),
+        ((clone_source, "probes", returning((ProbeResult(Need.FILES).conclude("a file of root"),))), "a file of root"),
         ((replaced_data, "reason_to_keep_data", returning("it has diverged")), "diverged"),
     ],
 )
@@ -142,11 +142,11 @@ def test_each_finding_keeps_the_server_running(
 
 
 def test_a_reset_that_was_seen_during_a_pause_is_remembered(standby: Standby, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_wal_reset, "was_reset", returning(True))
+    monkeypatch.setattr(wal_reset, "was_reset", returning(True))
     standby.world.configure(pause=True)
     standby.detach()
     assert standby.obstacles() == ["the cluster is paused"]
-    monkeypatch.setattr(_wal_reset, "was_reset", returning(False))
+    monkeypatch.setattr(wal_reset, "was_reset", returning(False))
     standby.world.configure(pause=False)
     standby.world.run(25)
     assert ("pg_resetwal" in str(standby.obstacles()), standby.removals) == (True, [])
@@ -167,10 +167,10 @@ def test_the_only_standby_stays_up_if_its_data_cannot_be_kept(standby: Standby) 
 def test_a_claim_that_waits_for_its_turn_is_withdrawn(
     standby: Standby, monkeypatch: pytest.MonkeyPatch, event: str
 ) -> None:
-    monkeypatch.setattr(_rules, "has_turn", returning(False))
+    monkeypatch.setattr(rules, "has_turn", returning(False))
     standby.detached = True
     assert standby.world.run_until(standby.claims, 30)
-    monkeypatch.setattr(_examination, "removed_segment", returning(None))
+    monkeypatch.setattr(examination, "removed_segment", returning(None))
     standby.world.run(4)
     assert standby.claims()
     if event != "expiry":
@@ -203,12 +203,12 @@ def test_the_protected_data_are_released_only_when_the_standby_streams(
     (old / "global").mkdir(parents=True)
     head = struct.pack("=QIIi", int(standby.leader.server.data.system_identifier), 1300, 0, 1)
     (old / "global/pg_control").write_bytes(head.ljust(8192, b"\0"))
-    write_label(str(old), _rules.KEPT_REASON, superseded_at=(1, 1))
+    write_label(str(old), rules.KEPT_REASON, superseded_at=(1, 1))
     standby.enable(False)
-    standby.runtime.inventory.kept = (KeptDirectory(str(old), 0, _rules.KEPT_REASON),)
+    standby.runtime.inventory.kept = (KeptDirectory(str(old), 0, rules.KEPT_REASON),)
     for standby.detached in (True, False):
         standby.world.run(15)
-        assert (_rules.KEPT_REASON in (old / "why-kept.json").read_text()) is standby.detached
+        assert (rules.KEPT_REASON in (old / "why-kept.json").read_text()) is standby.detached
 
 
 @pytest.mark.parametrize("restart", [False, True])

@@ -10,7 +10,6 @@ import pytest
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CONFIG, LEADER
-from patroni_clone.domain.model import StopMode
 from patroni_clone.domain.node import (
     CancelRestart,
     CancelSwitchover,
@@ -22,11 +21,12 @@ from patroni_clone.domain.node import (
 )
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.restoring import Restore, RestorePhase, RestorePlan, Stage
+from patroni_clone.domain.server import StopMode
 from patroni_clone.domain.tags import Tags
 from patroni_clone.features.backup.restore.requests import CancelRestore, CommitRestore, PrepareRestore
 from patroni_clone.features.backup.restore.steps import CommitData, PrepareData, RejoinAfterRestore
-from patroni_clone.features.rebuild._procedure import rebuild
-from patroni_clone.postgresql._streaming import Segment
+from patroni_clone.features.rebuild.procedure import rebuild
+from patroni_clone.postgresql.streaming_diagnosis import Segment
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.steps import Clone, Reclone, ReinitializeFromMember, ReinitializeFromRemote, RewindFrom
 from patroni_clone.simulate import restores

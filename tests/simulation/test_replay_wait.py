@@ -12,7 +12,7 @@ import pytest
 from patroni_clone.domain.node import CancelSwitchover, WriteFailover
 from patroni_clone.domain.replay import REPLAY_REFUSED, published_wait
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop.hooks import Hooks
+from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from tests.support.rules import mentions

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from patroni_clone.domain.inspection import Inspection
+from patroni_clone.domain.reporting.inspection import Inspection
 from patroni_clone.domain.tags import Tags
-from patroni_clone.reports._events import outcome
-from patroni_clone.reports._forecast import replay_times, risks
-from patroni_clone.reports._state import overview, prognosis, timers, verdict
+from patroni_clone.reports.events import outcome
+from patroni_clone.reports.forecast import replay_times, risks
+from patroni_clone.reports.state import overview, prognosis, timers, verdict
 from patroni_clone.simulate import excuses
 from patroni_clone.simulate.batch import Plan
 from patroni_clone.simulate.events import leader_of

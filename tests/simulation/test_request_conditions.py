@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CONFIG
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import (
     Answer,
     ChangeConfig,
@@ -21,6 +20,7 @@ from patroni_clone.domain.node import (
     Restart,
     WriteFailover,
 )
+from patroni_clone.domain.server import Role
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.startup import divergence
 from patroni_clone.simulate.machine import SimNode

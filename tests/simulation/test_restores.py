@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import RESTORE
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import RewindResult, RewindSupport
 from patroni_clone.domain.node import Reinitialize, Request, Restart, WriteFailover
 from patroni_clone.domain.restoring import RestorePhase
+from patroni_clone.domain.server import RewindResult, RewindSupport
 from patroni_clone.features.backup.restore import commit as committing
 from patroni_clone.features.backup.restore import facts, rules
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.requests import CancelRestore, CommitRestore, PrepareRestore
-from patroni_clone.loop.hooks import Hooks
-from patroni_clone.rules.health import leader_changes
+from patroni_clone.loop.demotion.hooks import Hooks
+from patroni_clone.rules.step_down import leader_changes
 from patroni_clone.simulate import restores
 from patroni_clone.simulate.batch import MODES, TIMERS, Plan
 from patroni_clone.simulate.invariants import Violation

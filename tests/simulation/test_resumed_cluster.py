@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import DataDir
 from patroni_clone.domain.node import WriteFailover
+from patroni_clone.domain.server import DataDir
 from tests.support.simulation.cluster import leader, others, paused, settled, submit, until_led
 
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import CONFIG, FAILOVER, LEADER, encode_failover
-from patroni_clone.domain.model import ServerSnapshot
 from patroni_clone.domain.node import ChangeConfig, Restart, WriteFailover
+from patroni_clone.domain.server import ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.values import compact_json
-from patroni_clone.rest.checks import health, liveness, readiness
+from patroni_clone.rest.health_checks import health, liveness, readiness
 from patroni_clone.rest.status import Facts
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import Restart
 from patroni_clone.domain.restoring import RestorePhase
+from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.features.backup.restore.requests import CommitRestore
 from patroni_clone.rules.memory import promotion_memory, recovery_memory, rewind_memory

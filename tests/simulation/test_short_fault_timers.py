@@ -12,8 +12,8 @@ import pytest
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.failover_time import CHOICES
 from patroni_clone.domain.node import WriteFailover
-from patroni_clone.reports._forecast import outages
-from patroni_clone.rules.health import leader_changes
+from patroni_clone.reports.forecast import outages
+from patroni_clone.rules.step_down import leader_changes
 from patroni_clone.simulate.disks import Kind
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import STATUS, SYNC, Status, parse_status
 from patroni_clone.domain.election_note import parse_election_note
-from patroni_clone.domain.model import ShutdownLsns
+from patroni_clone.domain.server import ShutdownLsns
 from patroni_clone.rules import steps
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, renewed, until_led

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import RewindResult
 from patroni_clone.domain.node import Reinitialize, WriteFailover
+from patroni_clone.domain.server import RewindResult
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import others, settled, until_led

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import INITIALIZE, Failover, Status
-from patroni_clone.domain.model import Unfinished
+from patroni_clone.domain.server import Unfinished
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import rewind_memory

@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Status
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import Role
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase, Upgrade
-from patroni_clone.loop import catchup
-from patroni_clone.loop.stepping_down import run_step_down
+from patroni_clone.loop.demotion import catchup
+from patroni_clone.loop.demotion.stepping_down import run_step_down
 from patroni_clone.rules.steps import Decision, StepDown
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import others

@@ -10,13 +10,13 @@ from msgspec.structs import force_setattr, replace
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import LEADER, STATUS
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.domain.model import FailsafePing, ShutdownLsns, StopMode
 from patroni_clone.domain.node import ChangeConfig, WriteFailover
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.loop import handover
-from patroni_clone.loop.demotion import _is_replaceable
-from patroni_clone.loop.hooks import Hooks
-from patroni_clone.loop.stepping_down import run_step_down
+from patroni_clone.domain.server import FailsafePing, ShutdownLsns, StopMode
+from patroni_clone.loop.demotion import handover
+from patroni_clone.loop.demotion.hooks import Hooks
+from patroni_clone.loop.demotion.planned import _is_replaceable
+from patroni_clone.loop.demotion.stepping_down import run_step_down
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory.promotion_memory import CHECKPOINT_NEEDED
 from patroni_clone.simulate.machine import SimNode

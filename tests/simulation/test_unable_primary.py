@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import ChangeConfig, Request, Restart, WriteFailover
+from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.steps import Step, StepDown
 from patroni_clone.simulate import disks

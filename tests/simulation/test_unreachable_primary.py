@@ -6,9 +6,9 @@ from contextlib import contextmanager
 import pytest
 
 from patroni_clone.domain.failover_time import for_new_cluster
-from patroni_clone.domain.incidents import CANCELLED
+from patroni_clone.domain.reporting.incidents import CANCELLED
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import _wal_tail
+from patroni_clone.loop.demotion import wal_tail
 from patroni_clone.simulate.batch import Plan, run
 from patroni_clone.simulate.disks import SimDisk
 from patroni_clone.simulate.machine import SimNode, SimPeers
@@ -239,7 +239,7 @@ def test_the_server_is_not_stopped_if_the_transfer_does_not_work(
         else:
             close_port(first)
         if obstacle == "size":
-            monkeypatch.setattr(_wal_tail, "MAX_TAIL_BYTES", 1)
+            monkeypatch.setattr(wal_tail, "MAX_TAIL_BYTES", 1)
         else:
             monkeypatch.setattr(standby.disk, "store_wal", (lambda *_: None) if obstacle == "no replay" else refuse)
         assert_undisturbed(world, first)
@@ -251,15 +251,15 @@ def test_the_server_is_not_stopped_after_a_change_during_the_first_transfer(
     change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with cluster() as (world, first):
-        send, sent = _wal_tail.TailSender.send_existing, []
+        send, sent = wal_tail.TailSender.send_existing, []
 
-        def then_change(sender: _wal_tail.TailSender) -> bool:
+        def then_change(sender: wal_tail.TailSender) -> bool:
             sent.append(send(sender))
             world.closed_ports.clear() if change == "the port opens" else world.configure(pause=True)
             first.host.sleep(3.0)
             return sent[-1]
 
-        monkeypatch.setattr(_wal_tail.TailSender, "send_existing", then_change)
+        monkeypatch.setattr(wal_tail.TailSender, "send_existing", then_change)
         close_port(first)
         assert_undisturbed(world, first)
         assert sent == [True]
@@ -281,7 +281,7 @@ def test_a_transfer_that_fails_after_the_stop_is_soon_repeated(monkeypatch: pyte
 def test_stops_that_always_fail_become_rare(monkeypatch: pytest.MonkeyPatch) -> None:
     with cluster(2) as (world, first):
         stops = []
-        monkeypatch.setattr(_wal_tail.TailSender, "complete", lambda _: bool(stops.append(world.kernel.now)))
+        monkeypatch.setattr(wal_tail.TailSender, "complete", lambda _: bool(stops.append(world.kernel.now)))
         close_port(first)
         world.run(14 * AFTER)
         assert len(stops) == 4
@@ -307,15 +307,15 @@ def test_the_lock_is_kept_if_the_transfer_ends_before_the_shutdown_checkpoint(mo
 
 def test_the_lock_is_kept_if_a_pause_begins_after_the_last_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
     with cluster() as (world, first):
-        complete = _wal_tail.TailSender.complete
+        complete = wal_tail.TailSender.complete
 
-        def then_pause(sender: _wal_tail.TailSender) -> bool:
+        def then_pause(sender: wal_tail.TailSender) -> bool:
             assert complete(sender)
             world.configure(pause=True)
             first.host.sleep(2.0)
             return True
 
-        monkeypatch.setattr(_wal_tail.TailSender, "complete", then_pause)
+        monkeypatch.setattr(wal_tail.TailSender, "complete", then_pause)
         close_port(first)
         assert_restarts_as_the_primary(world, first)
 

@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import UPGRADE, encode_upgrade
-from patroni_clone.domain.model import PgState, RemotePosition, Role
 from patroni_clone.domain.node import WriteFailover
+from patroni_clone.domain.server import PgState, RemotePosition, Role
 from patroni_clone.domain.upgrading import Examination, Finding, Phase, Upgrade
 from patroni_clone.features.upgrade import primary, standby_cluster
 from patroni_clone.features.upgrade.finalizing import finalize

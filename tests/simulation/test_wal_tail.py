@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import _wal_tail
+from patroni_clone.loop.demotion import wal_tail
 from patroni_clone.simulate.disks import SimDisk
 from patroni_clone.simulate.machine import SimNode, SimPeers
 from patroni_clone.simulate.world import World
@@ -80,7 +80,7 @@ def test_recovery_continues_if_the_wal_cannot_be_handed_over(obstacle: str, monk
             for node in others(world, first):
                 monkeypatch.setattr(node.disk, "store_wal", refuse)
         elif obstacle == "size":
-            monkeypatch.setattr(_wal_tail, "MAX_TAIL_BYTES", 1)
+            monkeypatch.setattr(wal_tail, "MAX_TAIL_BYTES", 1)
         else:
             for node in others(world, first):
                 monkeypatch.setattr(node.disk, "store_wal", lambda *_: None)  # It is stored, but never replayed.

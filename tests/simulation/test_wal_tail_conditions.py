@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain._wal_tail import TAIL_SECONDS, WalPiece
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.loop._wal_tail import TailSender
+from patroni_clone.domain.wal_tail import TAIL_SECONDS, WalPiece
+from patroni_clone.loop.demotion.wal_tail import TailSender
 from patroni_clone.simulate.data import RECORD
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import others, until_led

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from patroni_clone.api import RestApi
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import Consent, FailsafePing, PeerAnswer, PgState, Role, ServerSnapshot
 from patroni_clone.domain.node import Answer, NodeStatus, Request
 from patroni_clone.domain.parameter import Catalogue
+from patroni_clone.domain.server import Consent, FailsafePing, PeerAnswer, PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Examination, Finding
 from patroni_clone.features.upgrade.rest import UPGRADE

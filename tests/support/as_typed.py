@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from patroni_clone.config.schema import LOCAL
-from patroni_clone.domain.key import Key
+from patroni_clone.domain.config_key import Key
 
 # a value of these is a request that the tests cannot tell from a fault, or belongs to the machine of the test
 LEFT_ALONE = {

@@ -8,10 +8,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
-from patroni_clone.domain.diagnosis import MemberFacts
-from patroni_clone.domain.inspection import Inspection
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._state.overview import Evidence, Overview, members_to_ask, overview
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.domain.reporting.inspection import Inspection
+from patroni_clone.reports.state.overview import Evidence, Overview, members_to_ask, overview
 
 END = 4 << 30
 NAMES = ("db1", "db2", "db3")

@@ -18,7 +18,7 @@ _CATALOG = runpy.run_path(str(TOP / "scripts/lib/catalog.py"))
 _POOLER_CHECKS = [
     f"patroni_clone.features.poolers.{name}" for name in ("inspection", "logins", "holder", "cli.command")
 ]
-_OVERVIEW = "patroni_clone.reports._state.overview"  # Its advice belongs to the headline.
+_OVERVIEW = "patroni_clone.reports.state.overview"  # Its advice belongs to the headline.
 
 
 def all_hints() -> dict[str, str]:

@@ -18,7 +18,7 @@ from typing import Any
 import psutil
 
 from patroni_clone.postgresql import PgSettings
-from patroni_clone.postgresql.directory._tablespace_use import record_tablespaces
+from patroni_clone.postgresql.directory.tablespace_use import record_tablespaces
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime

@@ -22,7 +22,7 @@ import yaml
 from patroni_clone.demo.members import Member, wait_until
 from patroni_clone.demo.writer import Writer
 from patroni_clone.features.setup import bundle, record
-from patroni_clone.system.httpclient import ApiClient, password_header
+from patroni_clone.peers.httpclient import ApiClient, password_header
 
 from .book import TOP
 from .cluster import cluster_directory

@@ -11,8 +11,8 @@ from typing import Any
 
 from patroni_clone.dcs import Dcs
 from patroni_clone.demo.members import Member
-from patroni_clone.reports._inspector import _lasting_errors
-from patroni_clone.system.remarks import Remarks
+from patroni_clone.log.remarks import Remarks
+from patroni_clone.reports.inspector import lasting_errors as _lasting_errors
 
 from .book import TOP
 from .cluster import TestCluster

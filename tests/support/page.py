@@ -17,7 +17,7 @@ from selenium.webdriver.remote.webelement import WebElement
 
 from patroni_clone.demo.members import NotInTime, wait_until
 from patroni_clone.domain.cluster import Cluster
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.server import Role
 from tests.support.api import GivenNode, node_status
 
 T = TypeVar("T")

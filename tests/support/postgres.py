@@ -25,7 +25,7 @@ import psycopg2
 
 from patroni_clone.config import merge
 from patroni_clone.demo.programs import preloaded
-from patroni_clone.domain.model import PgState, Role, StartResult, StopMode, Upstream
+from patroni_clone.domain.server import PgState, Role, StartResult, StopMode, Upstream
 from patroni_clone.domain.timing import adjusted
 from patroni_clone.features.upgrade.postgresql import remove_expired
 from patroni_clone.postgresql import PgSettings, Postgresql

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, Member, Status
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import (
+from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.server import (
     ControlData,
     DataDir,
     PeerAnswer,
@@ -21,12 +22,11 @@ from patroni_clone.domain.model import (
     ServerOptions,
     ServerSnapshot,
 )
-from patroni_clone.domain.python310 import UTC
 from patroni_clone.features.upgrade.attachments import UPGRADE
 from patroni_clone.rules import cycle
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory import LoopMemory
-from patroni_clone.rules.model import Answers, DivergenceFacts, Observation
+from patroni_clone.rules.observation import Answers, DivergenceFacts, Observation
 from patroni_clone.rules.steps import (
     Acquire,
     ActivateWatchdog,

@@ -18,7 +18,7 @@ from typing import Any
 
 import yaml
 
-from patroni_clone.config import versions
+from patroni_clone.config import version_placeholder
 from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.demo.programs import find_bin_dir, preloaded
 from patroni_clone.features.setup import certificates, plan
@@ -27,7 +27,7 @@ from patroni_clone.features.setup.configuration import Layout
 from patroni_clone.features.setup.host import sizing
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.record import Record
-from patroni_clone.system.httpclient import ApiClient, ApiUnreachable, password_header
+from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable, password_header
 from tests.support.setup_directory import write_files
 
 from .cluster import LOOP_WAIT, REST_LOGIN, RETRY_TIMEOUT, TTL, TestCluster, merged, running_cluster
@@ -55,14 +55,16 @@ class SetupMember(Member):
     @property
     def data_dir(self) -> Path:
         """The directory with the member's usable data or, while it has none, the one in which they last were."""
-        candidates = Path("/").glob(self._template.replace(versions.MARK, "*").lstrip("/"))
+        candidates = Path("/").glob(self._template.replace(version_placeholder.MARK, "*").lstrip("/"))
         self._last = max((path for path in candidates if (path / "global/pg_control").exists()), default=self._last)
         return self._last
 
     @data_dir.setter
     def data_dir(self, template: Path) -> None:
         self._template = str(template)
-        self._last = Path(self._template.replace(versions.MARK, str(self.config["postgresql"]["default_version"])))
+        self._last = Path(
+            self._template.replace(version_placeholder.MARK, str(self.config["postgresql"]["default_version"]))
+        )
 
     def rest(
         self,
@@ -137,7 +139,7 @@ class SetupCluster(TestCluster):
         layout = Layout(
             config_dir=str(self.where / "etc" / name),
             data_dir=str(self.where / name),
-            bin_dir=str(self.where / "lib" / versions.MARK / "bin"),
+            bin_dir=str(self.where / "lib" / version_placeholder.MARK / "bin"),
             socket_dir=str(self.where / name),
             os_user=user.pw_name,
             version=self._version,
@@ -189,7 +191,7 @@ def setup_cluster(**settings: Any) -> AbstractContextManager[SetupCluster]:
 
 def install_programs(where: Path, programs: str) -> int:
     """Make these programs available under `{version}` to the cluster in `where`, and return their major version."""
-    version = versions.newest_installed({"bin_dir": programs})
+    version = version_placeholder.newest_installed({"bin_dir": programs})
     (where / "lib" / version).mkdir(parents=True)
     (where / "lib" / version / "bin").symlink_to(programs)
     return int(version)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from tests.support.rules import PRIMARY, cluster, member, observation
 
 LOGICAL = {"type": "logical", "database": "app", "plugin": "pgoutput"}

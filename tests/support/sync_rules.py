@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, SyncState
-from patroni_clone.domain.model import WalSender
-from patroni_clone.rules.model import Observation
+from patroni_clone.domain.server import WalSender
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import sync, sync_standbys
 from patroni_clone.rules.replication.sync_memory import Mark, SyncMemory
 from tests.support.rules import POSITION, PRIMARY, cluster, memory_with, observation

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, Leader, SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import ServerSnapshot, WalSender
+from patroni_clone.domain.server import ServerSnapshot, WalSender
 from patroni_clone.domain.syncnames import parse_standby_names
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.replication.quorum import Published, counts
 from patroni_clone.rules.replication.sync_memory import SyncMemory

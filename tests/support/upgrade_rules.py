@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from tests.support.rules import PRIMARY, cluster, memory_with, observation
 
 OLD, NEW = PRIMARY.system_identifier, "7999999999999999999"

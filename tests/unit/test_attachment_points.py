@@ -16,7 +16,7 @@ from patroni_clone.cli.doctor.command import run
 from patroni_clone.cli.feature import CliFeature
 from patroni_clone.cli.session import Session, Store
 from patroni_clone.dcs import DcsSettings
-from patroni_clone.domain.diagnosis import CheckResult, Severity
+from patroni_clone.domain.reporting.diagnosis import CheckResult, Severity
 from patroni_clone.domain.upgrading import Phase, Upgrade
 from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.features.upgrade.cli.attachments import UPGRADE

@@ -21,7 +21,7 @@ import pytest
 import yaml
 
 from patroni_clone import RELEASE, __version__
-from patroni_clone.daemon import Fatal, check_driver, set_stack_size
+from patroni_clone.daemon.main import Fatal, check_driver, set_stack_size
 from patroni_clone.demo.members import wait_until
 from patroni_clone.system.notify import Notifier
 from tests.support.pipes import fill
@@ -299,7 +299,7 @@ def supervised(program: str, stderr: int = subprocess.PIPE) -> subprocess.Popen[
         "import ctypes, sys\n"
         "PR_SET_CHILD_SUBREAPER = 36\n"
         "ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)\n"
-        "from patroni_clone.system.init import supervise\n"
+        "from patroni_clone.system.container_init import supervise\n"
         f"sys.exit(supervise(['/bin/sh', '-c', {program!r}]))\n"
     )
     return subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=stderr, text=True)

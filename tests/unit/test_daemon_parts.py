@@ -9,17 +9,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from patroni_clone import daemon as module
 from patroni_clone.config import Config
-from patroni_clone.daemon import _Daemon
+from patroni_clone.daemon import main as module
+from patroni_clone.daemon.main import _Daemon
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import Unfinished
+from patroni_clone.domain.server import Unfinished
 from patroni_clone.features.upgrade.versions import VersionSwitch, choose_version
 from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.sidecar_notes import Note
-from patroni_clone.system.claim import Claim
+from patroni_clone.system.data_directory_lock import Claim
 from patroni_clone.system.notify import Notifier
 from patroni_clone.watchdog.guardian_client import Guard
 from tests.support.config_files import load, postgresql

@@ -14,7 +14,7 @@ import pytest
 
 import patroni_clone
 from patroni_clone.domain.cluster import ClusterConfig
-from patroni_clone.system.logger_names import PATRONI_LOGGERS, levels_by_logger
+from patroni_clone.log.logger_names import PATRONI_LOGGERS, levels_by_logger
 from tests.support.book import TOP
 
 PROJECT = (TOP / "pyproject.toml").read_text(encoding="utf-8")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from patroni_clone._startup._last_scope import LastScope
+from patroni_clone.daemon.last_scope import LastScope
 
 URL = "http://db2:8008/patroni"
 

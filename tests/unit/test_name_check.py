@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone._startup.name_check import is_in_use, may_be_in_use, wait_until_free
+from patroni_clone.daemon.name_check import is_in_use, may_be_in_use, wait_until_free
 from patroni_clone.dcs import DcsError, create_dcs
 from patroni_clone.domain.cluster import Cluster
 from patroni_clone.system.prerequisites import Fatal

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from patroni_clone.cli.members import render
+from patroni_clone.cli.member_table import render
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.model import PgState, Progress, Role
 from patroni_clone.domain.node import NodeStatus
+from patroni_clone.domain.server import PgState, Progress, Role
 from patroni_clone.rest.status import Facts
-from patroni_clone.rules._member_key import Identity, record
+from patroni_clone.rules.member_key import Identity, record
 from tests.support.rules import EMPTY, cluster, member, observation
 
 COPY = Progress("pg_basebackup from n1", "copying", 25 << 20, 100 << 20)

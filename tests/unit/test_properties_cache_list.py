@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from patroni_clone.features.warm_cache._ranges import Segment, count, decode, encode, first, runs, stretched
+from patroni_clone.features.warm_cache.ranges import Segment, count, decode, encode, first, runs, stretched
 
 OIDS, BITS = st.integers(0, 2**32 - 1), st.integers(1, 2**300)
 BLOCKS = st.dictionaries(st.builds(Segment, OIDS, OIDS, OIDS, st.integers(0, 3), OIDS), BITS, max_size=4)

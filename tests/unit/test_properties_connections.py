@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from psycopg2.extensions import parse_dsn
 
 from patroni_clone.config.redact import redacted
-from patroni_clone.loop.wire import clean
+from patroni_clone.loop.recording_codec import clean
 from patroni_clone.postgresql.configuration.conninfo import _parse_keywords, conninfo, parse_conninfo
 from tests.support.effort import LONG, in_proportion
 

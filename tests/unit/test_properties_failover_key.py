@@ -12,7 +12,7 @@ from patroni_clone.domain.cluster import Failover, SyncState
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election, leader_on_request
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import AskPeers, Begin, ClearFailover, Decision, GracefulDemote, Step
 from tests.support.rules import NOON, POSITION, STANDBY, answered, cluster, observation, peer, peers
 

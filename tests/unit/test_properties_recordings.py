@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from patroni_clone.features.upgrade.attachments import RECORDED_TYPES
 from patroni_clone.loop.recorded_types import registry
-from patroni_clone.loop.wire import WireError, decode, encode
+from patroni_clone.loop.recording_codec import WireError, decode, encode
 from patroni_clone.replay import replay
-from patroni_clone.rules.model import Observation, Role
+from patroni_clone.rules.observation import Observation, Role
 from tests.support.effort import LONG, in_proportion
 
 TEXTS = st.text(st.characters(codec="utf-8"), max_size=8)

@@ -7,11 +7,11 @@ import struct
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from patroni_clone.domain.model import HistoryLine
+from patroni_clone.domain.server import HistoryLine
 from patroni_clone.domain.syncnames import SyncNames, parse_standby_names, standby_names
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.postgresql.server.controldata import parse_control_data, parse_version, record_in_page
-from patroni_clone.postgresql.server.timelines import parse_history
+from patroni_clone.postgresql.wal.timelines import parse_history
 from tests.support.effort import LONG, in_proportion
 from tests.support.strategies import NAMES, SYNC_TEXTS, TEXTS
 

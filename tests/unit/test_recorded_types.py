@@ -11,7 +11,7 @@ from msgspec import Struct
 from patroni_clone.features.backup.restore import attachments as restore
 from patroni_clone.features.upgrade import attachments as upgrade
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry, registry
-from patroni_clone.loop.wire import WireError, decode
+from patroni_clone.loop.recording_codec import WireError, decode
 from tests.support.released import RELEASES
 
 FEATURES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)

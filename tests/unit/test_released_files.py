@@ -14,14 +14,14 @@ import yaml
 
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Cluster, Failover, RawKey, SyncState, ViewBuilder, encode_upgrade
-from patroni_clone.domain.model import HistoryLine, RemotePosition, Unfinished
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.server import HistoryLine, RemotePosition, Unfinished
 from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.postgresql.copies import rewind
 from patroni_clone.postgresql.directory import rewind_marker, unfinished
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.replay import journals, replay
-from patroni_clone.reports._recording.recorder import Recorder
+from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rules.steps import Decision, Reason, UpdateMemory
 from tests.support.released import releases_since
 

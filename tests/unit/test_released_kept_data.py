@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.election_note import parse_election_note
-from patroni_clone.features.rebuild import _daily_limit
+from patroni_clone.features.rebuild import daily_limit
 from patroni_clone.features.upgrade.postgresql import kept
-from patroni_clone.features.warm_cache._ranges import Segment, decode
+from patroni_clone.features.warm_cache.ranges import Segment, decode
 from patroni_clone.postgresql.directory import kept_copies
 from patroni_clone.postgresql.directory.kept_listing import KeptListing
 from patroni_clone.postgresql.directory.sidecar_notes import parse_stamp
@@ -57,7 +57,7 @@ def test_the_labels_still_tell_the_kinds_of_kept_directories_apart(data: str) ->
 @pytest.mark.parametrize("age", [DAY - 1, DAY + 1])
 def test_a_rebuild_delays_the_next_one_by_a_day(data: str, age: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time, "time", lambda: WRITTEN + age)
-    assert _daily_limit.is_reached(data) is (age < DAY)
+    assert daily_limit.is_reached(data) is (age < DAY)
 
 
 def test_the_election_note_is_written_back_whole() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import patroni_clone
 
 PACKAGE = Path(patroni_clone.__file__).parent
-OWNER = "postgresql/directory/directories.py"
+OWNER = "postgresql/directory/removal.py"
 EXEMPT = {"cli", "dcs", "demo", "simulate", "watchdog"}
 """These packages do not handle a member's data."""
 OPERATION = re.compile(
@@ -32,23 +32,23 @@ OTHERS = {
     "features/upgrade/postgresql/kept.py": "detach",
     "features/upgrade/postgresql/seed.py": "remove_if_expired fetch_wal",
     "features/upgrade/postgresql/upgrader.py": "_keep_wal",
-    "postgresql/copies/replica.py": "_run_inside remove_trigger_file",
-    "postgresql/server/cut_off.py": "repair",
+    "postgresql/copies/clone.py": "_run_inside remove_trigger_file",
+    "postgresql/wal/incomplete_record.py": "repair",
     # Configuration files, logs, empty directories and dangling links
     "features/setup/changes.py": "_make",
     "features/setup/installing/services/witness.py": "plan_conversion retire_voter",
     "features/upgrade/postgresql/carry_over.py": "carry_over",
     "features/upgrade/postgresql/conversion.py": "_empty_config_dir free_name",
     "features/upgrade/postgresql/failure.py": "report",
-    "reports/_recording/recorder.py": "_write",
+    "reports/recording/recorder.py": "_write",
     "postgresql/configuration/configfiles.py": "prepare check_hba discard_copied_settings",
     "postgresql/copies/bootstrap.py": "_finish_custom",
     "postgresql/copies/server_log.py": "preserved_log _restore",
     "postgresql/directory/own_files.py": "put_back _write",
-    "postgresql/lifecycle/obstacles.py": "fatal_error",
+    "postgresql/lifecycle/start_diagnosis.py": "fatal_error",
     "scripts/wale_restore.py": "_fetch",
     # Notes, markers, signal files and the archive status
-    "features/backup/_repositories.py": "refresh_markers",
+    "features/backup/repositories.py": "refresh_markers",
     "features/backup/ownership.py": "permit_archiving",
     "features/backup/restore/copying.py": "_remove copy_backup",
     "features/backup/restore/record.py": "_remove_copy",
@@ -58,13 +58,13 @@ OTHERS = {
     "postgresql/directory/reuse.py": "unmark give_up",
     "postgresql/directory/sidecar_notes.py": "remove move_to",
     "postgresql/directory/unfinished.py": "mark_complete",
-    "postgresql/lifecycle/_saved_segments.py": "undo_moves",
-    "postgresql/lifecycle/_wal_backlog.py": "_archive_saved _remove_archived _linked",
-    "postgresql/lifecycle/archive.py": "_mark_archived can_restore mark_copied_wal_archived request_absent_file",
+    "postgresql/archiving/saved_segments.py": "undo_moves",
+    "postgresql/archiving/wal_backlog.py": "_archive_saved _remove_archived _linked",
+    "postgresql/archiving/remaining_wal.py": "_mark_archived can_restore mark_copied_wal_archived request_absent_file",
     "postgresql/lifecycle/crash_recovery.py": "_hide_done_files recall_archived",
     "postgresql/lifecycle/promote.py": "withdraw",
     "postgresql/server/postmaster.py": "remove_unusable_pid_file",
-    "postgresql/server/timelines.py": "release",
+    "postgresql/wal/timelines.py": "release",
     "postgresql/server/wal_budget.py": "copy _copy_file",
     # Replication slots, and the files of etcd
     "features/setup/installing/etcd_servers.py": "_rename_data",

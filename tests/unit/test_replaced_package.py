@@ -32,7 +32,7 @@ _STARTED = {
 _IMPORTED_BY_1_8_1 = ("choice", "restore.private_server", "restore.inspection", "restore.copying")
 """The modules in `features.backup` that a daemon of 1.8.1 imports during its first restore."""
 _IMPORT_AFTER_REPLACEMENT = """
-import importlib, sys, patroni_clone.daemon, patroni_clone.feature_list
+import importlib, sys, patroni_clone.daemon.main, patroni_clone.daemon.feature_list
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.rest.http import Reply
 released, new, *names = sys.argv[1:]
@@ -52,10 +52,10 @@ from patroni_clone.features.backup.verify.verification import Verification
 print(Verification(None, Scratch("", None), None, None).run(0.0, "").error)
 """
 _RUN_LATE_IMPORTS = """
-import ast, sys, types, patroni_clone.daemon
+import ast, sys, types, patroni_clone.daemon.main
 from pathlib import Path
-from patroni_clone._startup import name_check, startup_guard, upstream_check
-from patroni_clone.feature_list import import_features
+from patroni_clone.daemon import name_check, startup_guard, upstream_check
+from patroni_clone.daemon.feature_list import import_features
 import_features(types.SimpleNamespace(effective={"citus": True, "etcd3": True}))
 loaded = {name: module for name, module in sys.modules.items() if name.startswith("patroni_clone.")}
 for module in loaded.values():

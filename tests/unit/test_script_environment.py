@@ -8,8 +8,8 @@ import tempfile
 import pytest
 
 from patroni_clone.config.environment import drop_libpq, for_scripts, take
-from patroni_clone.postgresql.server import commands
-from patroni_clone.postgresql.server.commands import Commands, child_environment
+from patroni_clone.postgresql.server import child_programs
+from patroni_clone.postgresql.server.child_programs import Commands, child_environment
 
 STARTED_WITH = {
     "PGDATA": "/data",
@@ -34,7 +34,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> None:
     """As the daemon does at its start."""
     for name, value in STARTED_WITH.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(commands, "SCRIPTS", for_scripts(os.environ))
+    monkeypatch.setattr(child_programs, "SCRIPTS", for_scripts(os.environ))
     take(os.environ)
     drop_libpq(os.environ)
 

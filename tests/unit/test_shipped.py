@@ -24,14 +24,14 @@ from patroni_clone.config.schema import STORES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
 from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
-from patroni_clone.domain.inspection import DcsServer, Inspection
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.reporting.inspection import DcsServer, Inspection
+from patroni_clone.domain.server import Role
 from patroni_clone.features.backup.report import Archiving, LastBackup, Report
 from patroni_clone.features.setup.plan import UNITS
-from patroni_clone.reports._state.overview import Overview, State
+from patroni_clone.log.writer import Logs
+from patroni_clone.reports.state.overview import Overview, State
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
-from patroni_clone.system.log import Logs
 from tests.support.api import node_status
 from tests.support.backup_views import served_metrics, with_report
 from tests.support.programs import needed

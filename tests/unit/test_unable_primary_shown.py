@@ -9,20 +9,20 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.cli.members import remarks, render
-from patroni_clone.domain.diagnosis import MemberFacts, ServerFacts, Severity
+from patroni_clone.cli.member_table import remarks, render
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Outlook, Probe, ProbeState, Vitals
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.reports._findings.checks import disk_space
-from patroni_clone.reports._probes import servers
-from patroni_clone.rest.checks import health
+from patroni_clone.domain.reporting.diagnosis import MemberFacts, ServerFacts, Severity
+from patroni_clone.domain.server import Role
+from patroni_clone.peers.requests import parse_answer
+from patroni_clone.reports.findings.checks import disk_space
+from patroni_clone.reports.probes import servers
 from patroni_clone.rest.explain import describe_crashes
+from patroni_clone.rest.health_checks import health
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
-from patroni_clone.rules.health.step_down import describe_faults
-from patroni_clone.system.peers import parse_answer
+from patroni_clone.rules.step_down.unable_primary import describe_faults
 from tests.support.api import node_status
 from tests.support.rules import cluster, member
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.daemon import _Daemon
-from patroni_clone.domain.model import DataDir, StopMode
+from patroni_clone.daemon.main import _Daemon
+from patroni_clone.domain.server import DataDir, StopMode
 from patroni_clone.postgresql.server.controldata import inspect
 from tests.support.api import GivenNode, call, node_status, running
 

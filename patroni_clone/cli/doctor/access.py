@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from ...domain.diagnosis import CheckResult, hint, ok
+from ...domain.reporting.diagnosis import CheckResult, hint, ok
 from ...domain.values import is_true
 
 

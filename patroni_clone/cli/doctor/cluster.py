@@ -7,14 +7,14 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from ...config.keys.stores import KNOWN
+from ...config.keys.dcs import KNOWN
 from ...dcs import section_of
-from ...domain._dcs_findings import DCS_SERVER_DOWN
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok
+from ...domain.reporting.dcs_findings import DCS_SERVER_DOWN
+from ...domain.reporting.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok
 from ...domain.values import join_host_port
-from ...reports._findings.checks import server_state
-from ...reports._probes.dcs import dcs_servers
+from ...reports.findings.checks import server_state
+from ...reports.probes.dcs import dcs_servers
 from ..feature import CliFeature
 from ..session import Store
 from . import access

@@ -10,17 +10,17 @@ import click
 from msgspec.structs import replace
 
 from ...config.diagnosis import configuration
-from ...domain._hints import fitted
 from ...domain.cluster import Cluster
-from ...domain.diagnosis import CheckResult, Effect, Severity, Topic, hint
-from ...reports._findings import findings, local_commits, unlogged
-from ...reports._findings.checks import disk_space, leadership, with_current_status
-from ...reports._probes import machine, queries, servers, sites
-from ...reports._state.overview import Evidence, Overview, State, overview_and_results
+from ...domain.reporting.diagnosis import CheckResult, Effect, Severity, Topic, hint
+from ...domain.reporting.hints import fitted
+from ...reports.findings import local_commits, root_causes, unlogged
+from ...reports.findings.checks import disk_space, leadership, with_current_status
+from ...reports.probes import machine, queries, servers, sites
+from ...reports.state.overview import Evidence, Overview, State, overview_and_results
 from ...system import capacity
 from .. import status
-from ..check import server_catalogue
-from ..members import dynamic
+from ..config_checks import server_catalogue
+from ..member_table import dynamic
 from ..session import Session, Store, with_group
 from ..table import dump_document
 from ..wrapping import escaped, wrapped
@@ -98,10 +98,12 @@ def _examine_cluster(
     shared = [replace(r, text=r.text.removeprefix(f"fails the check of {r.check}: ")) for r in shared]
     remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `shared` has them, or quotes them.
     own = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
-    added = findings.not_among([*of_machine, *own], shared)
+    added = root_causes.not_among([*of_machine, *own], shared)
     results = [*shared, *(fitted(result, evidence.facts, cluster.leader_name, pods=evidence.pods) for result in added)]
     results += unlogged.hints(cluster, evidence.facts)
-    remaining = [result for result in results if not findings.is_accepted(result, dynamic(cluster).accepted_findings)]
+    remaining = [
+        result for result in results if not root_causes.is_accepted(result, dynamic(cluster).accepted_findings)
+    ]
     if count := len(results) - len(remaining):
         remaining.append(hint("cluster", f"accepted_findings hides {count} finding{'s' * (count > 1)}"))
     if report.state in (State.HEALTHY, State.UNKNOWN) and any(
@@ -151,16 +153,16 @@ def _own_checks(session: Session, dcs: Store, cluster: Cluster) -> Iterator[Chec
 
 def _condensed(found: Sequence[CheckResult]) -> list[CheckResult]:
     """Hide the effects, and merge the results about several connections, slots or roles."""
-    causes = findings.causes(found)
+    causes = root_causes.causes(found)
     several = [result for result in causes if result.peer or result.subject]
-    return [*findings.merged(several), *(result for result in causes if result not in several)]
+    return [*root_causes.merged(several), *(result for result in causes if result not in several)]
 
 
 def as_document(name: str, found: Sequence[CheckResult], worst: Severity) -> dict[str, Any]:
     """Return the results for JSON output. Changing an existing field requires a new `DOCUMENT_VERSION`."""
     rows = [
         {"severity": f.severity.name.lower(), "check": f.check, "member": f.member, "text": f.text, "remedy": f.remedy}
-        | {"id": findings.identifier(f), "effect": f.consequence}
+        | {"id": root_causes.identifier(f), "effect": f.consequence}
         for f in found
     ]
     return {"version": DOCUMENT_VERSION, "cluster": name, "severity": worst.name.lower(), "findings": rows}

@@ -11,15 +11,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...config.passwords import resolved
+from ...config.secret_sources import resolved
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import MemberFacts, Offset, wrong_member_message
-from ...domain.inspection import read_inspection
 from ...domain.member_status import MemberStatus
+from ...domain.reporting.diagnosis import MemberFacts, Offset, wrong_member_message
+from ...domain.reporting.inspection import read_inspection
 from ...domain.timing import Deadline
 from ...domain.values import lookup
 from ...postgresql.server.settings import Credentials
-from ...reports._probes.queries import SQL_SECONDS, measure_clock, query_server
+from ...reports.probes.queries import SQL_SECONDS, measure_clock, query_server
 from ...system.worker_pool import map_in_parallel
 from ..session import ApiError, Session
 

@@ -7,15 +7,15 @@ from datetime import datetime
 from urllib.parse import urlsplit
 
 from ... import RELEASE
-from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Offset, Topic, hint, ok
 from ...domain.dynamic import Dynamic
 from ...domain.member_status import MemberStatus
+from ...domain.reporting.diagnosis import CheckResult, Effect, MemberFacts, Offset, Topic, hint, ok
 from ...domain.values import format_major, format_version
-from ...reports._findings import threats
-from ...reports._findings.checks import CLOCK_SECONDS, daemon_state, remarks
-from ...reports._findings.problems import MEMBER_UNREACHABLE
-from ...reports._probes import tls
-from ...reports._probes.machine import certificate
+from ...reports.findings import threats
+from ...reports.findings.checks import CLOCK_SECONDS, daemon_state, remarks
+from ...reports.findings.problems import MEMBER_UNREACHABLE
+from ...reports.probes import tls
+from ...reports.probes.machine import certificate
 from ...system.worker_pool import map_in_parallel
 
 _OPEN = (

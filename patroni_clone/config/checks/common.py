@@ -8,7 +8,7 @@ from typing import Any
 from ...domain.values import parse_int
 from .. import schema
 from ..finding import WRONG_VALUE, Finding, describe_value, error
-from ..readings import meaning
+from ..patroni_values import meaning
 
 _MESSAGES: Mapping[schema.Kind, str] = {
     "text": "is not a string",

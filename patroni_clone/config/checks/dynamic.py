@@ -14,7 +14,7 @@ from ...domain.values import lookup, parse_amount, parse_int
 from .. import schema
 from ..finding import WRONG_VALUE, Finding, describe_value
 from ..keys.server import SET_BY_DAEMON
-from ..readings import departures
+from ..patroni_values import departures
 from ..redact import is_secret
 from . import storable
 from .common import dotted_names, invalid_value_message, unusual_spelling, value_unless_string

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ...domain.key import left_empty
+from ...domain.config_key import left_empty
 from ...domain.timing import Timing, adjusted
 from ...domain.values import lookup
 from .. import environment, schema

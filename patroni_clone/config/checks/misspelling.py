@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...domain.key import left_empty
+from ...domain.config_key import left_empty
 from ...domain.values import lookup, parse_bool, same_values
 from .. import schema
 from ..finding import Finding

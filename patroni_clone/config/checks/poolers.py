@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ...domain.key import mistake_in_address
+from ...domain.config_key import mistake_in_address
 from ...domain.parameter import Catalogue
 from ...domain.values import lookup, similar
 from ..finding import Finding, error

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...domain.key import Key
+from ...domain.config_key import Key
 
 LEVELS = ("debug", "info", "warn", "warning", "error", "fatal", "critical")
 _PEM = "PEM file"

@@ -17,16 +17,16 @@ from typing import Any, TypeVar
 
 from ...domain import cluster as keys
 from ...domain.cluster import Leader, RawKey
-from ...domain.inspection import DcsServer, ProbeResult
+from ...domain.reporting.inspection import DcsServer, ProbeResult
 from ...domain.timing import Timing
-from ...system.remarks import log_failure
+from ...log.remarks import log_failure
 from ..backend import Backend, ChangeKind, DcsSettings, Grant, OnChange
 from ..budget import EARLY_FACTOR, Budget, retry_denied
 from ..errors import DcsConfigError, DcsError, DcsRefused, TooLarge, Vacant
 from ..operations import Dcs
 from ..own_writes import OwnWrites
 from ..reload_probe import ReloadProbe
-from . import _peers
+from . import peers
 from .client import Agent, Connections, InvalidSession, Rejected, raw_key
 from .service import Service, service_name
 from .settings import ConsulSettings
@@ -134,7 +134,7 @@ class ConsulBackend(Backend):
             self._watch.close()
 
     def probe_servers(self, seconds: float) -> Sequence[DcsServer]:
-        return _peers.probe_servers(self._agent(Budget(seconds, quick=True)), seconds)
+        return peers.probe_servers(self._agent(Budget(seconds, quick=True)), seconds)
 
     def probe_service(self, seconds: float) -> Sequence[ProbeResult]:
         if not self._settings.register_service:

@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 from msgspec import Struct
 
 from ...domain.cluster import Member
-from ...domain.inspection import Need, ProbeResult
-from ...system.log_once import LogOnce
+from ...domain.reporting.inspection import Need, ProbeResult
+from ...log.log_once import LogOnce
 from ..errors import DcsError
 from .client import Agent, InvalidSession, Rejected, _seconds
 from .settings import ConsulSettings

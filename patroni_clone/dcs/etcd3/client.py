@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ...domain.timing import Deadline
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ...system.threads import start_thread, try_start_thread
 from ..budget import Budget
 from ..errors import DcsError

@@ -10,9 +10,9 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from ...domain import cluster as keys
-from ...domain.inspection import DcsServer
+from ...domain.reporting.inspection import DcsServer
 from ...domain.timing import Timing
-from ...system.remarks import log_failure
+from ...log.remarks import log_failure
 from ..backend import Backend, DcsSettings, OnChange
 from ..budget import Budget
 from ..errors import DcsConfigError, DcsError

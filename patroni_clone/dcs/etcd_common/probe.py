@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ...domain.inspection import DcsServer
+from ...domain.reporting.inspection import DcsServer
 from ...domain.timing import Deadline
 from ...system.tls import client_context
 from ...system.worker_pool import map_in_parallel

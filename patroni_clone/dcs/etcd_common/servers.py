@@ -31,8 +31,8 @@ from itertools import zip_longest
 from typing import TypeVar
 
 from ...domain.timing import Deadline
+from ...log.log_once import LogOnce
 from ...system.backoff import Backoff
-from ...system.log_once import LogOnce
 from ...system.threads import try_start_thread
 from ..budget import Budget
 from ..errors import DcsError, certificate_advice

@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from typing import ClassVar, Generic, TypeVar
 
 from ...domain.cluster import RawKey
+from ...log.log_once import LogOnce
 from ...system.backoff import Backoff
-from ...system.log_once import LogOnce
 from ...system.threads import Thread
 from ..backend import ChangeKind, OnChange, kind_of
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...domain import cluster as keys
 from ...domain.cluster import Cluster, Leader, RawKey, Status
-from ...domain.diagnosis import CheckResult
+from ...domain.reporting.diagnosis import CheckResult
 from ...domain.values import compact_json
 from ...system.worker_pool import WorkerPool
 from ..backend import Backend, ChangeKind, DcsSettings, Grant, OnChange

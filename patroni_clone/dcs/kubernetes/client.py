@@ -35,9 +35,9 @@ from urllib3.exceptions import HTTPError, InsecureRequestWarning
 from ... import __version__
 from ...domain.cluster import parse_json
 from ...domain.values import parse_real
+from ...log.log_once import LogOnce
+from ...peers.httpclient import describe_error
 from ...system.backoff import Backoff
-from ...system.httpclient import describe_error
-from ...system.log_once import LogOnce
 from ...system.threads import try_start_thread
 from ..budget import Budget
 from ..errors import DcsError

@@ -21,7 +21,7 @@ import yaml
 from msgspec import Struct
 
 from ...domain.values import join_host_port
-from ...system.httpclient import basic_credentials
+from ...peers.httpclient import basic_credentials
 from ...system.tls import client_context
 from ..errors import DcsConfigError
 from .routing import Proxy, find_proxy, impersonation_headers

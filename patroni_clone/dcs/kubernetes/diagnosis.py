@@ -7,8 +7,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from ...domain.cluster import Cluster
-from ...domain.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ...domain.dynamic import Dynamic
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..budget import Budget
 from . import codec, members, rights
 from .cache import Cache

@@ -11,7 +11,7 @@ from typing import Any
 from ...domain import cluster as keys
 from ...domain.cluster import RawKey
 from ...domain.python310 import UTC
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ..budget import Budget
 from ..errors import TooLarge, Vacant
 from . import codec

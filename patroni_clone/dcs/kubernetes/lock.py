@@ -15,7 +15,7 @@ from math import inf
 
 from msgspec import Struct
 
-from ...domain._pods import predecessor_name
+from ...domain.pods import predecessor_name
 from ...domain.values import compact_json, parse_int
 
 HOLDER = "patroni-clone/holder"

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Literal
 
 from ...domain.cluster import Member, parse_json
-from ...domain.model import PgState
+from ...domain.server import PgState
 from ...domain.values import compact_json
 from .codec import Changes
 from .resources import Resource

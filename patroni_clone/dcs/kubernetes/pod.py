@@ -12,7 +12,7 @@ from typing import Any
 from ...domain import cluster as keys
 from ...domain.cluster import only_moved, parse_json
 from ...domain.dynamic import Dynamic
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ..budget import Budget
 from ..errors import DcsError
 from . import members

@@ -16,7 +16,7 @@ from msgspec import Struct
 from ...domain.cluster import Cluster, ViewBuilder
 from ...domain.dynamic import Dynamic
 from ...domain.upgrading import Phase
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ..budget import Budget
 from ..errors import DcsError
 from .cache import Cache

@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote, urlsplit
 from msgspec import Struct
 
 from ...domain.values import join_host_port
-from ...system.httpclient import basic_credentials
+from ...peers.httpclient import basic_credentials
 
 
 class Proxy(Struct, frozen=True):

@@ -32,7 +32,7 @@ class RoleLabels(Struct, frozen=True):
 
 
 class KubernetesSettings(Struct, frozen=True, kw_only=True):
-    """The converted values. `config/keys/stores.py` describes the keys."""
+    """The converted values. `config/keys/dcs.py` describes the keys."""
 
     namespace: str
     labels: Mapping[str, str]

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from ...domain import cluster as keys
 from ...domain.cluster import parse_member, primary_role
 from ...domain.timing import Timing
-from ...system.httpclient import ApiClient, ApiUnreachable, endpoint_url
+from ...peers.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from ..budget import Budget
 from ..errors import DcsConfigError, DcsError, DcsRefused
 from . import members, rights

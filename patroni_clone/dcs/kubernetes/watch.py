@@ -16,8 +16,8 @@ from msgspec import Raw, Struct
 from ...domain.cluster import RawKey
 from ...domain.timing import Timing
 from ...domain.values import join_host_port
+from ...log.log_once import LogOnce
 from ...system.backoff import Backoff
-from ...system.log_once import LogOnce
 from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from ..budget import Budget

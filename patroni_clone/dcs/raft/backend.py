@@ -14,11 +14,11 @@ from typing import Any
 
 from ...domain import cluster as keys
 from ...domain.cluster import Cluster, Leader, RawKey
-from ...domain.diagnosis import CheckResult
-from ...domain.inspection import DcsServer
+from ...domain.reporting.diagnosis import CheckResult
+from ...domain.reporting.inspection import DcsServer
 from ...domain.timing import Deadline, Timing
 from ...domain.values import split_host_port
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ..backend import Backend, DcsSettings, Grant, OnChange, kind_of
 from ..errors import DcsError, Vacant
 from ..groups import KeysByGroup, split_by_group

@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from ...domain._dcs_findings import DCS_SERVER_DOWN
 from ...domain.cluster import MEMBERS, Cluster, Member
-from ...domain.diagnosis import CheckResult, Effect, Topic, hint, ok
+from ...domain.reporting.dcs_findings import DCS_SERVER_DOWN
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic, hint, ok
 from .survey import Survey
 
 _RAFT_VOTER_DISK = Topic("raft").warning(

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ...system.threads import start_thread
 from .settings import RaftSettings
 from .survey import EMPTY, Survey, VoterStatus, send_command, survey

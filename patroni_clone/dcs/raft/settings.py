@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ...config.keys.stores import KNOWN
+from ...config.keys.dcs import KNOWN
 from ...config.section import default_of
 from ...domain.values import split_host_port
 from ...system.addresses import is_network

@@ -20,9 +20,9 @@ import msgspec
 
 from ...domain.cluster import MEMBERS, RawKey
 from ...domain.cluster.codec import parse_member
+from ...log.log_once import LogOnce
 from ...system.addresses import Names, UnknownAddress, is_address, is_local, is_network
 from ...system.files import read_or_empty, replace_file
-from ...system.log_once import LogOnce
 from ...system.threads import Thread, try_start_thread
 from .settings import RaftSettings
 from .survey import VoterStatus, ask_status

@@ -10,7 +10,7 @@ from typing import Any
 
 from kazoo.security import ACL, make_acl
 
-from ...config.keys.stores import KNOWN
+from ...config.keys.dcs import KNOWN
 from ...config.section import default_of
 from ...domain.values import join_host_port, split_host_port
 from ..errors import DcsConfigError, InvalidSetting

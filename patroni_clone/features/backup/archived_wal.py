@@ -12,7 +12,7 @@ from pathlib import Path
 from ...domain.restoring import RestorePlan
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import segment_name
-from ...postgresql.server.commands import Commands
+from ...postgresql.server.child_programs import Commands
 from ...postgresql.server.settings import PgSettings
 from .archives import Archive, StoredFile, is_segment_path, read_archives, stored_files
 from .pgbackrest import TIMEOUT, PgBackRest

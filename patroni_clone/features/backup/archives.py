@@ -11,9 +11,9 @@ from functools import cached_property
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from ...domain.model import HistoryLine
+from ...domain.server import HistoryLine
 from ...domain.wal_names import SEGMENT, history_name, is_history, segment_start, timeline_of
-from ...postgresql.server.timelines import parse_history
+from ...postgresql.wal.timelines import parse_history
 from .pgbackrest import PgBackRest
 from .repository import Backup, BackupError, Database, Repository
 

@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 
 from ...domain import pg_versions as pg
-from ...domain.model import PgState, Role
+from ...domain.server import PgState, Role
 from ...domain.wal_names import SEGMENT, segment_start, status_directory
 from ...postgresql.copies.source_sessions import address, each_host, open_session
 from ...postgresql.server.connection import QueryError

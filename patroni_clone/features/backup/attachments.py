@@ -8,25 +8,25 @@ from typing import Any
 from msgspec import to_builtins
 
 from ...config import Config
-from ...domain.model import PgState
 from ...domain.node import NodeStatus
+from ...domain.server import PgState
 from ...domain.timing import Deadline
+from ...loop.demotion.hooks import Hooks, Plan
 from ...loop.feature import Feature
-from ...loop.hooks import Hooks, Plan
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime
 from ...reports import Check
 from ...rest.feature import RestFeature
-from ...rules.model import Observation
+from ...rules.observation import Observation
 from ...system.threads import Thread, try_start_thread
-from . import _from_standby, readiness, rest, standbys
-from ._repositories import refresh_markers
+from . import from_standby, readiness, rest, standbys
 from .context import Context, logger
 from .findings import contribution
 from .metrics import metrics
 from .pgbackrest import PgBackRest
 from .report import FIELD
+from .repositories import refresh_markers
 from .repository import BackupError
 from .scheduler import Scheduler
 
@@ -80,7 +80,7 @@ class Backups:
     def _member_fields(self, obs: Observation) -> dict[str, Any]:
         report = self._scheduler.report()
         fields = {FIELD: to_builtins(report)} if report else {}
-        fields |= _from_standby.member_fields(self._context)
+        fields |= from_standby.member_fields(self._context)
         if obs.cluster.restore is not None and self._context.settings().enabled:
             fields |= standbys.member_fields(obs.cluster, self._context.server.settings.name, report)
         return fields

@@ -6,7 +6,7 @@ import logging
 from typing import Any
 
 from ...config import Config
-from ...domain.model import PgState, Role, ServerSnapshot
+from ...domain.server import PgState, Role, ServerSnapshot
 from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime
 from .server import settings_of

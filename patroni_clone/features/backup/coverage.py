@@ -7,10 +7,10 @@ import tempfile
 from collections.abc import Collection, Sequence
 from functools import cache
 
-from ...domain.model import HistoryLine
 from ...domain.python310 import from_iso
+from ...domain.server import HistoryLine
 from ...domain.wal_names import segment_name
-from ...postgresql.server.commands import Commands
+from ...postgresql.server.child_programs import Commands
 from ...postgresql.server.settings import PgSettings
 from .archives import effective_history, is_segment_path, stored_files
 from .pgbackrest import TIMEOUT, PgBackRest

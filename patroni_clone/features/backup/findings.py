@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from ...config.backup_section import EXPECTED, own_archiver
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, Contribution, Effect, Topic
 from ...domain.dynamic import Dynamic
+from ...domain.reporting.diagnosis import CheckResult, Contribution, Effect, Topic
 from ...domain.restoring import Restore, RestorePhase
 from ...domain.values import mapping_at, parse_bool
 from .report import SERVER_FIELD, Report, leader_report

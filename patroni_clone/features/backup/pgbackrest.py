@@ -13,12 +13,12 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...domain._pgbackrest import without_warnings
+from ...domain.pgbackrest import without_warnings
 from ...domain.wal_names import ABSENT_HISTORY
 from ...postgresql.configuration.pgpass import secret_environment
-from ...postgresql.server.commands import Commands, Completed
+from ...postgresql.server.child_programs import Commands, Completed
 from ...postgresql.server.orphans import marker_environment
-from ...system._polling import polls
+from ...system.polling import polls
 from .repository import ANNOTATION, CLUSTER, REPLACES, BackupError, BackupType, Repository, parse_info, without_secrets
 from .settings import Settings, stanza_mistake
 

@@ -8,9 +8,9 @@ from contextlib import suppress
 from functools import partial
 
 from ...domain.cluster import Cluster
-from ...domain.diagnosis import Effect, Topic, encode_finding
-from ...domain.inspection import Inspection
 from ...domain.node import NodeStatus
+from ...domain.reporting.diagnosis import Effect, Topic, encode_finding
+from ...domain.reporting.inspection import Inspection
 from ...domain.values import slot_name
 from ...reports import Check, Intervals
 from .findings import BACKUP

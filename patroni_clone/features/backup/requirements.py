@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ...postgresql.server.commands import Commands
+from ...postgresql.server.child_programs import Commands
 from .pgbackrest import KILL_AFTER, TIMEOUT, PgBackRest
 from .repository import BackupError
 

@@ -8,8 +8,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from ...domain.model import HistoryLine
 from ...domain.restoring import Restore
+from ...domain.server import HistoryLine
 from ...domain.upgrading import Upgrade
 from .repository import Backup, BackupType, Repository
 from .settings import Settings

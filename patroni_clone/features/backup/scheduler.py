@@ -14,15 +14,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...domain.incidents import DONE, FAILED, Incident
-from ...domain.model import HistoryLine
+from ...domain.reporting.incidents import DONE, FAILED, Incident
+from ...domain.server import HistoryLine
 from ...domain.values import format_size
 from ...domain.wal_names import SEGMENT, history_name
 from ...loop.log import log_and_continue
-from ...postgresql.server import timelines
+from ...postgresql.wal import timelines
 from ...system.backoff import Backoff
 from ...system.threads import try_start_thread
-from . import _from_standby, coverage, ownership, schedule
+from . import coverage, from_standby, ownership, schedule
 from .archiving import ArchiveWatch, StandbyPermission
 from .context import Context, logger
 from .messages import BackupRequest, Job, Status
@@ -441,7 +441,7 @@ class Scheduler:
             tool.backup(kind, data_dir, conn, on_progress, abort, expire=expire, standby=standby)
 
         with self._explaining(tool):
-            source, failure = _from_standby.back_up(tool.settings, self._context.state.view, run, abort)
+            source, failure = from_standby.back_up(tool.settings, self._context.state.view, run, abort)
         term.retry, term.report = None, replace(term.report, standby_failure=failure)
         usable, plan = self._assess(term, tool.info())
         if not usable or usable[-1] in before.backups or plan.required:

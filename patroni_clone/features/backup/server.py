@@ -7,7 +7,7 @@ import dataclasses
 from ...config import Config
 from ...postgresql.feature import ServerFeature
 from ...postgresql.server.settings import PgSettings
-from . import _repositories, pgbackrest, standbys
+from . import pgbackrest, repositories, standbys
 from .settings import Settings, read_settings
 
 ARCHIVE_TIMEOUT = "60s"
@@ -34,7 +34,7 @@ def with_restore_command(settings: Settings, server: PgSettings) -> PgSettings:
         return server
     recovery_conf = {
         **server.recovery_conf,
-        "restore_command": _repositories.standby_restore_command(settings, server.data_dir),
+        "restore_command": repositories.standby_restore_command(settings, server.data_dir),
     }
     return dataclasses.replace(server, raw={**server.raw, "recovery_conf": recovery_conf})
 

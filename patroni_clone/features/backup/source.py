@@ -11,9 +11,9 @@ from ...domain.restoring import RestorePhase
 from ...postgresql.configuration.configfiles import ConfigFiles
 from ...postgresql.server.settings import PgSettings
 from . import ownership
-from ._repositories import fallback_note, with_reachable_repository
 from .archives import Archive, read_archives
 from .pgbackrest import PgBackRest
+from .repositories import fallback_note, with_reachable_repository
 from .repository import BackupError, Repository
 from .settings import REFRESH, Settings
 from .target import TargetError, format_time

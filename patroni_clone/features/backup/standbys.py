@@ -7,8 +7,8 @@ from typing import Any
 
 from ...domain.cluster import Cluster
 from ...postgresql.server.settings import PgSettings
-from ._repositories import clone_command
 from .report import Report
+from .repositories import clone_command
 from .settings import Settings
 
 METHOD = "repository"

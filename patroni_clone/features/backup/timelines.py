@@ -16,9 +16,9 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from ...domain.cluster import Cluster
-from ...domain.model import HistoryLine
 from ...domain.python310 import from_iso
 from ...domain.restoring import CommittedRestore
+from ...domain.server import HistoryLine
 from ...domain.values import parse_int
 from ...domain.wal_names import segment_name
 from ...rules.failover.history import NO_REASON

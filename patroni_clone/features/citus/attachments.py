@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from ...config import Config
 from ...domain.cluster import Member
 from ...domain.timing import Deadline
+from ...loop.demotion.hooks import Hooks
 from ...loop.feature import Feature
-from ...loop.hooks import Hooks
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
 from ...postgresql.feature import ServerFeature

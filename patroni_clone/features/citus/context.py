@@ -9,7 +9,7 @@ from typing import Any
 
 from ...config import Config
 from ...config.section import Section
-from ...domain.model import PgState, Role
+from ...domain.server import PgState, Role
 from ...loop.log import log_and_continue
 from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime

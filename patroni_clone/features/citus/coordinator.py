@@ -14,8 +14,8 @@ from ...config.section import Section
 from ...dcs import DcsError
 from ...domain.cluster import Cluster, Member
 from ...domain.timing import Deadline
+from ...log.log_once import LogOnce
 from ...postgresql.server.connection import QueryError
-from ...system.log_once import LogOnce
 from . import rules
 from .context import Context, Task, logger
 from .events import STOP_ENDED, Event

@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any
 
+from ...log.log_once import LogOnce
 from ...postgresql.server.connection import Connection, QueryError
-from ...system.log_once import LogOnce
 from ...system.threads import try_start_thread
 from .context import logger
 from .rules import PRIMARY, Add, Address, Move, Remove, Row

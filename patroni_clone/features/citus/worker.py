@@ -15,11 +15,11 @@ from msgspec import to_builtins
 from ...dcs import DcsError
 from ...domain.cluster.view import PREPARING
 from ...domain.timing import Deadline
-from ...loop.handover import SWITCHOVER
-from ...loop.hooks import Hooks, Plan
+from ...loop.demotion.handover import SWITCHOVER
+from ...loop.demotion.hooks import Hooks, Plan
+from ...peers.httpclient import ApiUnreachable, endpoint_url
+from ...peers.member_client import MemberClient
 from ...rules.failover import candidates
-from ...system.httpclient import ApiUnreachable, endpoint_url
-from ...system.member_client import MemberClient
 from .context import Context, Task, logger
 from .events import STOP_ENDED, Event, EventType
 from .rules import COORDINATOR

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from ...config import Config
 from ...dcs.errors import DcsConfigError
 from ...domain.values import mapping_at
+from ...loop.demotion.hooks import Hooks
 from ...loop.feature import Feature
-from ...loop.hooks import Hooks
 from ...loop.log import log_and_continue
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState

@@ -8,9 +8,9 @@ from msgspec import Struct
 
 from ...domain.dynamic import Dynamic
 from ...domain.failover_time import CHOICES
-from ...domain.model import PgState
-from ...rules.failover.readiness import cannot_write
-from ...rules.model import Observation
+from ...domain.server import PgState
+from ...rules.failover.handover_readiness import cannot_write
+from ...rules.observation import Observation
 
 _SURVIVES_ELECTION = Dynamic(CHOICES[10]).timing
 """With shorter timers, the primary may step down if a standby's machine fails together with etcd's leader."""

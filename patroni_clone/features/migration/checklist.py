@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ...config.diagnosis import configuration
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok
+from ...domain.reporting.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok
 from ...domain.values import mapping_at
 from .facts import Facts
 

@@ -13,8 +13,8 @@ from ...cli.doctor.command import as_document, as_text
 from ...cli.session import Session
 from ...cli.table import dump_document
 from ...cli.wrapping import wrapped
-from ...domain._hints import fitted
-from ...domain.diagnosis import CheckResult, Severity
+from ...domain.reporting.diagnosis import CheckResult, Severity
+from ...domain.reporting.hints import fitted
 from .checklist import Unchecked, examine
 from .differences import Difference, affecting
 from .facts import collect

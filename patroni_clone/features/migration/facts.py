@@ -11,21 +11,21 @@ import click
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from ...cli.doctor._before_migration import degrading_findings
-from ...cli.members import dynamic
+from ...cli.doctor.before_migration import degrading_findings
+from ...cli.member_table import dynamic
 from ...cli.session import ApiError, Session
 from ...config.dcs_readings import Ambiguity, ambiguities
 from ...config.document import ConfigError
 from ...config.finding import Finding
-from ...config.passwords import resolved
-from ...config.readings import departures
+from ...config.patroni_values import departures
 from ...config.schema import DYNAMIC
+from ...config.secret_sources import resolved
 from ...config.sources import Source
 from ...configtool.check import findings
 from ...dcs import DcsConfigError, section_of
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, MemberFacts, wrong_member_message
 from ...domain.dynamic import Dynamic, kind_of_slot
+from ...domain.reporting.diagnosis import CheckResult, MemberFacts, wrong_member_message
 from ...domain.values import lookup, mapping_at
 from ...postgresql.server.connection import QueryError, run_once
 from ...postgresql.server.settings import Credentials

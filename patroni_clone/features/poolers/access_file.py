@@ -14,10 +14,10 @@ from typing import Any
 import psutil
 
 from ...domain.timing import Deadline
+from ...log.log_once import LogOnce
 from ...loop.log import log_and_continue
 from ...postgresql.server.connection import Connection, QueryError
 from ...postgresql.server.status import CONNECTIONS_QUERY
-from ...system.log_once import LogOnce
 from ...system.threads import Thread, try_start_thread
 from .access_rules import Rule, as_network, translate
 from .context import Context, logger

@@ -16,7 +16,7 @@ from ...loop.state import LoopState
 from ...postgresql import PgSettings
 from ...postgresql.server.connection import QueryError
 from ...rest.metrics import Metric
-from ...rules.model import Observation
+from ...rules.observation import Observation
 from ...system.worker_pool import map_in_parallel
 from . import rest
 from .access_file import AccessFiles

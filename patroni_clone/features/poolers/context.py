@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from ...config import Config
 from ...domain.cluster import Cluster
-from ...domain.model import Role
+from ...domain.server import Role
 from ...domain.values import lookup
 from ...loop.state import LoopState
 from ...postgresql import PgSettings

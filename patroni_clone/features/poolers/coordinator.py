@@ -15,15 +15,15 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member
 from ...domain.cluster.view import PREPARING, REFUSED
-from ...domain.model import PgState
+from ...domain.server import PgState
 from ...domain.timing import Deadline
-from ...loop.hooks import Hooks, Plan, Refusal
+from ...loop.demotion.hooks import Hooks, Plan, Refusal
 from ...loop.log import DEFECT
+from ...peers.httpclient import ADDRESSEE, CLUSTER, ApiUnreachable, endpoint_url
+from ...peers.member_client import MemberClient
 from ...postgresql.server.connection import QueryError, run_once
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason, done
-from ...system.httpclient import ADDRESSEE, CLUSTER, ApiUnreachable, endpoint_url
-from ...system.member_client import MemberClient
 from ...system.threads import try_start_thread
 from ...system.worker_pool import map_in_parallel
 from .context import Context, logger

@@ -11,7 +11,7 @@ from contextlib import suppress
 from msgspec import Struct
 
 from ...config.redact import without_secrets
-from ...postgresql.server.commands import child_environment, missing_program
+from ...postgresql.server.child_programs import child_environment, missing_program
 from ...system.files import memory_file
 from .probe import Servers
 

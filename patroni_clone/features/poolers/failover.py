@@ -15,14 +15,14 @@ from typing import Any
 
 from ...dcs import DcsError
 from ...domain.cluster import Cluster
-from ...domain.model import Role
+from ...domain.server import Role
 from ...domain.timing import Deadline
+from ...log.log_once import LogOnce
 from ...loop.log import log_and_continue
 from ...postgresql.server.connection import QueryError
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason, done
-from ...system._polling import polls
-from ...system.log_once import LogOnce
+from ...system.polling import polls
 from ...system.threads import try_start_thread
 from . import target
 from .context import Context, logger

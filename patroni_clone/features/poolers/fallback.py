@@ -11,12 +11,12 @@ from contextlib import closing, suppress
 from msgspec import DecodeError, Struct, json
 from msgspec.structs import replace
 
+from ...log.log_once import LogOnce
 from ...postgresql.directory import note_names
 from ...postgresql.directory.sidecar_notes import Note
 from ...postgresql.server.connection import QueryError
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason, done
-from ...system.log_once import LogOnce
 from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .context import Context, logger

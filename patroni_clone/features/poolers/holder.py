@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from ...postgresql.directory import note_names
 from ...postgresql.directory.sidecar_notes import Note
 from ...postgresql.server.connection import QueryError
-from ...system._polling import wait_until
+from ...system.polling import wait_until
 from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .events import Occasion

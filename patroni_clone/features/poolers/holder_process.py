@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from msgspec import DecodeError, json
 
-from ...postgresql.server.commands import child_environment
+from ...postgresql.server.child_programs import child_environment
 from ...system.threads import start_thread
 from .holder import Order
 from .messages import Outcome, Result, Step

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 
 from msgspec import json
 
-from ...postgresql.server.commands import child_environment
+from ...postgresql.server.child_programs import child_environment
 from ...postgresql.server.connection import QueryError, failure_of
 from .pgbouncer import Console
 from .settings import Pooler

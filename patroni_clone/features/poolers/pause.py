@@ -11,7 +11,7 @@ from math import inf
 
 from ...domain.timing import Deadline
 from ...postgresql.server.connection import QueryError, failure_of
-from ...system._polling import wait_until
+from ...system.polling import wait_until
 from ...system.threads import start_thread
 from . import target
 from .events import Occasion, run_event

@@ -15,7 +15,7 @@ from psycopg2.extras import NamedTupleCursor
 from ...domain.timing import Deadline
 from ...postgresql.configuration.conninfo import parse_conninfo
 from ...postgresql.server.connection import Connection, QueryError, failure_of
-from ...system._polling import polls, polls_before
+from ...system.polling import polls, polls_before
 from .settings import Pooler
 
 TIMEOUT = 2.0

@@ -8,8 +8,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ...domain.inspection import Inspection, Need, ProbeResult
 from ...domain.node import NodeStatus
+from ...domain.reporting.inspection import Inspection, Need, ProbeResult
 from ...postgresql.server.connection import QueryError
 from ...reports import Check, Intervals, inspect_certificates, server_expiry_time
 from .access_file import AccessFiles

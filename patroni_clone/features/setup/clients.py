@@ -11,7 +11,7 @@ from ...domain.dynamic import Dynamic
 from ...domain.failover_time import CHOICES
 from ...domain.timing import Timing
 from ...postgresql.configuration.conninfo import public_conninfo
-from . import _output
+from . import printing
 from .changes import GENERATED
 from .configuration import SUPERUSER, Layout
 from .plan import Plan, Pooler
@@ -196,7 +196,7 @@ def show_member_connection(plan: Plan, layout: Layout) -> None:
 def show_connection(plan: Plan, ca: Path, passfile: Path, company_root: str = "") -> None:
     """Add the step that connects to whichever member is the primary."""
     ways = ", through the virtual IP address or without it" if plan.virtual_ip and not company_root else ""
-    _output.add_step("connect", f"Connect to the primary{ways}:", *psql_commands(plan, ca, passfile, company_root))
+    printing.add_step("connect", f"Connect to the primary{ways}:", *psql_commands(plan, ca, passfile, company_root))
 
 
 def psql_commands(plan: Plan, ca: Path, passfile: Path, company_root: str = "") -> list[str]:
@@ -232,7 +232,7 @@ def show_pooler(plan: Plan, ca: Path, company_root: str = "") -> None:
     }
     # The operator's certificate is not valid for localhost, so the client verifies a name and connects to an address.
     proxy = {"host": plan.members[0].host, "hostaddr": "127.0.0.1"} if company_root else {"host": "localhost"}
-    _output.add_step(
+    printing.add_step(
         "connect",
         "To use the pooler, run HAProxy with haproxy.cfg on the application's machine, and connect to the first "
         "address. The second needs no HAProxy, but its logins are slow or fail while the first member has a fault.",
@@ -241,7 +241,7 @@ def show_pooler(plan: Plan, ca: Path, company_root: str = "") -> None:
         note="In the first address, host must be a name that all members' certificates have." if company_root else "",
     )
     if plan.follow and plan.follow.md5:
-        _output.say(
+        printing.say(
             "Warning: the source had roles with an MD5 password, whose SASL authentication fails at the pooler. "
             "Set their passwords again on this cluster's primary, with psql's \\password."
         )

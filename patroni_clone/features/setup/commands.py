@@ -11,10 +11,10 @@ from typing import Any
 
 import click
 
-from ...cli._completion import complete_directory, complete_file
+from ...cli.completion import complete_directory, complete_file
 from ...cli.options import combined, option_report_format
 from ...domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
-from ._backup_options import describes_repository, describes_source
+from .backup_options import describes_repository, describes_source
 
 _PORT = click.IntRange(1024, 65535)
 

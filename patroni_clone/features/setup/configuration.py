@@ -14,7 +14,7 @@ from msgspec.structs import asdict, astuple
 
 from ...domain.failover_time import for_new_cluster
 from ...domain.values import join_host_port
-from . import _locale_names
+from . import locale_names
 from .plan import DAEMON, ETCD, KEEPALIVED, PGBOUNCER, VOTER, Follow, Member, Plan, Unit
 
 SUPERUSER = "postgres"
@@ -230,7 +230,7 @@ def _bootstrap(plan: Plan, layout: Layout, workers: Any) -> dict[str, Any]:
         "initdb": [{"encoding": "UTF8"}, "data-checksums"],
     }
     if plan.locale:  # It also determines the lc_* parameters, which initdb would take from the environment.
-        section["initdb"].append({"locale": _locale_names.effective(plan.locale)})
+        section["initdb"].append({"locale": locale_names.effective(plan.locale)})
     if plan.repository is not None:  # It also keeps empty machines from running initdb while backups exist.
         section["dcs"]["backup"] = {"every": "1d"}
     if plan.pending_follow:

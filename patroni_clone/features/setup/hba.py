@@ -8,7 +8,7 @@ from typing import Any
 from ...config.redact import without_secrets
 from ...domain.hba_fields import fields
 from ...domain.values import lookup
-from . import _output
+from . import printing
 from .configuration import network_rules
 from .plan import Plan
 
@@ -17,14 +17,14 @@ def _show(heading: str, before: Sequence[object], after: Sequence[object]) -> No
     lines = [f"  - {rule}" for rule in before if rule not in after]
     lines += [f"  + {rule}" for rule in after if rule not in before]
     if lines:
-        _output.say("\n".join([heading, *map(without_secrets, lines)]))
+        printing.say("\n".join([heading, *map(without_secrets, lines)]))
 
 
 def show_planned(before: Plan, after: Plan) -> None:
     """Print the rules by which two plans differ, and a warning for the networks that lose their access."""
     _show("The new bundles change these rules of pg_hba:", network_rules(before), network_rules(after))
     if lost := [network for network in before.clients if network not in after.clients]:
-        _output.say(
+        printing.say(
             f"Warning: the rule for {', '.join(lost)} is removed, so applications there may no longer be able to "
             f"connect. To keep it, run before you install the bundles: patronictl setup add-clients {' '.join(lost)}"
         )
@@ -45,4 +45,4 @@ def show_installed(current: Mapping[str, Any], merged: Mapping[str, Any], before
     _show("These rules of pg_hba change:", old, new)
     for network in (network for network in before.clients if network not in after.clients):
         for rule in (rule for rule in new if fields(str(rule))[3:4] == [network] and rule not in network_rules(after)):
-            _output.say(f"Warning: your own rule for {network} stays in patroni.yml: {without_secrets(str(rule))}")
+            printing.say(f"Warning: your own rule for {network} stays in patroni.yml: {without_secrets(str(rule))}")

@@ -16,7 +16,7 @@ from ...dcs.etcd_common.endpoints import Endpoint
 from ...domain.failover_time import CHOICES
 from ...domain.values import join_host_port, slot_name
 from ...system.addresses import is_address, is_network, resolve
-from . import _locale_names
+from . import locale_names
 
 DcsKind = Literal["raft", "etcd", "new-etcd"]
 Replication = Literal["async", "sync", "sync-strict", "quorum", "quorum-strict"]
@@ -476,7 +476,7 @@ def check(plan: Plan) -> None:
         parse_clients(network)
     for name in plan.alt_names:
         parse_host(name, "--alt-name")
-    if plan.locale and not _locale_names.NAME.fullmatch(plan.locale):
+    if plan.locale and not locale_names.NAME.fullmatch(plan.locale):
         raise SetupError(f"--locale: {plan.locale!r} is not the name of a locale. Write, for example, en_US.UTF-8")
     if plan.failover_time not in CHOICES:
         raise SetupError(f"--failover-time must be one of {', '.join(map(str, CHOICES))}")

@@ -10,7 +10,7 @@ from typing import Any
 
 from ...domain.member_status import MemberStatus
 from ...domain.values import join_host_port
-from ...system.httpclient import ApiClient, ApiUnreachable, Response, basic_credentials
+from ...peers.httpclient import ApiClient, ApiUnreachable, Response, basic_credentials
 from ...system.worker_pool import map_in_parallel
 from .plan import Member, Plan
 

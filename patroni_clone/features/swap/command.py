@@ -12,14 +12,14 @@ from typing import Any
 
 import click
 
-from ...cli.members import timestamp
+from ...cli.member_table import timestamp
 from ...cli.progress import notice_on_interrupt
 from ...cli.selection import confirm
 from ...cli.session import Session, StoreUnreachable
 from ...config.validation import validate_request
 from ...domain.cluster import ClusterConfig
 from ...domain.dynamic import Dynamic
-from ...rules import changes
+from ...rules import config_changes
 from ...system.backoff import Backoff
 from . import backups, handshake, rules
 from .side import Side
@@ -132,7 +132,7 @@ class _Swap:
     def _option_problems(self, new: rules.Snapshot, old: rules.Snapshot, section: Mapping[str, Any]) -> list[str]:
         patch, slot = {"standby_cluster": dict(section)}, self._given.get("primary_slot_name")
         found = [finding.text for finding in validate_request({}, patch, patch=True, catalogue={}).refused]
-        found += [changes.own_source(old.cluster, {}, patch), (slot and rules.slot_obstacle(new, slot)) or ""]
+        found += [config_changes.own_source(old.cluster, {}, patch), (slot and rules.slot_obstacle(new, slot)) or ""]
         return list(filter(None, found))
 
     def _create_slot(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...dcs import DcsError
-from ...domain.model import PgState, Role
+from ...domain.server import PgState, Role
 from ...domain.upgrading import Phase, Upgrade
 from ...loop.log import logger
 from ...loop.state import LoopState

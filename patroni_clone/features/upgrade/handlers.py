@@ -10,7 +10,7 @@ from ...dcs import DcsError
 from ...domain.upgrading import Phase, Upgrade
 from ...loop.log import logger
 from ...loop.steps.handlers import Context, Handlers, answered
-from ...rules import model as m
+from ...rules import observation as m
 from ...rules.steps import Procedure
 from . import primary
 from . import steps as s

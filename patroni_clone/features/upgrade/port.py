@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol, cast
 
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ...domain.upgrading import Examination, Upgrade
 from ...loop.parts import Parts
 

@@ -17,18 +17,19 @@ from msgspec.structs import replace
 from ...dcs import DcsError
 from ...dcs.ports import ClusterKeys
 from ...domain.cluster import Member
-from ...domain.model import Role, ServerSnapshot, ShutdownLsns
 from ...domain.ports import CriticalTask
+from ...domain.server import Role, ServerSnapshot, ShutdownLsns
 from ...domain.upgrading import Examination, Phase, Upgrade
-from ...loop import catchup, following, handover
-from ...loop.hooks import Refusal
+from ...loop import following
+from ...loop.demotion import catchup, handover
+from ...loop.demotion.hooks import Refusal
 from ...loop.log import DEFECT, logger
 from ...loop.state import LoopState
 from ...rules.failover import candidates
 from ...rules.memory import bootstrap_memory, recovery_memory, rewind_memory
 from ...rules.steps import StartAfterDemotion
-from ._keeping import choose_keeper
 from .comparison import differences
+from .keeping import choose_keeper
 from .port import UpgradeError, upgrader_of
 from .steps import DAEMON_RESTARTED, FollowUpgrade, UpgradeServer
 

@@ -10,11 +10,11 @@ from ...domain.values import parse_int
 from ...rest import http
 from ...rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, Schema, text
 from ...rest.feature import RestFeature
-from ...rest.fields import check_fields, report_ignored
 from ...rest.handlers import Handlers
 from ...rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
-from ...rest.manual import translate
+from ...rest.operations import translate
 from ...rest.schemas import INTEGER, OBJECT, TEXT, object_of
+from ...rest.unknown_fields import check_fields, report_ignored
 from . import reports
 from .requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
 

@@ -15,12 +15,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, Status
-from ...domain.model import DataDir, PgState, Role
+from ...domain.server import DataDir, PgState, Role
 from ...domain.upgrading import Phase, Upgrade
 from ...rules.data_version import IN_PROGRESS, WAITING, stored
 from ...rules.leading import renewal
 from ...rules.memory import recovery_memory
-from ...rules.model import Observation, upstream_of
+from ...rules.observation import Observation, upstream_of
 from ...rules.remote_cluster import remote
 from ...rules.steps import (
     Acquire,

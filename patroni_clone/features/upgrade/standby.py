@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from ...dcs import DcsError
 from ...domain.dynamic import kind_of_slot
-from ...domain.model import PgState, Role, StopMode, Upstream
 from ...domain.ports import CriticalTask
+from ...domain.server import PgState, Role, StopMode, Upstream
 from ...domain.upgrading import Phase, Upgrade
 from ...loop import following
 from ...loop.log import logger

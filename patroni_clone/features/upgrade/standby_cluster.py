@@ -12,8 +12,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...dcs import DcsError
-from ...domain.model import StopMode, Upstream
 from ...domain.ports import CriticalTask
+from ...domain.server import StopMode, Upstream
 from ...domain.upgrading import Examination, Finding, Phase
 from ...loop import following
 from ...loop.log import DEFECT, logger

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ...domain.upgrading import Upgrade
 from ...rules.steps import Procedure, Step
 

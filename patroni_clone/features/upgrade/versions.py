@@ -11,11 +11,11 @@ from ...dcs import Dcs, DcsError
 from ...domain.cluster import Cluster, Member
 from ...domain.upgrading import Upgrade
 from ...domain.values import format_version, mapping_at
-from ...loop.hooks import Hooks
+from ...loop.demotion.hooks import Hooks
+from ...peers.requests import cluster_version
 from ...postgresql import PgSettings, Postgresql
 from ...postgresql.server.controldata import read_head
 from ...reports import no_checks
-from ...system.peers import cluster_version
 from . import attachments, rest
 from .postgresql import Upgrader, settle, unsettled
 from .primary import settle_key

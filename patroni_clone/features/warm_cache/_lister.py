@@ -16,9 +16,9 @@ from typing import Any
 import psycopg2
 
 from ...domain import pg_versions as pg
-from ._files import PageCache, relation_files
-from ._list_messages import ListRequest, ListResult, from_fields
-from ._ranges import BLOCK_BYTES, Blocks, Segment, encode
+from .files import PageCache, relation_files
+from .list_messages import ListRequest, ListResult, from_fields
+from .ranges import BLOCK_BYTES, Blocks, Segment, encode
 
 # The view materializes about 80 bytes for each buffer. With this work_mem, it writes no temporary file.
 _PREPARE = f"""

@@ -13,11 +13,11 @@ from resource import RUSAGE_SELF, getrusage
 
 from msgspec import json
 
-from ...system._memory import cache_memory
-from ._budget import Budget, choose, is_full, read_by_sessions
-from ._files import Descriptor, PageCache, relation_files
-from ._messages import IDLE_FACTOR, Progress, ReadRequest
-from ._ranges import BLOCK_BYTES, Blocks, CacheList, Segment, below, count, decode, runs, stretched
+from ...system.cache_memory import cache_memory
+from .budget import Budget, choose, is_full, read_by_sessions
+from .files import Descriptor, PageCache, relation_files
+from .messages import IDLE_FACTOR, Progress, ReadRequest
+from .ranges import BLOCK_BYTES, Blocks, CacheList, Segment, below, count, decode, runs, stretched
 
 _ROUND_SECONDS, _STEP_SECONDS = 4.0, 1.0
 _SKIP_SECONDS, _SAMPLE_FILES = 60.0, 8

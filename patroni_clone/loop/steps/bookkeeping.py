@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ...rules import model as m
+from ...rules import observation as m
 from ...rules import steps as s
 from ..log import logger
 from .handlers import IGNORE, Context, Handlers

@@ -7,8 +7,8 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ...dcs import DcsError
-from ...domain.model import StopMode, Unfinished
-from ...rules import model as m
+from ...domain.server import StopMode, Unfinished
+from ...rules import observation as m
 from ...rules import steps as s
 from ...rules.memory import bootstrap_memory
 from ..log import logger

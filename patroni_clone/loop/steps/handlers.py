@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ...dcs import DcsError
 from ...rules.failover import failsafe
-from ...rules.model import Observation
+from ...rules.observation import Observation
 from ...rules.steps import Step, UpdateMemory
 from ..feature import Feature
 from ..log import logger

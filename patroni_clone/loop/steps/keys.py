@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ...dcs import DcsError
 from ...domain.cluster import Failover
-from ...rules import model as m
+from ...rules import observation as m
 from ...rules import steps as s
 from ...rules.failover import history
 from ...rules.memory import promotion_memory, replication_memory

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...dcs import DcsError
-from ...rules import model as m
+from ...rules import observation as m
 from ...rules import steps as s
 from ...rules.failover import quorum_barrier
 from ...rules.memory import replication_memory

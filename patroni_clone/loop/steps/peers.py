@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from ...domain.cluster import Status
-from ...domain.model import Consent, FailsafePing, PeerAnswer
-from ...rules import model as m
+from ...domain.server import Consent, FailsafePing, PeerAnswer
+from ...rules import observation as m
 from ...rules import steps as s
 from ...rules.data_version import comparable, newest
 from ...rules.failover import failsafe

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.model import RecoveryChange, Role, StopMode
+from ...domain.server import RecoveryChange, Role, StopMode
 from ...domain.values import parse_int
-from ...rules import model as m
+from ...rules import observation as m
 from ...rules import steps as s
 from ...rules.failover import leader_on_request
 from ...rules.memory import promotion_memory, replication_memory
@@ -14,8 +14,8 @@ from ...rules.memory.rewind_memory import Rewind
 from ...rules.replication import sync
 from ...rules.startup import divergence
 from .. import procedures
+from ..demotion.stepping_down import kill_in_parallel
 from ..log import logger
-from ..stepping_down import kill_in_parallel
 from .handlers import IGNORE, Context, Handlers, answered, assume
 
 _SKIPPED = 10  # how many timeline numbers in a row may be skipped because other members have used them

@@ -12,12 +12,12 @@ import os
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
-from ...config._recovery import RECOVERY_PARAMETERS
+from ...config.recovery import RECOVERY_PARAMETERS
 from ...domain import pg_versions as pg
 from ...domain.conf_syntax import assigned_name, format_settings, parse_line, quoted
 from ...system.addresses import resolve
+from ..permissions import file_mode, write_atomically, write_even_if_full
 from ..server.controldata import major_version
-from ..server.permissions import file_mode, write_atomically, write_even_if_full
 from ..server.settings import PgSettings
 
 logger = logging.getLogger(__name__)

@@ -11,7 +11,7 @@ import psycopg2
 from psycopg2.extensions import parse_dsn
 
 from ...domain import pg_versions as pg
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ...domain.syncnames import standby_name
 from ..server.connection import known_keywords
 from ..server.settings import Credentials, PgSettings

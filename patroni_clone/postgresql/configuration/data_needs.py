@@ -13,7 +13,7 @@ import struct
 from collections.abc import Iterator, Mapping
 
 from ...domain import pg_versions as pg
-from ...domain.model import ControlData, PendingChange
+from ...domain.server import ControlData, PendingChange
 from ...domain.values import parse_int
 from ..server import controldata
 from ..server.settings import PgSettings

@@ -34,9 +34,9 @@ from ...config.redact import concealed
 from ...config.schema import Suggestions
 from ...domain.conf_syntax import format_settings, parse_line
 from ...domain.values import parse_bool, parse_int
-from ..server._scratch import scratch_options
-from ..server.commands import Completed
+from ..server.child_programs import Completed
 from ..server.controldata import run_tool
+from ..server.temporary_server import scratch_options
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from . import io_uring, time_zones
 from .libraries import SESSION_LIBRARIES, load_error, loadable

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 
-from ..server.commands import Completed
+from ..server.child_programs import Completed
 
 SESSION_LIBRARIES = {"session_preload_libraries": "", "local_preload_libraries": "$libdir/plugins/"}
 """The libraries that each new session loads, and where PostgreSQL looks for a name without a directory."""

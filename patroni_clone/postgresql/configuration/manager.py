@@ -13,12 +13,12 @@ from functools import partial
 from typing import Any
 
 from ...domain import pg_versions as pg
-from ...domain.model import ControlData, PgState, Role
-from ...system._polling import wait_until
-from ...system._waits import DiskMutex
+from ...domain.server import ControlData, PgState, Role
+from ...system.declared_waits import DiskMutex
+from ...system.polling import wait_until
+from ..permissions import directory_mode, inside
 from ..server import syncfs
 from ..server.connection import Connection, QueryError, Unreachable
-from ..server.permissions import directory_mode, inside
 from ..server.runtime import ServerRuntime
 from ..server.settings import APPLICATION
 from ..server.status import reload_pending

@@ -16,12 +16,12 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from ...config._recovery import RECOVERY_PARAMETERS
 from ...config.finding import abridged
 from ...config.keys.server import CONTROLLED_BY_NAME
+from ...config.recovery import RECOVERY_PARAMETERS
 from ...config.redact import concealed
 from ...domain import pg_versions as pg
-from ...domain.model import ControlData, PendingChange
+from ...domain.server import ControlData, PendingChange
 from ...domain.syncnames import ALTERED, parse_standby_names
 from ...domain.values import is_true, mapping_at, parse_bool, parse_int, parse_real, slot_name
 from ..server.controldata import run_tool

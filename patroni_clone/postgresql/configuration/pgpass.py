@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ...system.files import memory_file, read_or_empty
-from ..server import commands
-from ..server.permissions import write_even_if_full
+from ..permissions import write_even_if_full
+from ..server import child_programs
 
 
 def _escaped(value: object) -> str:
@@ -80,7 +80,7 @@ def inherited_password(conn: Mapping[str, Any]) -> dict[str, str]:
 
     It is empty if the login is known to have another password, because libpq prefers the variable to a password file.
     """
-    if not (inherited := commands.SCRIPTS.get("PGPASSWORD")):
+    if not (inherited := child_programs.SCRIPTS.get("PGPASSWORD")):
         return {}
     known = [conn["password"]] if conn.get("password") else _stored_passwords(conn.get("user"))
     return {"PGPASSWORD": inherited if not known or inherited in known else ""}

@@ -15,14 +15,14 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from ...config._recovery import RECOVERY_PARAMETERS, RECOVERY_TARGETS
+from ...config.recovery import RECOVERY_PARAMETERS, RECOVERY_TARGETS
 from ...domain import pg_versions as pg
 from ...domain.conf_syntax import format_settings, parse_settings, quoted
-from ...domain.model import RecoveryChange, Upstream
+from ...domain.server import RecoveryChange, Upstream
 from ...domain.syncnames import standby_name
 from ...domain.values import is_true, parse_int, slot_name
-from ..server import commands
-from ..server.permissions import file_mode, write_atomically
+from ..permissions import file_mode, write_atomically
+from ..server import child_programs
 from ..server.settings import PgSettings
 from .conninfo import PRIMARY_CONNINFO_KEYS, conninfo, parse_conninfo, primary_conninfo, same_conninfo
 from .guc import SettingRow
@@ -147,7 +147,7 @@ def _conninfo_text(settings: PgSettings, upstream: Upstream, role: str, major: i
     if major >= pg.PASSFILE and conn.get("password"):
         del conn["password"]
         conn["passfile"] = settings.pgpass
-        if commands.SCRIPTS.get("PGPASSWORD"):
+        if child_programs.SCRIPTS.get("PGPASSWORD"):
             conn["password"] = ""  # Otherwise libpq would prefer the variable, which no reload can change.
     return conninfo(conn, PRIMARY_CONNINFO_KEYS)
 

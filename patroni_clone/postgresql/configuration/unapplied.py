@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 
 from ...config.finding import abridged
-from ...system.remarks import Remarks
+from ...log.remarks import Remarks
 from .guc import Correction, SettingRow
 from .parameters import same_setting
 

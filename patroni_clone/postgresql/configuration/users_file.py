@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from ...domain.conf_syntax import assigned_name, parse_line, quoted
-from ..server.permissions import file_mode, write_atomically
+from ..permissions import file_mode, write_atomically
 from ..server.settings import PgSettings
 from .guc import GucCheck
 

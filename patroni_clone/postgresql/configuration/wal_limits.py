@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ...domain.model import ControlData
+from ...domain.server import ControlData
 from ...domain.values import parse_int
 from .parameters import MINIMUMS
 

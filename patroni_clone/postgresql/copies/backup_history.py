@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ...domain.model import RemotePosition
+from ...domain.server import RemotePosition
 from ...domain.values import format_lsn, parse_lsn
 from ..server.connection import QueryError, run_once
 from ..server.controldata import read_control_data
 from ..server.settings import PgSettings
-from ..server.timelines import parse_history
+from ..wal.timelines import parse_history
 from .rewind import identify
 
 _SECONDS = 5.0  # for one query

@@ -12,8 +12,8 @@ from typing import Any
 
 from ...config.keys.server import INITDB_REFUSED
 from ...config.redact import without_arguments
-from ...domain.model import PgState, Role, ServerSnapshot, StartResult, StopMode
 from ...domain.ports import CriticalTask
+from ...domain.server import PgState, Role, ServerSnapshot, StartResult, StopMode
 from ...domain.values import is_true
 from ..configuration import Configuration, recovery, roles, wal_limits
 from ..configuration.configfiles import ConfigError
@@ -23,13 +23,13 @@ from ..directory import rewind_marker
 from ..follow import Follower
 from ..lifecycle import stop
 from ..lifecycle.start import Starter
-from ..server.commands import SEE_OUTPUT, user_options
+from ..server.child_programs import SEE_OUTPUT, user_options
 from ..server.connection import QueryError
 from ..server.controldata import major_version, read_control_data
-from ..server.durable import making_durable
+from ..server.fsync import making_durable
 from ..server.orphans import marker_environment
 from ..server.runtime import ServerRuntime
-from .replica import remove_trigger_file
+from .clone import remove_trigger_file
 
 logger = logging.getLogger(__name__)
 

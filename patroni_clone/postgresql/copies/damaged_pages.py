@@ -6,9 +6,9 @@ from __future__ import annotations
 from typing import Any
 
 from ...domain import pg_versions as pg
-from ...domain.model import Upstream
-from ..server._logins import SECONDS, Logins
+from ...domain.server import Upstream
 from ..server.connection import Connection, QueryError
+from ..server.logins import SECONDS, Logins
 from .source_sessions import address
 
 _FAILURES = """

@@ -5,18 +5,18 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from ...domain.model import HistoryLine, RemotePosition
+from ...domain.server import HistoryLine, RemotePosition
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import history_name, timeline_of
 from ..configuration.parameters import value_after_restart
 from ..directory.kept_copies import Keeper
 from ..directory.saved_wal import unshared_segments
 from ..server.controldata import read_control_data
-from ..server.inventory import Inventory
-from ..server.last_commit import commits_after
+from ..server.kept_inventory import Inventory
 from ..server.settings import PgSettings
-from ..server.timelines import local_history
 from ..server.wal_budget import Unsaved, WalBudget, usable_space
+from ..wal.last_commit import commits_after
+from ..wal.timelines import local_history
 
 logger = logging.getLogger(__name__)
 

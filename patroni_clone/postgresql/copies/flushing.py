@@ -9,7 +9,7 @@ from functools import partial
 from ..configuration.parameters import value_after_restart
 from ..server import syncfs
 from ..server.controldata import major_version
-from ..server.durable import make_durable
+from ..server.fsync import make_durable
 from ..server.settings import PgSettings
 
 

@@ -24,14 +24,14 @@ from pathlib import Path
 from typing import Any
 
 from ...domain import pg_versions as pg
-from ...domain.model import ControlData, HistoryLine, LocalPosition, RemotePosition
+from ...domain.server import ControlData, HistoryLine, LocalPosition, RemotePosition
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import segment_name, timeline_of, without_timeline
 from ..server.connection import QueryError
 from ..server.controldata import read_control_data
-from ..server.last_commit import is_unreadable
 from ..server.settings import PgSettings
-from ..server.timelines import local_history, newest_segment
+from ..wal.last_commit import is_unreadable
+from ..wal.timelines import local_history, newest_segment
 from .last_records import last_received_record
 from .missing_wal import common_wal
 from .source_sessions import open_session

@@ -13,17 +13,17 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...domain import pg_versions as pg
-from ...domain.model import HistoryLine
+from ...domain.server import HistoryLine
 from ...domain.wal_names import SEGMENT, segment_name, segment_start, timeline_of, without_timeline
 from ...system.files import replacing
+from ..archiving.remaining_wal import all_segments, run_command
 from ..configuration.parameters import value_after_restart
 from ..configuration.recovery import as_configured, recovery_conf_rows
-from ..lifecycle.archive import all_segments, run_command
-from ..server.commands import Commands
+from ..server.child_programs import Commands
 from ..server.connection import QueryError
 from ..server.controldata import major_version, parse_version, read_control_data, run_tool
 from ..server.settings import PgSettings
-from ..server.timelines import local_history
+from ..wal.timelines import local_history
 from .source_sessions import open_session
 
 logger = logging.getLogger(__name__)

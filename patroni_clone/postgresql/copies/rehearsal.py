@@ -6,9 +6,9 @@ import os
 import re
 import shutil
 
-from ...domain.diagnosis import WITHOUT_STANDBY
+from ...domain.reporting.diagnosis import WITHOUT_STANDBY
 from ...domain.values import identifier
-from ..server.commands import Completed
+from ..server.child_programs import Completed
 from ..server.connection import Connection
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 

@@ -31,8 +31,8 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
-from ...domain._hints import access_rules_of
-from ...domain.model import (
+from ...domain.reporting.hints import access_rules_of
+from ...domain.server import (
     ControlData,
     HistoryLine,
     LocalPosition,
@@ -45,25 +45,25 @@ from ...domain.model import (
 )
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import timeline_of
+from ..archiving.remaining_wal import archive_ready_segments, mark_copied_wal_archived
+from ..archiving.saved_segments import save_unarchived
 from ..configuration.conninfo import public_conninfo
 from ..configuration.pgpass import secret_environment
 from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import mark, mark_path, marked, marked_source, unmark, was_completed
-from ..lifecycle._saved_segments import save_unarchived
-from ..lifecycle.archive import archive_ready_segments, mark_copied_wal_archived
 from ..lifecycle.crash_recovery import crash_recovery
 from ..lifecycle.spare_wal import held_open
-from ..server.commands import Commands, Completed, user_options
+from ..server.child_programs import Commands, Completed, user_options
 from ..server.connection import Connection, QueryError
 from ..server.controldata import major_version, read_control_data, run_tool
-from ..server.durable import make_durable
-from ..server.inventory import Inventory
+from ..server.copy_progress import ProgressReader, without_counts
+from ..server.fsync import make_durable
+from ..server.kept_inventory import Inventory
 from ..server.orphans import marker_environment
-from ..server.progress import ProgressReader, without_counts
 from ..server.settings import Credentials, PgSettings
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
-from ..server.timelines import local_history, newest_segment, parse_history
 from ..server.wal_budget import WalBudget
+from ..wal.timelines import local_history, newest_segment, parse_history
 from . import lineage, rehearsal
 from .diverged_wal import DivergedWal
 from .flushing import prepare_flush

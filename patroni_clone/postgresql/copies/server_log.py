@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from typing import BinaryIO
 
 from ..configuration.parameters import value_after_restart
-from ..server.permissions import directory_mode
+from ..permissions import directory_mode
 from ..server.settings import PgSettings
 
 logger = logging.getLogger(__name__)

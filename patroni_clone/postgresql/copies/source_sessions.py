@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ..configuration.conninfo import source_conn
 from ..server.connection import Connection, QueryError
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ...domain.values import is_true
 from ..server.connection import QueryError, run_once
 from ..server.settings import PgSettings

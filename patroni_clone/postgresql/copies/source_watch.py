@@ -13,7 +13,7 @@ import time
 
 import psutil
 
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ..configuration.conninfo import public_conninfo, source_conn
 from ..server.controldata import run_tool
 from ..server.settings import PgSettings

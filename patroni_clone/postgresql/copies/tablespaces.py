@@ -7,13 +7,13 @@ import logging
 import os
 from collections.abc import Iterable, Sequence
 
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ...domain.values import format_major
 from ..configuration.conninfo import source_conn
 from ..directory import links
-from ..directory.directories import STAGING, remove_unlinked, vacate
 from ..directory.external_dirs import ASIDE, ExternalDirs, user_of
 from ..directory.protection import WAL_LINKS, tablespace_entries, wal_entries
+from ..directory.removal import STAGING, remove_unlinked, vacate
 from ..server.connection import QueryError, run_once
 from ..server.controldata import parse_version, run_tool
 from ..server.settings import CONNECT_TIMEOUT, PgSettings

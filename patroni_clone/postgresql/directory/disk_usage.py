@@ -7,8 +7,8 @@ import os
 from collections.abc import Iterable
 
 from ...system.free_space import disk_space
-from .directories import linked_directories
 from .protection import WAL_LINKS
+from .removal import linked_directories
 
 _SPACE_FACTOR = 1.05  # a base backup also contains WAL
 _WAL_BYTES = 64 << 20  # the minimum space for a new clone's WAL on a separate disk

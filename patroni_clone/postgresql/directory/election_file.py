@@ -7,7 +7,7 @@ import re
 import threading
 from collections.abc import Callable
 
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
 from ...system.worker_pool import WorkerPool
 from . import note_names
 from .kept_verdict import data_identity

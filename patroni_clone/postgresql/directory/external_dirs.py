@@ -26,8 +26,7 @@ from ...system.files import read_or_empty
 from ...system.threads import try_start_thread
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from . import note_names
-from ._tablespace_use import missing_tablespace
-from .directories import (
+from .removal import (
     linked_directories,
     remove_link,
     remove_unlinked,
@@ -35,6 +34,7 @@ from .directories import (
     rename_and_recreate,
 )
 from .sidecar_notes import Note
+from .tablespace_use import missing_tablespace
 
 logger = logging.getLogger(__name__)
 

@@ -21,14 +21,14 @@ import msgspec
 
 from ...config.section import Section
 from ...domain.kept_data import GOOD_PAGE, PROTECTED, UNCOMPARED, Disposal, KeptDirectory
-from ...domain.model import RemotePosition, Unfinished
+from ...domain.server import RemotePosition, Unfinished
+from ..permissions import write_atomically
 from ..server.controldata import read_head
-from ..server.inventory import Inventory
-from ..server.permissions import write_atomically
+from ..server.kept_inventory import Inventory
 from ..server.postmaster import runs_in
 from ..server.settings import PgSettings
 from ..server.wal_budget import Share, Unsaved, WalBudget
-from . import _replaced_version, directories, reuse, saved_wal, unfinished
+from . import removal, replaced_version, reuse, saved_wal, unfinished
 from .disk_usage import CloneSpace, is_short_of_space, needs_space_of, size_of
 from .note_names import BEFORE, FORMER
 from .sidecar_notes import noted_place, parse_stamp, stamp
@@ -65,14 +65,14 @@ def write_label(
     """Record why a directory is kept. Errors are logged."""
     label = _Label(Path(path).suffix, reason, expendable, superseded_at)
     try:
-        write_atomically(os.path.join(path, directories.KEPT_LABEL), msgspec.json.encode(label).decode(), mode=0o600)
+        write_atomically(os.path.join(path, removal.KEPT_LABEL), msgspec.json.encode(label).decode(), mode=0o600)
     except OSError as error:
         logger.warning("%s will not be deleted to free disk space, because its label is missing: %s", path, error)
 
 
 def _read_label(path: str) -> _Label:
     try:
-        label = msgspec.json.decode(Path(path, directories.KEPT_LABEL).read_bytes(), type=_Label)
+        label = msgspec.json.decode(Path(path, removal.KEPT_LABEL).read_bytes(), type=_Label)
     except (OSError, ValueError, msgspec.DecodeError):
         return _Label()
     return label if label.suffix == Path(path).suffix else _Label()
@@ -135,14 +135,14 @@ def move_kept_copies(before: str, after: str) -> None:
     """
     for path in _copies_and_wal(before) if before != after else ():
         try:
-            directories.rename(path, f"{after}{path[len(before.rstrip('/')) :]}")
+            removal.rename(path, f"{after}{path[len(before.rstrip('/')) :]}")
         except OSError as error:
             logger.warning("%s could not be renamed: %s. Remove it manually", path, error)
 
 
 def _rename_problem(data_dir: str) -> str:
     """Return why a data directory certainly cannot be renamed, or ''. A server may still be running on it."""
-    for path in (os.path.realpath(data_dir), *directories.linked_directories(data_dir).values()):
+    for path in (os.path.realpath(data_dir), *removal.linked_directories(data_dir).values()):
         if os.path.ismount(path):
             return f"{path} is a mount point, which cannot be renamed"
         if not os.access(os.path.dirname(path), os.W_OK):
@@ -152,7 +152,7 @@ def _rename_problem(data_dir: str) -> str:
 
 def _removal_problem(data_dir: str) -> str:
     try:
-        directories.check_removal(data_dir, ())
+        removal.check_removal(data_dir, ())
     except OSError as error:
         return f"{data_dir} cannot be removed: {error}"
     return ""
@@ -265,7 +265,7 @@ class Keeper:
         suffix = self._new_suffix(_COPY)
         while older and space.problem(reserve=reserve):
             self._delete(older.pop(0), "A new base backup needed the disk space.")
-        if problem := directories.rename_aside(self._data_dir, suffix):
+        if problem := removal.rename_aside(self._data_dir, suffix):
             return problem
         write_label(
             self._data_dir + suffix, reason, expendable=disposal.expendable, superseded_at=disposal.superseded_at
@@ -283,7 +283,7 @@ class Keeper:
                 "The replica method starts with an empty directory, because the old files could not be copied: %s",
                 error,
             )
-            directories.remove_data_directory(self._data_dir)
+            removal.remove_data_directory(self._data_dir)
 
     def _new_suffix(self, kind: str) -> str:
         """Return a suffix with the current time, or a later one if the clock is behind, so that it sorts as newest."""
@@ -329,7 +329,7 @@ class Keeper:
             unsaved = self._budget.copy(files, path, Share.DIVERGED, space, link=link)
             if not any(path.glob("[0-9A-F]*")):
                 with contextlib.suppress(OSError):
-                    directories.remove_tree(str(path), self._data_dir)
+                    removal.remove_tree(str(path), self._data_dir)
         return unsaved
 
     def _give_up(self, keep: str, cause: str) -> bool:
@@ -350,12 +350,12 @@ class Keeper:
             except OSError as error:
                 logger.warning("The files in %s cannot be reused: %s", self._data_dir, error)
         try:
-            directories.invalidate(self._data_dir)
+            removal.invalidate(self._data_dir)
         except OSError as error:
             logger.error("Data directory %s is not removed: %s", self._data_dir, error)
             return False
         unfinished.begin(self._data_dir, Unfinished.COPY, emptying=True)
-        return directories.remove_data_directory(self._data_dir)
+        return removal.remove_data_directory(self._data_dir)
 
     # ------------------------------------------------------------------------------------ the kept directories
 
@@ -407,12 +407,12 @@ class Keeper:
     def _due_deletions(self) -> Iterator[Callable[[], bool]]:
         """Yield the deletions that are due, the least valuable data first. The disks are measured again after each."""
         data_dir, interim, expendable = self._data_dir, bool(self._interim()), self._expendable()
-        for_rollback = _replaced_version.removable(data_dir, BEFORE)
+        for_rollback = replaced_version.removable(data_dir, BEFORE)
         given_up = self._inventory.without_rollback
         if given_up and noted_place(data_dir, BEFORE) and given_up == read_head(data_dir).system_identifier:
             yield partial(self._delete_replaced, BEFORE, "The rollback of the major upgrade was given up.")
         # These are mostly hard links, which free little. The upgrade removes them once the new server has started.
-        if self._must_yield_space(_replaced_version.removable(data_dir, FORMER), reluctantly=True):
+        if self._must_yield_space(replaced_version.removable(data_dir, FORMER), reluctantly=True):
             yield partial(self._delete_replaced, FORMER, _SHORT)
         for index, path in enumerate(expendable):
             # A larger directory is due sooner, so the data of a rebuild go as soon as any directory is due.
@@ -423,7 +423,7 @@ class Keeper:
             )
             if any(due) and not runs_in(path):
                 yield partial(self._delete, path, _SHORT)
-        if self._must_yield_space(os.path.join(data_dir, directories.UPGRADE_WAL), reluctantly=False):
+        if self._must_yield_space(os.path.join(data_dir, removal.UPGRADE_WAL), reluctantly=False):
             yield self._delete_upgrade_wal
         if self._must_yield_space(for_rollback, reluctantly=interim):
             yield partial(self._delete_replaced, BEFORE, f"{_SHORT} A rollback to these data is no longer possible.")
@@ -440,15 +440,15 @@ class Keeper:
             return False
 
     def _delete_replaced(self, note: str, why: str) -> bool:
-        removed, size = _replaced_version.remove(self._data_dir, note)
+        removed, size = replaced_version.remove(self._data_dir, note)
         if removed:
             self._inventory.record_deletion(removed, size, why)
         return True  # A failed removal is not repeated, because its note is gone.
 
     def _delete_upgrade_wal(self) -> bool:
-        path = os.path.join(self._data_dir, directories.UPGRADE_WAL)
+        path = os.path.join(self._data_dir, removal.UPGRADE_WAL)
         size = size_of(path)
-        directories.remove_upgrade_wal(self._data_dir)
+        removal.remove_upgrade_wal(self._data_dir)
         self._inventory.record_deletion(path, size, f"{_SHORT} Standbys that lack this WAL will be cloned again.")
         return True
 
@@ -497,7 +497,7 @@ class Keeper:
                 return False
             size = size_of(path)
             try:
-                directories.remove_renamed(path, self._data_dir)
+                removal.remove_renamed(path, self._data_dir)
             except OSError as error:
                 logger.warning("%s could not be removed: %s. Remove it manually", path, error)
                 return False

@@ -10,9 +10,9 @@ from fnmatch import fnmatchcase
 from ...domain.kept_data import FOR_ROLLBACK, KeptDirectory
 from ..server.settings import PgSettings
 from . import note_names
-from .directories import linked_directories
 from .disk_usage import size_of
 from .kept_copies import Keeper, kept_directories
+from .removal import linked_directories
 from .sidecar_notes import Note, noted_place
 
 _WITHOUT_EXPIRY = {

@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ...system.files import fsync, fsync_directory
-from ..server.durable import make_durable
-from ..server.permissions import inside
+from ..permissions import inside
+from ..server.fsync import make_durable
 from . import note_names, other_files
-from .directories import entries_of, link_paths, remove_unlinked, replace_by_link, vacate
 from .external_dirs import user_of
 from .protection import KEPT_SUFFIX, wal_entries
+from .removal import entries_of, link_paths, remove_unlinked, replace_by_link, vacate
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)

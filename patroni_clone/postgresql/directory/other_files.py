@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from urllib.parse import quote
 
-from ..server.permissions import inside
-from .directories import entries_of, move_entries
+from ..permissions import inside
 from .protection import Protection, tablespace_entries, wal_entries
+from .removal import entries_of, move_entries
 
 logger = logging.getLogger(__name__)
 

@@ -17,8 +17,8 @@ import msgspec
 from msgspec import Struct
 
 from ...system.files import fsync_directory
+from ..permissions import write_atomically
 from ..server.controldata import major_version
-from ..server.permissions import write_atomically
 from . import note_names
 from .sidecar_notes import Note
 

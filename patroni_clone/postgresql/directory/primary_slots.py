@@ -16,8 +16,8 @@ import os
 from collections.abc import Mapping
 
 from ...domain import pg_versions as pg
-from ..server.permissions import file_mode
-from . import directories
+from ..permissions import file_mode
+from . import removal
 
 logger = logging.getLogger(__name__)
 
@@ -61,5 +61,5 @@ def has_stale_conflict_slot(data_dir: str, major: int, recovery: Mapping[str, st
 def drop_conflict_slot(data_dir: str) -> None:
     """Drop pg_conflict_detection from a stopped server, because no SQL function may do so. Raises OSError."""
     path = os.path.join(data_dir, "pg_replslot", _CONFLICT_SLOT)
-    directories.rename(path, f"{path}.tmp")  # PostgreSQL removes a directory of this name when it starts.
+    removal.rename(path, f"{path}.tmp")  # PostgreSQL removes a directory of this name when it starts.
     logger.info("Dropped replication slot %s, because it would stop vacuum on the primary", _CONFLICT_SLOT)

@@ -1,4 +1,4 @@
-"""Determines which files `directories` may remove. This module only reads.
+"""Determines which files `removal` may remove. This module only reads.
 
 Outside a data directory, only PostgreSQL's own entries may be removed, because a tablespace or WAL directory can be the
 top of a disk that also holds other files. Nothing may be removed that the live data directory or a kept one uses. A

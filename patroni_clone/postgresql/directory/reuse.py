@@ -14,9 +14,9 @@ import os
 import shutil
 from collections.abc import Callable
 
-from ...domain.model import Unfinished
+from ...domain.server import Unfinished
 from . import unfinished
-from .directories import invalidate, linked_directories
+from .removal import invalidate, linked_directories
 
 logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from ...domain.model import ControlData
+from ...domain.server import ControlData
 from ...system.files import read_or_empty
 from . import note_names
 from .sidecar_notes import Note

@@ -14,7 +14,7 @@ import os
 import time
 
 from ...system.files import fsync_directory
-from ..server.permissions import write_atomically
+from ..permissions import write_atomically
 from . import note_names
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ import logging
 import os
 
 from ...config import CACHE
-from ...domain.model import DataDir, Unfinished
+from ...domain.server import DataDir, Unfinished
 from ...system.files import fsync_directory
 from ..server.controldata import inspect, read_head
 from . import note_names

@@ -9,14 +9,14 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from ...domain.health import Vitals, Watch
-from ...domain.model import PgState
-from ...system._polling import wait_until
-from ...system.log_once import LogOnce
+from ...domain.server import PgState
+from ...log.log_once import LogOnce
+from ...system.polling import wait_until
 from ..directory import ballast
 from ..server import conflicts, processes
 from ..server.connection import QueryError
 from ..server.runtime import Positions, ServerRuntime
-from . import _wal_tail
+from . import wal_tail
 from .prober import Prober
 from .wal_end import crashed_with_commits_after, wal_end
 
@@ -157,17 +157,17 @@ class HealthChecker:
         self._runtime.ask_disk()
         if self._runtime.disk_silent():
             raise OSError("its disk does not respond")
-        return _wal_tail.flush(self._runtime.settings, timeline, position)
+        return wal_tail.flush(self._runtime.settings, timeline, position)
 
     def read_wal(self, timeline: int, start: int, end: int) -> bytes:
-        return _wal_tail.read(self._runtime.settings, timeline, start, end)
+        return wal_tail.read(self._runtime.settings, timeline, start, end)
 
     def store_wal(self, timeline: int, start: int, content: bytes) -> None:
         if self._runtime.disk_silent():
             raise OSError("the disk does not respond")
         if not content:
             conflicts.end_walreceiver(self._runtime)
-        _wal_tail.store(self._runtime, timeline, start, content)
+        wal_tail.store(self._runtime, timeline, start, content)
 
     def thaw(self) -> None:
         frozen, self._frozen = self._frozen, {}

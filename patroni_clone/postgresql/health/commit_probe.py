@@ -14,7 +14,7 @@ from ..server.runtime import ServerRuntime
 from .commit import WalProgress, commit
 from .connect import waits
 from .probe_history import ProbeHistory
-from .signs import Children
+from .progress_signs import Children
 
 _SLOW_DISK_SECONDS = 60.0
 _WAITING_LOGINS = (" authentication waiting", " startup waiting", " SET waiting")

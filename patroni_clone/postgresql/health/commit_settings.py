@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from ...domain import pg_versions as pg
-from ...domain.model import LocalCommitter
+from ...domain.server import LocalCommitter
 from ...system.worker_pool import WorkerPool
 from ..server.connection import QueryError
 from ..server.runtime import ServerRuntime

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
-from ...domain.model import PgState
+from ...domain.server import PgState
 from ..server import processes
 from ..server.postmaster import Postmaster
 from ..server.runtime import ServerRuntime

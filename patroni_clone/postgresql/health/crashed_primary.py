@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from ...domain.model import ServerSnapshot
+from ...domain.server import ServerSnapshot
 from ...domain.wal_names import status_directory
 from ..server.settings import PgSettings
 

@@ -11,8 +11,8 @@ import subprocess
 from msgspec import Struct
 
 from ...domain.health import SCARCE, DiskSpace
-from ...system import helper
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
+from ...system import helper_processes
 from . import disk_program
 
 logger = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class DiskProber:
         """Start the child. It inherits no other descriptor, so that a process that cannot exit holds no port or
         lock."""
         return subprocess.Popen(
-            helper.command(disk_program.__file__, self.directory, str(self._look_done), str(self._scarce)),
+            helper_processes.command(disk_program.__file__, self.directory, str(self._look_done), str(self._scarce)),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

@@ -8,12 +8,12 @@ from __future__ import annotations
 import time
 
 from ...domain.health import DISKS, SCARCE, DiskSpace, Fault, Probe, Vitals, segment_fits
-from ...domain.model import PgState
+from ...domain.server import PgState
 from ..server.controldata import wal_dir
 from ..server.runtime import ServerRuntime
 from .disk import DiskAnswer, DiskProber
 from .probe_history import ProbeHistory, fault_of, words
-from .signs import Writes
+from .progress_signs import Writes
 
 SILENT_SECONDS = 1.0  # after this long without an answer, no other thread accesses the disk
 _RESERVE_SEGMENTS, _RESERVE_SHARE = 2, 10

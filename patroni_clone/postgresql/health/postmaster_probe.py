@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...domain.health import Fault
-from ...domain.model import PgState
+from ...domain.server import PgState
 from ..server import processes
 from ..server.runtime import ServerRuntime
 from .connect import ConnectProber
 from .probe_history import ProbeHistory
-from .signs import Children
+from .progress_signs import Children
 
 _BACKLOG_SECONDS = 1.0  # between two attempts while the postmaster's backlog is full
 

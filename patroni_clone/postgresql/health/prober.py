@@ -11,7 +11,7 @@ When a probe fails or has no answer for 5 seconds, the disks and the postmaster 
 probes have succeeded for half a minute. A disk is also probed within a second after it has become full.
 
 Load can delay an answer for longer than the timeout. A late probe therefore counts as failed only if there is no sign
-of progress either: a disk that completes writes, or a postmaster that serves earlier connections (see `signs`).
+of progress either: a disk that completes writes, or a postmaster that serves earlier connections (see `progress_signs`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ import time
 from collections.abc import Callable
 
 from ...domain.health import Probe, Vitals, Watch
-from ...domain.model import PgState, Role
-from ...system._waits import waiting
+from ...domain.server import PgState, Role
+from ...system.declared_waits import waiting
 from ...system.threads import start_thread
 from ..directory import ballast
 from ..server import processes

@@ -9,10 +9,11 @@ from contextlib import suppress
 
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import SEGMENT, segment_name, segment_start
-from ..server import controldata, timelines
+from ..server import controldata
 from ..server.flushed_wal import wal_ends_before
-from ..server.last_commit import WalReader, commits_after, ends_before, final_commit_end
 from ..server.settings import PgSettings
+from ..wal import timelines
+from ..wal.last_commit import WalReader, commits_after, ends_before, final_commit_end
 
 _SMALLEST_SEGMENT = 1 << 20
 _NO_RECORD = "could not find a valid record"

@@ -9,16 +9,16 @@ import re
 
 from ...domain import pg_versions as pg
 from ...domain.wal_names import status_directory
+from ..archiving.remaining_wal import mark_finished
 from ..configuration.recovery import remove_signals
 from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import marked, refusal
-from ..server.commands import Commands, Completed
+from ..permissions import fix_directory_mode
+from ..server.child_programs import Commands, Completed
 from ..server.controldata import major_version
 from ..server.orphans import marker_environment
-from ..server.permissions import fix_directory_mode
 from ..server.postmaster import find, foreign_pid, remove_unusable_pid_file
 from ..server.settings import PgSettings
-from .archive import mark_finished
 
 logger = logging.getLogger(__name__)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from ...domain.model import ClusterWal, ControlData, HistoryLine
+from ...domain.server import ClusterWal, ControlData, HistoryLine
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import history_name
-from ..server import timelines
+from ..archiving import remaining_wal
 from ..server.runtime import ServerRuntime
-from . import archive
+from ..wal import timelines
 
 logger = logging.getLogger(__name__)
 
@@ -77,5 +77,5 @@ def _history(runtime: ServerRuntime, timeline: int, control: ControlData) -> tup
         lines = timelines.parse_history(Path(path).read_text(encoding="utf-8", errors="replace"), path)
         return True
 
-    archive.can_restore(settings, history_name(timeline), runtime.commands, read)
+    remaining_wal.can_restore(settings, history_name(timeline), runtime.commands, read)
     return lines

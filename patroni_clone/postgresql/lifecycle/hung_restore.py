@@ -15,18 +15,18 @@ from contextlib import suppress
 
 import psutil
 
-from ...domain._waiver import Waiver
-from ...domain.model import Role
+from ...domain.server import Role
 from ...domain.timing import Deadline
+from ...domain.waiver import Waiver
 from ...domain.wal_names import SEGMENT, without_timeline
-from ...system._polling import wait_until
+from ...system.polling import wait_until
 from ...system.threads import Thread, try_start_thread
 from ..configuration.conninfo import parse_conninfo
 from ..configuration.recovery import as_configured
-from ..server.commands import kill_all
+from ..server.child_programs import kill_all
 from ..server.connection import QueryError, run_once
 from ..server.runtime import ServerRuntime
-from ._restore_commands import running_commands
+from .restore_commands import running_commands
 
 logger = logging.getLogger(__name__)
 

@@ -16,8 +16,8 @@ import psutil
 
 from ...config.redact import without_arguments
 from ...domain import pg_versions as pg
-from ...domain.model import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopMode
 from ...domain.ports import CriticalTask
+from ...domain.server import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopMode
 from ...system.threads import start_thread, try_start_thread
 from ..configuration import Configuration
 from ..server import conflicts, controldata
@@ -25,7 +25,7 @@ from ..server.connection import QueryError
 from ..server.postmaster import Postmaster
 from ..server.runtime import ServerRuntime
 from . import hung_restore, stop
-from ._promotion_attempt import PromotionAttempt
+from .promotion_attempt import PromotionAttempt
 
 logger = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import time
 
-from ...domain.diagnosis import RefusedLogin
-from ...domain.model import Upstream
+from ...domain.reporting.diagnosis import RefusedLogin
+from ...domain.server import Upstream
 from ...system.threads import try_start_thread
 from ..configuration.conninfo import source_conn
 from ..server.connection import QueryError, run_once

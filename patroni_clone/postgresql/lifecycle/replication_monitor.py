@@ -26,7 +26,7 @@ import psutil
 from msgspec import Struct
 
 from ...domain import pg_versions as pg
-from ...domain.model import ServerSnapshot
+from ...domain.server import ServerSnapshot
 from ...system import pidfd
 from ...system.threads import start_thread
 from ..configuration.conninfo import parse_conninfo

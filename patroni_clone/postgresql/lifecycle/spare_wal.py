@@ -16,8 +16,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from threading import Event
 
 from ...system.threads import try_start_thread
+from ..archiving.remaining_wal import all_segments
 from ..server.settings import PgSettings
-from .archive import all_segments
 
 _FEW_SEGMENTS = 16  # PostgreSQL renames the first ten instead of deleting them.
 _DESCRIPTORS = 1024  # select() accepts no higher ones. At most half of the unused ones are taken.

@@ -11,23 +11,23 @@ import time
 from collections.abc import Mapping
 
 from ...domain import pg_versions as pg
-from ...domain.model import ControlData, PgState, Role, StartResult
 from ...domain.ports import CriticalTask
+from ...domain.server import ControlData, PgState, Role, StartResult
 from ...domain.values import format_major, parse_bool
-from ...system._polling import wait_until
 from ...system.addresses import resolve
+from ...system.polling import wait_until
 from ..configuration import Configuration, recovery
 from ..configuration.configfiles import ConfigError
 from ..configuration.conninfo import parse_conninfo
 from ..configuration.pgpass import inherited_password
 from ..directory import links, note_names, own_files, primary_slots, rewind_marker
-from ..directory.directories import undo_interrupted
 from ..directory.external_dirs import missing_external_dirs
+from ..directory.removal import undo_interrupted
 from ..directory.sidecar_notes import Note, upgrading
-from ..server import controldata, orphans, processes, timelines
+from ..permissions import fix_directory_mode, fix_key_mode, script_umask
+from ..server import controldata, orphans, processes
 from ..server.callbacks import Action
-from ..server.commands import child_environment
-from ..server.permissions import fix_directory_mode, fix_key_mode, script_umask
+from ..server.child_programs import child_environment
 from ..server.postmaster import (
     Postmaster,
     foreign_pid,
@@ -37,8 +37,9 @@ from ..server.postmaster import (
     spawn,
 )
 from ..server.runtime import ServerRuntime
+from ..wal import timelines
 from .crash_recovery import recall_archived
-from .obstacles import STARTUP_TITLE, fatal_error
+from .start_diagnosis import STARTUP_TITLE, fatal_error
 
 logger = logging.getLogger(__name__)
 

@@ -16,9 +16,9 @@ from functools import partial
 import psutil
 
 from ...domain import pg_versions as pg
-from ...domain.model import PgState, ShutdownLsns, StopMode
 from ...domain.replay import CHECKPOINT_SECONDS
-from ...system._polling import wait_until
+from ...domain.server import PgState, ShutdownLsns, StopMode
+from ...system.polling import wait_until
 from ..directory import ballast
 from ..server import controldata, processes
 from ..server.connection import QueryError

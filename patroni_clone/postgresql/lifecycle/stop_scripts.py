@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable
 
 from ...config.redact import without_arguments
-from ...domain.model import PgState, ShutdownLsns
+from ...domain.server import PgState, ShutdownLsns
 from ...system.threads import start_thread
-from ..server.commands import Commands
+from ..server.child_programs import Commands
 from ..server.postmaster import Postmaster
 from ..server.runtime import ServerRuntime
 

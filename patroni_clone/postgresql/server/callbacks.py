@@ -13,10 +13,10 @@ from typing import Literal
 import psutil
 
 from ...config.redact import without_arguments
-from ...domain.model import Role
-from ...system.remarks import Remarks
+from ...domain.server import Role
+from ...log.remarks import Remarks
 from ...system.threads import Thread, start_thread, try_start_thread
-from .commands import child_environment, kill_tree
+from .child_programs import child_environment, kill_tree
 
 logger = logging.getLogger(__name__)
 

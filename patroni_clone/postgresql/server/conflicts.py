@@ -9,8 +9,9 @@ import signal
 
 from ...domain import pg_versions as pg
 from ...domain.wal_names import segment_name
-from ...system._polling import wait_until
-from . import controldata, processes, timelines
+from ...system.polling import wait_until
+from ..wal import timelines
+from . import controldata, processes
 from .connection import QueryError
 from .runtime import ServerRuntime
 from .settings import PgSettings

@@ -17,9 +17,9 @@ from psycopg2 import _psycopg, extensions
 
 from ...domain import pg_versions as pg
 from ...domain.timing import Deadline, milliseconds
-from ...system._waits import waiting
 from ...system.addresses import Names, UnknownAddress
-from . import commands, login_errors
+from ...system.declared_waits import waiting
+from . import child_programs, login_errors
 from .login_errors import LoginError
 from .settings import PLAIN, UNTRACKED
 
@@ -318,7 +318,7 @@ def _libpq_defaults(kwargs: Mapping[str, Any]) -> dict[str, str]:
     They are tried second, because the variables may be meant only for scripts. They never select another machine.
     """
     names = [name for name in ("host", "user", "password", "service") if not kwargs.get(name)]
-    found = {name: value for name in names if (value := commands.SCRIPTS.get(f"PG{name.upper()}"))}
+    found = {name: value for name in names if (value := child_programs.SCRIPTS.get(f"PG{name.upper()}"))}
     if not re.fullmatch(r"[/@][^,]*|localhost|127\.0\.0\.1|::1", found.get("host", "")):
         found.pop("host", None)
     return {**{name: "" for name in ("host", "hostaddr") if not kwargs.get(name)}, **found} if found else {}

@@ -12,12 +12,12 @@ import subprocess
 from msgspec import Struct
 
 from ...domain import pg_versions as pg
-from ...domain.model import ControlData, DataDir, Role, ShutdownLsns
+from ...domain.server import ControlData, DataDir, Role, ShutdownLsns
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import segment_name
 from ...system.files import read_start
-from .commands import Completed, child_environment, missing_program, run_short
-from .last_commit import commit_end
+from ..wal.last_commit import commit_end
+from .child_programs import Completed, child_environment, missing_program, run_short
 from .settings import PgSettings
 
 logger = logging.getLogger(__name__)

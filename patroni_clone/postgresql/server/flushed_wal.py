@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ...domain.values import parse_lsn
-from . import controldata, timelines
-from .last_commit import ends_before
+from ..wal import timelines
+from ..wal.last_commit import ends_before
+from . import controldata
 from .settings import PgSettings
 
 

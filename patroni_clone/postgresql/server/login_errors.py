@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Struct
 from psycopg2 import _psycopg
 
-from ...domain.inspection import Cause
+from ...domain.reporting.inspection import Cause
 
 _DEFAULT, _VERBOSE = 1, 2
 _CODE = re.compile(r"(?<=:  )([0-9A-Z]{5}): ")

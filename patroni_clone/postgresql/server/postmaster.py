@@ -19,11 +19,11 @@ from msgspec import Struct
 
 from ...domain.timing import milliseconds
 from ...system import pidfd
-from ...system._polling import wait_until
 from ...system.files import read_start
+from ...system.polling import wait_until
 from ...system.threads import start_thread
 from .. import spawn as _spawn_program
-from .commands import kill_all, kill_tree, missing_program, run_short
+from .child_programs import kill_all, kill_tree, missing_program, run_short
 from .processes import cannot_run, home, title
 
 logger = logging.getLogger(__name__)

@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 
-from ...system._polling import wait_until
+from ...system.polling import wait_until
 
 _CHECKPOINTER = re.compile(r"postgres: (.*: )?checkpointer( process)?\s*$")
 _SENDS = re.compile(r" streaming [0-9A-F]+/[0-9A-F]+$")

@@ -12,15 +12,15 @@ from typing import Any
 
 from msgspec import Struct
 
-from ...domain._waiver import Waiver
-from ...domain.model import PRIMARY_ROLES, PendingChange, PgState, Progress, Role, Unfinished
-from ...system.remarks import Remarks
+from ...domain.server import PRIMARY_ROLES, PendingChange, PgState, Progress, Role, Unfinished
+from ...domain.waiver import Waiver
+from ...log.remarks import Remarks
+from ..permissions import script_umask
 from . import address, controldata, postmaster
 from .callbacks import Action, Callbacks
-from .commands import Commands
+from .child_programs import Commands
 from .connection import LONG_SESSION_OPTIONS, Connection
-from .inventory import Inventory
-from .permissions import script_umask
+from .kept_inventory import Inventory
 from .postmaster import ExitWatcher, Postmaster
 from .settings import PgSettings, without_timeouts
 from .wal_budget import WalBudget

@@ -339,12 +339,12 @@ class PgSettings:
 
     @property
     def basebackup_options(self) -> Any:
-        """The list or mapping as the user wrote it; see `commands.user_options`."""
+        """The list or mapping as the user wrote it; see `child_programs.user_options`."""
         return self.raw.get("basebackup")
 
     @property
     def rewind_options(self) -> Any:
-        """The list or mapping as the user wrote it; see `commands.user_options`."""
+        """The list or mapping as the user wrote it; see `child_programs.user_options`."""
         return self.raw.get("rewind")
 
     def rewind_login(self, major: int) -> Credentials:

@@ -11,7 +11,7 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
-from ...domain.model import ServerSnapshot, SlotInfo, WalSender
+from ...domain.server import ServerSnapshot, SlotInfo, WalSender
 from ...domain.values import computed_once, parse_int
 from ...domain.wal_names import timeline_of
 from .conflicts import STARTUP_WAITS

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import PurePath
 
 from ...domain import pg_versions as pg
-from .durable import flush_disks, flush_file
+from .fsync import flush_disks, flush_file
 
 PARAMETER = "recovery_init_sync_method"
 _REMOTE_CACHES = ("fuse", "9p", "cifs", "smb", "vboxsf", "virtiofs")

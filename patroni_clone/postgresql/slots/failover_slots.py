@@ -18,9 +18,9 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 
-from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan, Upstream
-from ...system._polling import wait_until
-from ...system.log_once import LogOnce
+from ...domain.server import ServerSnapshot, SlotInfo, SlotPlan, Upstream
+from ...log.log_once import LogOnce
+from ...system.polling import wait_until
 from ..server.connection import Connection, QueryError
 from ..server.runtime import ServerRuntime
 from .slot_copy import LeaderSlot, has_snapshot, leader_slots, read_snapshot, write_snapshot

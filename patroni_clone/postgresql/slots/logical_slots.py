@@ -31,16 +31,16 @@ from typing import Any
 from msgspec import Struct
 
 from ...domain import pg_versions as pg
-from ...domain.model import ServerSnapshot, SlotPlan, StartResult, Upstream
 from ...domain.ports import CriticalTask
+from ...domain.server import ServerSnapshot, SlotPlan, StartResult, Upstream
 from ...domain.values import format_lsn
-from ...system._polling import wait_until
-from ...system.log_once import LogOnce
+from ...log.log_once import LogOnce
+from ...system.polling import wait_until
 from ...system.threads import Thread, start_thread
 from ..server.connection import Connection, QueryError, run_once
 from ..server.runtime import ServerRuntime
-from ._replacement import differs
 from .failover_slots import FailoverSlots, leftovers
+from .replacement import differs
 from .slot_copy import (
     LeaderSlot,
     has_snapshot,

@@ -11,8 +11,8 @@ import logging
 import os
 from collections.abc import Collection, Set
 
-from ...system.log_once import LogOnce
-from ..server.permissions import file_mode, write_atomically
+from ...log.log_once import LogOnce
+from ..permissions import file_mode, write_atomically
 
 logger = logging.getLogger(__name__)
 

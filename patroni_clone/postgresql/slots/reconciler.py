@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...domain import pg_versions as pg
-from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan
+from ...domain.server import ServerSnapshot, SlotInfo, SlotPlan
 from ...domain.timing import Deadline
 from ...domain.values import format_lsn, slot_name
 from ...system.free_space import disk_space
@@ -20,8 +20,8 @@ from ...system.threads import try_start_thread
 from ..directory import primary_slots
 from ..server.connection import QueryError, Unreachable
 from ..server.controldata import wal_dir
-from ._replacement import creation_error, difference, differs
 from .managed import ManagedSlots
+from .replacement import creation_error, difference, differs
 from .slot_copy import LeaderSlot
 
 logger = logging.getLogger(__name__)

@@ -21,15 +21,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ...domain.values import format_lsn
 from ...domain.wal_names import position_digits, without_timeline
 from ...system.files import fsync_directory
 from ..configuration.conninfo import source_conn
 from ..directory import primary_slots
+from ..permissions import directory_mode, file_mode, write_atomically
 from ..server.connection import LONG_ROLE_OPTIONS, QueryError, Unreachable, run_once
 from ..server.controldata import major_version, wal_dir
-from ..server.permissions import directory_mode, file_mode, write_atomically
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials, PgSettings
 
 _QUERY = (

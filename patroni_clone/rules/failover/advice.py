@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from ..model import Observation
+from ..observation import Observation
 
 
 def manual_failover(obs: Observation, holders: Sequence[str], loss: str) -> str:

@@ -1,19 +1,19 @@
-"""Decide which other members could be promoted, and why the rest could not. `_eligibility` has the conditions."""
+"""Decide which other members could be promoted, and why the rest could not. `eligibility` has the conditions."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
 from ...domain.cluster import Cluster, Failover, Member
-from ...domain.model import PeerAnswer
+from ...domain.server import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import AnswersNeeded, require_peers
-from ..health import assessment
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
+from ..step_down import assessment
 from ..steps import Reason
-from . import _eligibility, foreign_timeline
+from . import eligibility, foreign_timeline
 
 
 class Verdict(Struct, frozen=True):
@@ -71,7 +71,7 @@ def limitation(obs: Observation, member: Member) -> str | None:
     answer = obs.answers.peers.get(member.name)
     if answer is None or answer.error:
         return "not reachable"
-    bar = _eligibility.find_bar(obs.dynamic, member.tags, answer)
+    bar = eligibility.find_bar(obs.dynamic, member.tags, answer)
     return bar.text if bar else None
 
 
@@ -90,7 +90,7 @@ def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
         members = [m for m in members if m.name == request.candidate]
     elif exclude:
         members = [m for m in members if m.name != exclude]
-    return [m for m in members if _forced_candidate(obs) or not _eligibility.is_outside_sync(obs, m.name)]
+    return [m for m in members if _forced_candidate(obs) or not eligibility.is_outside_sync(obs, m.name)]
 
 
 def _forced_candidate(obs: Observation) -> str | None:
@@ -252,11 +252,11 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
         lag, limit = obs.cluster.status.optime - answer.position, obs.dynamic.maximum_lag_on_failover
         # In any mode, a request must not stop the primary for a standby that still has to catch up.
         asked = obs.server.primary and requested(obs.cluster) is not None
-        if _eligibility.lags_too_far(obs, lag) or (asked and lag > limit):
+        if eligibility.lags_too_far(obs, lag) or (asked and lag > limit):
             text = f"Member {member.name} exceeds maximum replication lag"
             reason = Reason(Code.LAG, text, member.name, lag, limit, warning=True, age=obs.optime_age)
             return reason, f"{member.name} exceeds maximum replication lag"
-    if _eligibility.has_missed_promotion(obs, answer.timeline):
+    if eligibility.has_missed_promotion(obs, answer.timeline):
         text = (
             f"Timeline {answer.timeline} of member {member.name} is behind the cluster timeline {obs.cluster.timeline}"
         )

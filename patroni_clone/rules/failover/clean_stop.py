@@ -15,10 +15,10 @@ does not list, for example because they have been renamed; see `complete`.
 from __future__ import annotations
 
 from ...domain.cluster import CleanStop, Member
-from ...domain.model import PeerAnswer
+from ...domain.server import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import require_peers
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..startup import divergence

@@ -7,7 +7,7 @@ The election consists of two ordered tables. "Which standby is promoted" in docs
 docs/reference/waits.md describe the same rules for the operator.
 
 * The vetoes exclude a member. `VETOES` at the end of this module concerns its state and the operator's wishes, and
-  `leader_race.VETOES` continues with its WAL. Those that other members must know are defined in `_eligibility`.
+  `leader_race.VETOES` continues with its WAL. Those that other members must know are defined in `eligibility`.
 * `precedence.PREFERENCES` chooses between two members that could both be promoted. A preference only delays the other
   member, for at most `ttl` seconds.
 
@@ -24,18 +24,18 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import standby_cluster
 from ..steps import Reason
 from . import (
-    _eligibility,
-    _old_data,
     clean_stop,
     election_on_request,
+    eligibility,
     failsafe,
     leader_race,
     lost_wal,
+    old_data,
     outdated_dcs,
     positions,
     precedence,
@@ -69,7 +69,7 @@ def _check_witnesses(obs: Observation, verdict: Verdict) -> Verdict:
     named = request is not None and request.candidate == obs.name
     if request is not None and named and not request.leader:
         return replace(verdict, unproven=True) if lost_wal.missing_witnesses(obs) else verdict
-    if (obs.server.primary and obs.pause) or _old_data.replaced_by_hand(obs):
+    if (obs.server.primary and obs.pause) or old_data.replaced_by_hand(obs):
         return verdict
     wait = lost_wal.wait_reason(obs)
     return verdict if wait is None else Verdict(False, (wait,), clear_failover=named and not obs.server.replaying)
@@ -144,8 +144,8 @@ def _paused(obs: Observation) -> Verdict | None:
 
 
 def _nofailover(obs: Observation) -> Verdict | None:
-    """Unlike the other conditions of `_eligibility`, the tag also excludes the candidate of a failover."""
-    return refuse(Code.NOFAILOVER, _eligibility.NOFAILOVER.own_text) if obs.tags.nofailover else None
+    """Unlike the other conditions of `eligibility`, the tag also excludes the candidate of a failover."""
+    return refuse(Code.NOFAILOVER, eligibility.NOFAILOVER.own_text) if obs.tags.nofailover else None
 
 
 def _failsafe(obs: Observation) -> Verdict | None:
@@ -164,14 +164,14 @@ def _request(obs: Observation) -> Verdict | None:
     if request is None:
         return None
     unnamed = request.candidate != obs.name
-    if unnamed and request.leader and _eligibility.is_outside_sync(obs, obs.name):
+    if unnamed and request.leader and eligibility.is_outside_sync(obs, obs.name):
         return refuse(Code.SYNC, "not a synchronous standby, which a switchover requires")
     barred = _barred(obs) if unnamed and not obs.pause else None  # A paused cluster needs no watchdog.
     return barred or election_on_request.evaluate(obs, request)
 
 
 def _barred(obs: Observation) -> Verdict | None:
-    bar = _eligibility.find_own_bar(obs)
+    bar = eligibility.find_own_bar(obs)
     return refuse(bar.code, bar.own_text, warning=bar.warning) if bar else None
 
 
@@ -183,7 +183,7 @@ def _outdated_dcs(obs: Observation) -> Verdict | None:
 
 
 def _not_synchronous(obs: Observation) -> Verdict | None:
-    if not _eligibility.is_outside_sync(obs, obs.name) or clean_stop.complete(obs):
+    if not eligibility.is_outside_sync(obs, obs.name) or clean_stop.complete(obs):
         return None
     return refuse(Code.SYNC, "not a synchronous standby", limit=",".join(obs.cluster.sync.voters))
 
@@ -199,7 +199,7 @@ VETOES: tuple[Callable[[Observation], Verdict | None], ...] = (
     _nofailover,  # The tag nofailover is set.
     _failsafe,  # The primary may still run in failsafe mode.
     _request,  # (*) A switchover or failover is requested.
-    _barred,  # A condition of `_eligibility.BARS` applies, such as a required watchdog that cannot be used.
+    _barred,  # A condition of `eligibility.BARS` applies, such as a required watchdog that cannot be used.
     _outdated_dcs,  # (*) The DCS may know less than the members' disks, so their WAL decides.
     _not_synchronous,  # Synchronous mode is on, and /sync does not list this member.
 )

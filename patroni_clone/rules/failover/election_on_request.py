@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from ...domain.cluster import Failover, Member
 from ...domain.replay import published_wait
 from ..asking import require_peers
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import Reason
-from . import _eligibility, clean_stop, leader_race, positions, precedence, still_writing, wording
+from . import clean_stop, eligibility, leader_race, positions, precedence, still_writing, wording
 from .candidates import Verdict, check_candidates, left_behind, limitation, refuse, request_name
 
 PAUSED = refuse(Code.PAUSE, "only a requested candidate is promoted while the cluster is paused")
@@ -34,7 +34,7 @@ def evaluate(obs: Observation, request: Failover) -> Verdict | None:
         return _while_paused(obs, request)
     if not request.candidate:
         return _open_race(obs, request, exclude=None)
-    if _eligibility.is_outside_sync(obs, obs.name):
+    if eligibility.is_outside_sync(obs, obs.name):
         return refuse(Code.SYNC, "not a synchronous standby")
     action, problem = request_name(request), _candidate_problem(obs, request.candidate)
     if problem is None:

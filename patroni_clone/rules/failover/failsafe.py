@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from ... import __version__
 from ...domain.cluster import Cluster, Leader, Member
 from ...domain.dynamic import Dynamic
-from ...domain.model import FailsafePing
+from ...domain.server import FailsafePing
 from ...domain.values import slot_name
-from .. import _status as status
+from .. import status_key as status
 from ..asking import require_peers
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import AskConsent, Decision, LeadByConsent, Reason, ask, done

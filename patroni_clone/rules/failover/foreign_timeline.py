@@ -11,9 +11,9 @@ the reports all rely on this module.
 from __future__ import annotations
 
 from ...domain.cluster import PublishedPrimary
-from ...domain.model import ClusterWal
+from ...domain.server import ClusterWal
 from ..memory import promotion_memory
-from ..model import Observation
+from ..observation import Observation
 from ..remote_cluster import remote
 from ..steps import Step
 from . import history

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from ...domain.cluster import HISTORY, Cluster, History
-from ...domain.model import HistoryLine
+from ...domain.server import HistoryLine
 from ...domain.values import parse_int
-from ..model import Observation
+from ..observation import Observation
 
 NO_REASON = "no recovery target specified"
 """The reason that PostgreSQL records for every ordinary promotion."""

@@ -9,9 +9,9 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from ...domain.cluster import Failover
-from ...domain.model import ServerSnapshot
+from ...domain.server import ServerSnapshot
 from ..asking import asks
-from ..model import Observation
+from ..observation import Observation
 from ..remote_cluster import remote
 from ..steps import (
     Begin,

@@ -17,19 +17,19 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import PeerAnswer
+from ...domain.server import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import AnswersNeeded, require_peers
-from ..health import assessment
 from ..memory.rewind_memory import Rewind
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..startup import divergence
+from ..step_down import assessment
 from ..steps import ReadHistory, Reason
 from . import (
-    _eligibility,
     clean_stop,
+    eligibility,
     failsafe,
     foreign_timeline,
     history,
@@ -88,7 +88,7 @@ def _diverged(obs: Observation, race: _Race) -> Verdict | None:
 
 def _lagging(obs: Observation, race: _Race) -> Verdict | None:
     lag, limit = _lag(obs), obs.dynamic.maximum_lag_on_failover
-    if not race.lag_test or not _eligibility.lags_too_far(obs, lag):
+    if not race.lag_test or not eligibility.lags_too_far(obs, lag):
         return None
     if patience(obs) <= 0:
         require_peers(obs, race.members)  # `following` fetches the WAL from a member that cannot be promoted.
@@ -99,7 +99,7 @@ def _lagging(obs: Observation, race: _Race) -> Verdict | None:
 
 def _old_timeline(obs: Observation, race: _Race) -> Verdict | None:
     mine = obs.server.known_timeline
-    if not _eligibility.has_missed_promotion(obs, mine or 0):
+    if not eligibility.has_missed_promotion(obs, mine or 0):
         return None
     if mine is None:
         return refuse(Code.TIMELINE, wording.unknown_timeline(obs))
@@ -210,7 +210,7 @@ def is_rival(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
     unlisted = failsafe.unlisted(obs, member.name) and patience(obs) <= -fetch_seconds
     stuck = (unhealthy or unlisted) and obs.memory.election.unlocked_since is not None
     return not (
-        answer.error or _eligibility.find_bar(obs.dynamic, member.tags, answer) or (stuck and answer.in_recovery)
+        answer.error or eligibility.find_bar(obs.dynamic, member.tags, answer) or (stuck and answer.in_recovery)
     )
 
 

@@ -16,12 +16,12 @@ from __future__ import annotations
 from ...domain.cluster import Member, primary_role
 from ..asking import AnswersNeeded, require_peers
 from ..memory import election_memory
-from ..model import Observation
+from ..observation import Observation
 from ..protected_commits import published_wal
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import CheckWalFiles, Reason, Step
-from . import _old_data, advice, clean_stop, foreign_timeline, history, outdated_dcs, positions
+from . import advice, clean_stop, foreign_timeline, history, old_data, outdated_dcs, positions
 from .candidates import left_behind
 
 
@@ -45,7 +45,7 @@ def _is_behind(obs: Observation, name: str, timeline: int, position: int) -> boo
 
 def behind_here(obs: Observation) -> bool:
     """Return True if this server reports less WAL than it once had, and the operator has not chosen that."""
-    server, comparable = obs.server, obs.server.in_recovery is not None and not _old_data.replaced_by_hand(obs)
+    server, comparable = obs.server, obs.server.in_recovery is not None and not old_data.replaced_by_hand(obs)
     timeline, position = foreign_timeline.branch_point(obs) or (server.timeline, server.position)
     return comparable and _is_behind(obs, obs.name, timeline, position)
 

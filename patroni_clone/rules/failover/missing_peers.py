@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ...domain.cluster import Member
-from ...domain.model import PeerAnswer, Role
+from ...domain.server import PeerAnswer, Role
 from ...domain.values import format_lsn
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import Reason

@@ -17,18 +17,18 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member, SyncState, primary_role
 from ...domain.election_note import ElectionNote
-from ...domain.model import DataDir, PeerAnswer
+from ...domain.server import DataDir, PeerAnswer
 from .. import data_version, protected_commits
 from ..asking import require_peers
 from ..memory import election_memory
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..replication import cascade
 from ..startup.bootstrap import founding_members
 from ..startup.divergence import has_left_history
 from ..steps import Reason, Step
-from . import _old_data, advice, clean_stop, history, positions
+from . import advice, clean_stop, history, old_data, positions
 from .candidates import left_behind
 
 _LEASES_OF_A_RESTORED_LOCK = 2  # A restored DCS may keep the lock of a dead leader for this multiple of ttl.
@@ -249,7 +249,7 @@ def _missed_end_of_primary(obs: Observation) -> bool:
 def _last_leader(obs: Observation) -> str:
     """Return the name of the last primary, or '' if it is unknown."""
     note, view = obs.memory.election.note, obs.cluster
-    return note.leader if history.newest(view) <= note.timeline else _old_data.last_promoted(view)
+    return note.leader if history.newest(view) <= note.timeline else old_data.last_promoted(view)
 
 
 def _may_return(obs: Observation, member: Member) -> bool:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import PeerAnswer
+from ...domain.server import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import require_peers
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import Reason
-from . import _eligibility, foreign_timeline, history, wording
+from . import eligibility, foreign_timeline, history, wording
 from .candidates import left_behind
 from .precedence import patience
 
@@ -65,7 +65,7 @@ def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | No
     the member lags too far to be promoted instead."""
     mine, branch = obs.server, foreign_timeline.branch_point(obs)
     continues = branch is not None and answer.timeline == branch[0] and answer.position >= branch[1]
-    if continues and not _eligibility.lags_too_far(obs, obs.cluster.status.optime - answer.position):
+    if continues and not eligibility.lags_too_far(obs, obs.cluster.status.optime - answer.position):
         text = f"{name} is on the cluster's timeline, and {obs.subject} is on the foreign timeline {mine.timeline}"
         return Reason(Code.TIMELINE, text, name, answer.timeline, mine.timeline)
     if 0 < mine.timeline < answer.timeline and not remote.configured(obs):

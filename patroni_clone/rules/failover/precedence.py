@@ -16,13 +16,13 @@ from msgspec import Struct
 
 from ...domain import pg_versions as pg
 from ...domain.cluster import Member, primary_role
-from ...domain.model import PeerAnswer, Role
-from ..health import assessment
-from ..model import Observation
+from ...domain.server import PeerAnswer, Role
+from ..observation import Observation
 from ..reason_codes import Code
 from ..replication import slot_copies
+from ..step_down import assessment
 from ..steps import Reason
-from . import _own_failover, clean_stop, wording
+from . import clean_stop, own_failover, wording
 from .candidates import requested
 
 WORSE: Mapping[assessment.Rank, str] = {
@@ -78,7 +78,7 @@ def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
     wanted = answer.site is not None and answer.site == _target_site(obs)
     if patience(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not wanted):
         return _NO_WAIT
-    if _own_failover.has_tried(obs, member.name):
+    if own_failover.has_tried(obs, member.name):
         return _NO_WAIT  # It would win again, and fail again.
     held_lock = (
         obs.memory.election.last_led_view is not None and obs.memory.election.last_led_view.leader_name == member.name

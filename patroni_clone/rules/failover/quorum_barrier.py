@@ -16,9 +16,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import PRIMARY_ROLES, PeerAnswer
+from ...domain.server import PRIMARY_ROLES, PeerAnswer
 from ..memory import election_memory
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..replication.following import choose_upstream
 from ..replication.sync import next_standbys

@@ -6,16 +6,16 @@ from msgspec.structs import replace
 
 from ..asking import require_peers
 from ..memory.rewind_memory import Rewind
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..steps import Reason
-from . import _old_data, history, positions, wording
+from . import history, old_data, positions, wording
 from .candidates import Verdict, foreign_wal, refuse
 
 
 def evaluate(obs: Observation) -> Verdict:
     """Say yes unless another member has been promoted since this server was the cluster's primary."""
-    if obs.pause or _old_data.replaced_by_hand(obs):
+    if obs.pause or old_data.replaced_by_hand(obs):
         return _while_paused(obs)
     newest = history.newest(obs.cluster)
     veto = _old_timeline(obs, newest) or _separate_server(obs, newest) or _replaced_in_sync(obs)
@@ -30,7 +30,7 @@ def _while_paused(obs: Observation) -> Verdict:
     if theirs not in (None, "", ours):
         return refuse(Code.SYSTEM_IDENTIFIER, "this primary belongs to another cluster", value=ours, limit=theirs)
     mine, stored = obs.server.known_timeline or 1, history.newest(obs.cluster)
-    newest = stored if _old_data.missed_promotion(obs, mine) else 0
+    newest = stored if old_data.missed_promotion(obs, mine) else 0
     if former is not None and former.leader_name != obs.name and history.newest(former) > stored:
         newest = history.newest(former)  # The DCS has lost its keys since.
     veto = _old_timeline(obs, newest) or (None if 0 < stored <= mine else _newer_primary(obs))

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...domain.model import Upstream
+from ...domain.server import Upstream
 from ..asking import AnswersNeeded, require_peers
-from ..model import Observation, upstream_of
+from ..observation import Observation, upstream_of
 from ..reason_codes import Code
 from ..steps import CheckDivergence, Reason
 from . import clean_stop, positions

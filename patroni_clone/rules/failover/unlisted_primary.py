@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import PeerAnswer
+from ...domain.server import PeerAnswer
 from ..memory import election_memory
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import Acquire, AskUnlistedPeers, Decision, DeclineLock, Reason, ask

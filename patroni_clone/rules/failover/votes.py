@@ -5,9 +5,9 @@ A standby votes by its WAL position: it votes for this member if this member has
 
 from __future__ import annotations
 
-from ...domain.model import PeerAnswer, RemotePosition
+from ...domain.server import PeerAnswer, RemotePosition
 from ...domain.values import parse_int
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..steps import Reason
 from . import clean_stop, positions

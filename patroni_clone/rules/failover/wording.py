@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..model import Observation
+from ..observation import Observation
 
 
 def either(obs: Observation, first_person: str, third_person: str) -> str:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Cluster
 from ...domain.election_note import ElectionNote
-from ...domain.model import PeerAnswer
+from ...domain.server import PeerAnswer
 from ..steps import UpdateMemory
 from .assignment import assigner
 

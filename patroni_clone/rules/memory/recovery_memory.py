@@ -10,7 +10,7 @@ from .rewind_memory import Rewind, check_requested
 
 
 class LastPrimary(Struct, frozen=True):
-    """What this member last saw of its running primary, and what has happened since; see `health.crash_failover`."""
+    """What this member last saw of its running primary, and what has happened since; see `step_down.crash_failover`."""
 
     timeline: int
     commits_wait: bool

@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from ...domain.cluster import primary_role
 from ...domain.demotion import DISCARD_KEY, Demotion
-from ...domain.model import RemotePosition, Role
+from ...domain.server import RemotePosition, Role
 from ...domain.values import is_true
-from ..model import Observation
+from ..observation import Observation
 from . import remote
 
 

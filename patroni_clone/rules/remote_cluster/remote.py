@@ -8,8 +8,8 @@ from uuid import NAMESPACE_URL, uuid5
 
 from msgspec.structs import replace
 
-from ...domain.model import Upstream
-from ..model import Observation
+from ...domain.server import Upstream
+from ..observation import Observation
 
 
 def configured(obs: Observation) -> bool:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.model import PgState, Role
-from .. import _status as status
+from ...domain.server import PgState, Role
+from .. import status_key as status
 from ..memory import bootstrap_memory
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..replication.following import follow
 from ..steps import (

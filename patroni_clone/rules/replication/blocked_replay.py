@@ -7,12 +7,12 @@ query can therefore stop all commits of the cluster until `max_standby_streaming
 from __future__ import annotations
 
 from ...domain.cluster import Member
-from ...domain.model import Role
 from ...domain.replay import published_wait
+from ...domain.server import Role
 from ...domain.syncnames import standby_name
 from ..asking import require_peers
 from ..failover.candidates import requested
-from ..model import Observation
+from ..observation import Observation
 from ..remote_cluster import remote
 from . import cascade, cross_site
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...domain.cluster import Cluster, Member
-from ...domain.model import PRIMARY_ROLES
+from ...domain.server import PRIMARY_ROLES
 from ...domain.tags import Tags
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence, Set
 from itertools import zip_longest
 
 from ...domain.dynamic import CrossSiteMode
-from ..model import Observation
+from ..observation import Observation
 
 _ONLY = ("local_only", "remote_only")
 _PREFERRING = ("prefer_local", "prefer_remote")

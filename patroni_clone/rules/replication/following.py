@@ -5,11 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import RecoveryChange, Role, Upstream
+from ...domain.server import RecoveryChange, Role, Upstream
 from ..failover import clean_stop, failsafe, history, precedence
 from ..memory import recovery_memory
 from ..memory.rewind_memory import Rewind
-from ..model import DEMOTE_CLUSTER, Observation, upstream_of
+from ..observation import DEMOTE_CLUSTER, Observation, upstream_of
 from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import (
@@ -28,7 +28,7 @@ from ..steps import (
     ask,
     done,
 )
-from . import cascade, fallbacks
+from . import cascade, upstream_choice
 
 
 def choose_upstream(obs: Observation) -> Upstream | None:
@@ -52,10 +52,10 @@ def role_for(obs: Observation, target: Upstream | None) -> Role:
 
 
 def _member_to_follow(obs: Observation) -> Upstream | None:
-    named = cascade.source(obs.cluster, obs.name, fallbacks.own_tags(obs)) or obs.cluster.leader_member
+    named = cascade.source(obs.cluster, obs.name, upstream_choice.own_tags(obs)) or obs.cluster.leader_member
     if obs.cluster.sync.lists(obs.name):  # Commits wait for this member until the leader has replaced it in `/sync`.
         named = obs.cluster.leader_member or named
-    if fallbacks.has_choice(obs) and _furthest(obs) is not None:
+    if upstream_choice.has_choice(obs) and _furthest(obs) is not None:
         named = None  # The chosen member may lack the WAL that the election waits for.
     vote = obs.memory.election.vote
     if vote is not None and obs.now < vote.binding_until and obs.cluster.leader_name != vote.candidate:

@@ -18,10 +18,10 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import WalSender
+from ...domain.server import WalSender
 from ...domain.syncnames import standby_name
 from ...domain.values import slot_name
-from ..model import Observation
+from ..observation import Observation
 from ..steps import Log
 from .sync_memory import NameConflict
 

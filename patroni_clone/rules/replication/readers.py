@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...domain.values import parse_int
 from ..memory.rewind_memory import Rewind
-from ..model import Observation
+from ..observation import Observation
 from ..remote_cluster import remote
 
 

@@ -8,11 +8,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, Effect, Topic
 from ...domain.dynamic import Dynamic, kind_of_slot
-from ...domain.model import ServerSnapshot
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic
+from ...domain.server import ServerSnapshot
 from ...domain.values import slot_name
-from ..model import Observation
+from ..observation import Observation
 
 _FIELD = "logical_slots"
 TABLE_COPY = re.compile(r"pg_\d+_sync_\d+_\d+")  # A subscriber creates such a slot for the first copy of a table.

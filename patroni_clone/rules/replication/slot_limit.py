@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, Effect, Topic
 from ...domain.dynamic import Dynamic
-from ...domain.model import ServerSnapshot
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic
+from ...domain.server import ServerSnapshot
 from ...domain.values import format_size, slot_name
 from .slot_copies import names_on
 

@@ -12,14 +12,14 @@ from msgspec.structs import replace
 from ...domain import pg_versions as pg
 from ...domain.cluster import Member, primary_role
 from ...domain.dynamic import kind_of_slot
-from ...domain.model import PgState, Role, SlotInfo, SlotPlan, Upstream
+from ...domain.server import PgState, Role, SlotInfo, SlotPlan, Upstream
 from ...domain.tags import Tags
 from ...domain.values import slot_name
 from ..data_version import withheld_slots
-from ..model import COPY_SLOTS, Observation, upstream_of
+from ..observation import COPY_SLOTS, Observation, upstream_of
 from ..remote_cluster import remote
 from ..steps import Begin, CopySlots, Decision, done
-from . import cascade, fallbacks, slot_copies
+from . import cascade, slot_copies, upstream_choice
 
 _NAME = re.compile(r"[a-z0-9_]{1,63}")
 _CORRECT = "Correct it with patronictl edit-config. If the slot exists, it is kept until then"
@@ -142,7 +142,7 @@ def _stale_copies(obs: Observation) -> list[str]:
     """Return a message for each synchronized slot that PostgreSQL can neither update nor drop on this standby."""
     if obs.owner or not obs.server.in_recovery or not _replaced_as_primary(obs):
         return []
-    if not remote.configured(obs) and cascade.source(obs.cluster, obs.name, fallbacks.own_tags(obs)) is None:
+    if not remote.configured(obs) and cascade.source(obs.cluster, obs.name, upstream_choice.own_tags(obs)) is None:
         return []
     return [
         f"Failover slot {name} retains WAL, because a cascading standby cannot synchronize or drop it. Stop this "
@@ -334,7 +334,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
     expected = set(permanent.physical) if obs.owner else set()
     if expected:
         expected -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}
-    leader, path = obs.cluster.leader_member, _path(obs, obs.name, fallbacks.own_tags(obs))
+    leader, path = obs.cluster.leader_member, _path(obs, obs.name, upstream_choice.own_tags(obs))
     return replace(
         found,
         physical=physical,
@@ -378,7 +378,7 @@ def _logical(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> d
     rows."""
     if not configured:
         return {}
-    ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, fallbacks.own_tags(obs)))
+    ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, upstream_choice.own_tags(obs)))
     if not obs.owner and not ready:
         return {}
     known, withheld = obs.cluster.status.slots or {}, _lost_with_primary(obs)
@@ -391,7 +391,7 @@ def _feedback(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> 
     if not configured or remote.configured(obs):
         return False
     others = [(m.name, m.tags) for m in obs.cluster.members if m.name != obs.name]
-    paths = [_path(obs, name, tags) for name, tags in [(obs.name, fallbacks.own_tags(obs)), *others]]
+    paths = [_path(obs, name, tags) for name, tags in [(obs.name, upstream_choice.own_tags(obs)), *others]]
     return any(_keeps_logical(path) and any(name == obs.name for name, _ in path) for path in paths)
 
 

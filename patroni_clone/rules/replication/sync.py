@@ -15,11 +15,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member
-from ...domain.model import PRIMARY_ROLES, PgState, Role
+from ...domain.server import PRIMARY_ROLES, PgState, Role
 from ...domain.syncnames import parse_standby_names, standby_name, standby_names
 from ...domain.upgrading import Phase
 from ..memory import replication_memory
-from ..model import Observation
+from ..observation import Observation
 from ..reason_codes import Code
 from ..steps import (
     AskPeers,

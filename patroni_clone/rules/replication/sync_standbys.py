@@ -8,10 +8,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Member, primary_role
-from ...domain.model import ServerSnapshot
+from ...domain.server import ServerSnapshot
 from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
-from ..model import Observation
+from ..observation import Observation
 from . import cascade, cross_site, name_conflicts
 from .sync_memory import Mark, Owing, SyncMemory
 

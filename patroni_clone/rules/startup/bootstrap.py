@@ -5,13 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import Member, primary_role, valid_system_identifier
-from ...domain.model import DataDir, PgState, Role, Unfinished
+from ...domain.server import DataDir, PgState, Role, Unfinished
 from .. import data_version
 from ..asking import asks, require_peers
 from ..failover import clean_stop
 from ..memory import bootstrap_memory, promotion_memory
 from ..memory.bootstrap_memory import PostBootstrap
-from ..model import Observation, upstream_of
+from ..observation import Observation, upstream_of
 from ..reason_codes import Code
 from ..remote_cluster import remote, standby_cluster
 from ..replication import sync

@@ -5,13 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import primary_role
-from ...domain.model import LocalPosition, RemotePosition, Upstream
+from ...domain.server import LocalPosition, RemotePosition, Upstream
 from ...domain.values import format_lsn, parse_int
 from .. import protected_commits
 from ..failover import foreign_timeline, history
 from ..memory import election_memory, recovery_memory, rewind_memory
 from ..memory.rewind_memory import Rewind
-from ..model import CRASH_RECOVERY, DivergenceFacts, Observation, upstream_of
+from ..observation import CRASH_RECOVERY, DivergenceFacts, Observation, upstream_of
 from ..reason_codes import Code
 from ..remote_cluster import demotion, remote
 from ..steps import (

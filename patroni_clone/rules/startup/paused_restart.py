@@ -10,11 +10,11 @@ from collections.abc import Iterable
 
 from ...domain import pg_versions as pg
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, primary_role
-from ...domain.model import PeerAnswer, Role
+from ...domain.server import PeerAnswer, Role
 from ...domain.syncnames import standby_name, standby_names
-from ..failover import _old_data, history
+from ..failover import history, old_data
 from ..memory.rewind_memory import Rewind
-from ..model import Observation
+from ..observation import Observation
 
 _PRIMARY_STATES = ("shut down", "shutting down", "in production", "in crash recovery")
 
@@ -50,7 +50,7 @@ def reason_for_standby(obs: Observation, answers: Iterable[PeerAnswer]) -> str:
         if published if answer.error else not answer.in_recovery:
             return f"{answer.name} is running as a primary"
         newest = max(newest, 0 if answer.error else answer.timeline)
-    missed = _old_data.missed_promotion(obs, timeline) or max(timeline, history.newest(cluster)) < newest
+    missed = old_data.missed_promotion(obs, timeline) or max(timeline, history.newest(cluster)) < newest
     return f"it is on timeline {timeline}, and the cluster is on timeline {newest}" if missed else ""
 
 

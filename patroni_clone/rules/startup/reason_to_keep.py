@@ -18,12 +18,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.model import ControlData, ServerSnapshot
+from ...domain.server import ControlData, ServerSnapshot
 from ...domain.values import format_lsn
 from .. import protected_commits
-from .._member_key import LOCAL_COMMITTERS
+from ..member_key import LOCAL_COMMITTERS
 from ..memory.rewind_memory import Rewind
-from ..model import DivergenceFacts, Observation
+from ..observation import DivergenceFacts, Observation
 from ..remote_cluster.remote import configured as is_standby_cluster
 from . import divergence
 

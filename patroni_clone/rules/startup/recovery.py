@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from ...domain.model import PgState, Role
+from ...domain.server import PgState, Role
 from ..asking import asks
 from ..failover.candidates import check_candidates
-from ..health import crash_failover, step_down
 from ..leading import renewal
 from ..memory import recovery_memory, rewind_memory
 from ..memory.rewind_memory import Rewind
-from ..model import CRASH_RECOVERY, Observation
+from ..observation import CRASH_RECOVERY, Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..replication import sync
 from ..replication.following import choose_upstream, role_for
+from ..step_down import crash_failover, unable_primary
 from ..steps import (
     Begin,
     Decision,
@@ -57,7 +57,7 @@ def attempt_ended(obs: Observation) -> Decision | None:
         and divergence.compared_with(obs) is not None
     ):
         return ask(recovery_memory.START_WITHDRAWN)
-    no_disk_space = step_down.start_failed(obs)
+    no_disk_space = unable_primary.start_failed(obs)
     if no_disk_space is not None:
         return no_disk_space
     failed = obs.memory.recovery.failed_starts + 1
@@ -86,7 +86,7 @@ def recover(obs: Observation) -> Decision:
     returned = sync.never_led(obs)
     if returned:
         return ask(*returned)
-    waiting = step_down.wait_for_disk(obs)
+    waiting = unable_primary.wait_for_disk(obs)
     if waiting is not None:
         return waiting
     if obs.memory.divergence.rewind is Rewind.FOREIGN and not obs.owner:

@@ -6,7 +6,7 @@ import json
 from datetime import datetime, timezone
 
 from patroni_clone.demo.members import wait_until
-from patroni_clone.domain.incidents import DONE
+from patroni_clone.domain.reporting.incidents import DONE
 from tests.support.life.assertions import assert_fails_over
 from tests.support.life.cluster import Cluster
 from tests.support.systemd import Machine, on_all

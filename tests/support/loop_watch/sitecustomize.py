@@ -1,6 +1,6 @@
 """Watches the daemons of the test clusters for a flush or a name lookup that would delay the renewal of the lock.
 
-The loop may flush or look up a name only inside `system._waits.waiting`. Any other call leaves a traceback in the
+The loop may flush or look up a name only inside `system.declared_waits.waiting`. Any other call leaves a traceback in the
 member's log, which fails the test. A test can also hold up the loop's calls; see `tests/cluster/test_slow_machine.py`.
 """
 
@@ -30,7 +30,7 @@ def _is_address(host: Any) -> bool:
 
 
 def _check(name: str, arguments: tuple[Any, ...]) -> None:
-    waits = sys.modules.get("patroni_clone.system._waits")  # Earlier releases have none.
+    waits = sys.modules.get("patroni_clone.system.declared_waits")  # Earlier releases have none.
     if waits is None or threading.current_thread() is not threading.main_thread():
         return
     callers = [(frame.f_globals.get("__name__", ""), frame.f_code.co_name) for frame, _ in traceback.walk_stack(None)]

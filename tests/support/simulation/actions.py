@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from patroni_clone.domain.model import Upstream
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import Upstream
 from patroni_clone.loop.procedures import run
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules.steps import Procedure

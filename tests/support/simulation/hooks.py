@@ -9,7 +9,7 @@ from msgspec.structs import force_setattr
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.node import Request, WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop.hooks import Hooks
+from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.loop.demotion.stepping_down import run_step_down
 from patroni_clone.loop.state import LoopState
-from patroni_clone.loop.stepping_down import run_step_down
 from patroni_clone.rules import steps
 from patroni_clone.simulate.machine import SimNode
 

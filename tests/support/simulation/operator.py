@@ -14,17 +14,17 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.status import headline
 from patroni_clone.domain.cluster import Cluster
-from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.member_status import read_status
-from patroni_clone.domain.model import PeerAnswer
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.features.backup.findings import contribution
-from patroni_clone.reports._state import overview, timers
-from patroni_clone.rest import manual
-from patroni_clone.rest.fields import REMARKS
+from patroni_clone.peers.requests import parse_answer
+from patroni_clone.reports.state import overview, timers
+from patroni_clone.rest import operations
 from patroni_clone.rest.http import HttpRequest, Reply
 from patroni_clone.rest.status import Facts
+from patroni_clone.rest.unknown_fields import REMARKS
 from patroni_clone.simulate.kernel import EPOCH
-from patroni_clone.system.peers import parse_answer
 
 
 def _is_reachable(node):
@@ -120,12 +120,12 @@ class Operator:
 
         def handle():
             try:
-                responses.append(manual.SwitchoverHandler(request, api, api).run())
+                responses.append(operations.SwitchoverHandler(request, api, api).run())
             except Reply as reply:
                 responses.append(reply.response)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(manual, "time", SimpleNamespace(monotonic=node.runtime.monotonic, sleep=node.host.sleep))
+            patch.setattr(operations, "time", SimpleNamespace(monotonic=node.runtime.monotonic, sleep=node.host.sleep))
             node.host.spawn(handle)
             assert world.run_until(lambda: bool(responses), 120.0)
         remarks = json.loads(dict(responses[0].headers).get(REMARKS, "[]"))

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Upstream
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import Upstream
 from patroni_clone.loop import procedures
-from patroni_clone.rules.model import upstream_of
+from patroni_clone.rules.observation import upstream_of
 from patroni_clone.rules.steps import Procedure
 from patroni_clone.simulate.machine import SimNode
 from tests.support.simulation.cluster import others

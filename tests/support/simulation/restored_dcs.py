@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import AnnouncePromotion, Decision
 from patroni_clone.simulate.ports import Node
 from patroni_clone.simulate.world import World

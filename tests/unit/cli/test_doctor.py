@@ -28,7 +28,9 @@ from patroni_clone.cli.settings import find
 from patroni_clone.config.diagnosis import configuration
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
 from patroni_clone.domain.demotion import Demotion
-from patroni_clone.domain.diagnosis import (
+from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.diagnosis import (
     CheckResult,
     MemberFacts,
     Offset,
@@ -38,12 +40,10 @@ from patroni_clone.domain.diagnosis import (
     ok,
     wrong_member_message,
 )
-from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.python310 import UTC
 from patroni_clone.postgresql.server.settings import Credentials
-from patroni_clone.reports._findings.checks import leadership, with_current_status
-from patroni_clone.reports._probes import extensions, machine, servers, tls
-from patroni_clone.reports._probes.member import examine_certificates
+from patroni_clone.reports.findings.checks import leadership, with_current_status
+from patroni_clone.reports.probes import extensions, machine, servers, tls
+from patroni_clone.reports.probes.member import examine_certificates
 
 LOGINS = {who: Credentials(who, "x") for who in ("superuser", "replication", "rewind")}
 NO_RELEASE = "Patroni, or patroni_clone before 1.0.0"

@@ -10,8 +10,8 @@ from typing import Any
 import click
 import pytest
 
-from patroni_clone.cli import edit
-from patroni_clone.cli.edit import Changes, apply_changes
+from patroni_clone.cli import edit_config
+from patroni_clone.cli.edit_config import Changes, apply_changes
 
 CONFIG: dict[str, Any] = {"ttl": 30, "postgresql": {"parameters": {"a.b": 1}, "use_slots": True}}
 
@@ -95,7 +95,7 @@ def test_a_file_of_windows_is_applied(tmp_path: Path) -> None:
 def test_the_file_of_a_member_is_not_stored() -> None:
     whole = {"scope": "a", "restapi": {"authentication": {"password": "hunter2"}}, "bootstrap": {"dcs": {"ttl": 30}}}
     with pytest.raises(click.ClickException, match=r"Only the section bootstrap\.dcs of such a file") as caught:
-        edit._validate({}, whole, False, {})
+        edit_config._validate({}, whole, False, {})
     assert "hunter2" not in caught.value.message
 
 
@@ -120,7 +120,7 @@ def test_a_value_that_was_emptied_in_the_editor_is_judged(
 ) -> None:
     """It is stored as it is, while a null in a PATCH removes the key."""
     with pytest.raises(click.ClickException, match=reason):
-        edit._validate(before, after, False, {})
+        edit_config._validate(before, after, False, {})
 
 
 def test_replace_then_apply_then_set(tmp_path: Path) -> None:
@@ -156,7 +156,7 @@ def test_file_that_does_not_exist(tmp_path: Path) -> None:
 
 def test_a_question_ends_without_a_full_stop() -> None:
     with pytest.raises(click.ClickException) as refused:
-        edit._validate({}, {"synchronous_mod": True}, False, {})
+        edit_config._validate({}, {"synchronous_mod": True}, False, {})
     assert "Did you mean synchronous_mode? Use --skip-checks to write it anyway. Nothing" in refused.value.message
 
 
@@ -178,8 +178,8 @@ def test_force_refuses_a_typo_that_would_lose_commits(setting: str) -> None:
     before = {"synchronous_mode": "quorum", "synchronous_mode_strict": True}
     wanted = apply_changes(before, Changes(settings=[setting]))
     with pytest.raises(click.ClickException, match="Nothing was changed"):
-        edit._validate(before, wanted, True, {})
-    assert edit._validate(before, wanted, True, {}, skip_checks=True) == wanted
+        edit_config._validate(before, wanted, True, {})
+    assert edit_config._validate(before, wanted, True, {}, skip_checks=True) == wanted
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ def behave(script: Path, line: str) -> None:
 
 def test_editor_with_arguments_gets_a_private_file(editor: Path, tmp_path: Path) -> None:
     behave(editor, f'ls -l "$2" > {tmp_path}/seen; sed -i s/30/40/ "$2"')
-    assert edit._run_editor("ttl: 30\n", "a/b") == {"ttl": 40}
+    assert edit_config._run_editor("ttl: 30\n", "a/b") == {"ttl": 40}
     seen = (tmp_path / "seen").read_text()
     assert seen.startswith("-rw-------")
     assert f"{tmp_path}/a_b-config-" in seen
@@ -209,7 +209,7 @@ def test_editor_with_arguments_gets_a_private_file(editor: Path, tmp_path: Path)
 def test_editor_that_fails(editor: Path, tmp_path: Path) -> None:
     behave(editor, "exit 3")
     with pytest.raises(click.ClickException, match=r"^Editor exited with return code 3$"):
-        edit._run_editor("ttl: 30\n", "batman")
+        edit_config._run_editor("ttl: 30\n", "batman")
     assert not list(tmp_path.glob("batman-config-*"))
 
 
@@ -217,7 +217,7 @@ def test_editor_that_fails(editor: Path, tmp_path: Path) -> None:
 def test_text_that_can_not_be_used_is_kept(editor: Path, tmp_path: Path, line: str) -> None:
     behave(editor, line)
     with pytest.raises(click.ClickException) as caught:
-        edit._run_editor("ttl: 30\n", "batman")
+        edit_config._run_editor("ttl: 30\n", "batman")
     [kept] = tmp_path.glob("batman-config-*")
     assert str(kept) in caught.value.message
     assert stat.S_IMODE(kept.stat().st_mode) == 0o600
@@ -226,13 +226,13 @@ def test_text_that_can_not_be_used_is_kept(editor: Path, tmp_path: Path, line: s
 def test_editor_that_is_no_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDITOR", "vi 'open")
     with pytest.raises(click.ClickException, match="EDITOR is not a valid command line: No closing quotation"):
-        edit._run_editor("ttl: 30\n", "batman")
+        edit_config._run_editor("ttl: 30\n", "batman")
 
 
 def test_editor_that_does_not_exist(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDITOR", "no-such-editor")
     with pytest.raises(click.ClickException, match="Cannot run the editor 'no-such-editor'"):
-        edit._run_editor("ttl: 30\n", "batman")
+        edit_config._run_editor("ttl: 30\n", "batman")
 
 
 def test_no_editor_and_no_pager(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -240,9 +240,9 @@ def test_no_editor_and_no_pager(monkeypatch: pytest.MonkeyPatch, tmp_path: Path)
     for name in ("EDITOR", "PAGER"):
         monkeypatch.delenv(name, raising=False)
     with pytest.raises(click.ClickException, match=r"^EDITOR environment variable is not set. editor or vi are not av"):
-        edit._editor()
+        edit_config._editor()
     with pytest.raises(click.ClickException, match=r"^No pager could be found. Either set PAGER environment variable"):
-        edit._pager()
+        edit_config._pager()
 
 
 def test_pager_is_the_first_that_exists(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -251,14 +251,14 @@ def test_pager_is_the_first_that_exists(monkeypatch: pytest.MonkeyPatch, tmp_pat
         os.chmod(tmp_path / name, 0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("PAGER", "mine -x")
-    assert edit._pager() == ["mine", "-x"]
+    assert edit_config._pager() == ["mine", "-x"]
     monkeypatch.setenv("PAGER", "gone")
-    assert edit._pager() == ["more"]
+    assert edit_config._pager() == ["more"]
 
 
 def test_diff_of_the_book(capsys: pytest.CaptureFixture[str]) -> None:
     before = "loop_wait: 10\nttl: 30\n"
-    edit.show_diff(before, "loop_wait: 5\npostgresql:\n  parameters:\n    max_connections: 200\nttl: 30\n")
+    edit_config.show_diff(before, "loop_wait: 5\npostgresql:\n  parameters:\n    max_connections: 200\nttl: 30\n")
     assert capsys.readouterr().out == (
         "--- \n+++ \n@@ -1,2 +1,5 @@\n-loop_wait: 10\n+loop_wait: 5\n"
         "+postgresql:\n+  parameters:\n+    max_connections: 200\n ttl: 30\n"

@@ -11,10 +11,10 @@ import click
 import pytest
 import yaml
 
-from patroni_clone.cli.daemons import config_of, named_by_units, of_processes
+from patroni_clone.cli.dcs_description import unreachable_message
 from patroni_clone.cli.dcs_url import parse_dcs_url, with_dcs_url
-from patroni_clone.cli.endpoints import unreachable_message
 from patroni_clone.cli.listing import show_members
+from patroni_clone.cli.local_daemons import config_of, named_by_units, of_processes
 from patroni_clone.cli.session import Session
 from patroni_clone.cli.settings import find, load, user_file
 from patroni_clone.dcs import SHOWN_IMPLEMENTATIONS

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 import pytest
 
 from patroni_clone.cli.explain import _add_dcs_majority
-from patroni_clone.cli.members import render
+from patroni_clone.cli.member_table import render
 from patroni_clone.cli.sites import best_member
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Cluster, ClusterConfig
-from patroni_clone.domain.diagnosis import Severity
-from patroni_clone.reports._probes import sites as checks
-from patroni_clone.reports._probes.member import site_faults
+from patroni_clone.domain.reporting.diagnosis import Severity
+from patroni_clone.reports.probes import sites as checks
+from patroni_clone.reports.probes.member import site_faults
 from tests.support import api
 from tests.support.book import TOP
 from tests.support.rules import cluster, member

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.cli._slot_losses import slot_losses
-from patroni_clone.cli.edit import Changes, apply_changes
+from patroni_clone.cli.edit_config import Changes, apply_changes
+from patroni_clone.cli.slot_losses import slot_losses
 from patroni_clone.domain.cluster import Status
 from tests.support.rules import cluster, member
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import yaml
 
-from patroni_clone.cli import members
-from patroni_clone.cli.members import remarks, render, render_history
+from patroni_clone.cli import member_table as members
+from patroni_clone.cli.member_table import remarks, render, render_history
 from patroni_clone.domain.cluster import Cluster, RawKey, ViewBuilder
 from patroni_clone.features.upgrade.cli.attachments import UPGRADE
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from patroni_clone.config.document import ConfigError
-from patroni_clone.config.keys.stores import STORES
+from patroni_clone.config.keys.dcs import STORES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings, validate
 from tests.support.config_files import VALID

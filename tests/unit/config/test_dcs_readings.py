@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from patroni_clone._startup import dcs_reading
 from patroni_clone.config import Config
 from patroni_clone.config.dcs_readings import ambiguities, as_patroni_reads
 from patroni_clone.config.sources import Source, with_current_keys
 from patroni_clone.configtool import content
+from patroni_clone.daemon import dcs_reading
 from patroni_clone.dcs import section_of
 from patroni_clone.dcs.consul.settings import ConsulSettings
 from patroni_clone.dcs.etcd_common.endpoints import EtcdSettings

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.config import Config, ConfigError, schema
-from patroni_clone.config.readings import meaning
+from patroni_clone.config.patroni_values import meaning
 from patroni_clone.domain.timing import Timing
 from patroni_clone.domain.values import lookup
 from patroni_clone.postgresql.server.settings import PgSettings

@@ -12,7 +12,7 @@ import pytest
 from patroni_clone.config import schema
 from patroni_clone.config.keys.server import CONTROLLED
 from patroni_clone.configtool.jsonschema import json_schema
-from patroni_clone.domain.key import Key
+from patroni_clone.domain.config_key import Key
 from patroni_clone.rest.settings import read_settings
 
 # path | kind | default | layer: L local, D dynamic, LD both | r reload, S daemon restart, P server restart, 1 once

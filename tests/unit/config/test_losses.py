@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from patroni_clone.config import Config
-from patroni_clone.config._losses import losses, recovery_findings
+from patroni_clone.config.losses import losses, recovery_findings
 from patroni_clone.config.validation import validate_edit, validate_local, validate_request
 from patroni_clone.configtool.check import validate
 from patroni_clone.domain.values import lookup

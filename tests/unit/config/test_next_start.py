@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.config import Config, ConfigError
-from patroni_clone.reports._inspector.configuration_file import checks
+from patroni_clone.reports.inspector.configuration_file import checks
 from tests.support.api import node_status
 
 FILE = """\

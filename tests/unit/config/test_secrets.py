@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from patroni_clone.config import Config, ConfigError, passwords
+from patroni_clone.config import Config, ConfigError, secret_sources
 from patroni_clone.config.redact import changes, is_secret, redacted, without_arguments
 
 BASE: dict[str, Any] = {
@@ -166,7 +166,7 @@ def test_what_goes_wrong(tmp_path: Path, login: dict[str, Any], sentence: str | 
 
 
 def test_a_command_that_hangs_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(passwords, "COMMAND_SECONDS", 0.2)
+    monkeypatch.setattr(secret_sources, "COMMAND_SECONDS", 0.2)
     begin = time.monotonic()
     with pytest.raises(ConfigError, match=r"did not finish within 0\.2 seconds"):
         Config.load(write(tmp_path, password_command="sh -c 'sleep 60 & sleep 60'"), {})

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from patroni_clone.cli.edit import Changes, apply_changes
+from patroni_clone.cli.edit_config import Changes, apply_changes
 from patroni_clone.cli.table import tab_separated
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.document import parse_document

@@ -15,7 +15,7 @@ import click
 import pytest
 import yaml
 
-from patroni_clone.cli import edit
+from patroni_clone.cli import edit_config
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.checks.unused import unused_keys
 from patroni_clone.config.diagnosis import configuration
@@ -26,7 +26,7 @@ from patroni_clone.domain.cluster import ClusterConfig, RawKey, ViewBuilder
 from patroni_clone.domain.node import Answer, ChangeConfig
 from patroni_clone.domain.parameter import Parameter
 from patroni_clone.domain.values import lookup
-from patroni_clone.rest.manual import as_header
+from patroni_clone.rest.operations import as_header
 from tests.support.api import GivenNode, call, node_status, running, view
 from tests.support.config_files import MINIMAL, write
 
@@ -211,10 +211,10 @@ def test_every_interface_gives_the_same_verdict(
 
     needs_force = verdict in (REFUSED, PASSED_ON)
     with pytest.raises(click.ClickException, match=re.escape(text)) if needs_force else nullcontext():
-        edit._validate({}, form, False, {})
+        edit_config._validate({}, form, False, {})
     with pytest.raises(click.ClickException) if verdict == REFUSED else nullcontext():
-        edit._validate({}, form, True, {})
-    assert edit._validate({}, form, True, {}, skip_checks=True).keys() == form.keys()
+        edit_config._validate({}, form, True, {})
+    assert edit_config._validate({}, form, True, {}, skip_checks=True).keys() == form.keys()
 
     found = validate_dynamic(form).problems  # what `doctor` shows
     assert any(problem.refused for problem in found) == needs_force
@@ -249,7 +249,7 @@ def test_a_remark_reaches_whoever_sets_or_reads_the_value(
     assert api("PUT", form)[3] == remarks
     caplog.clear()
     capsys.readouterr()
-    edit._validate({}, form, False, {})
+    edit_config._validate({}, form, False, {})
     edited = capsys.readouterr().err
     view = ViewBuilder().build({"config": RawKey(json.dumps(form), 1)})
     doctor = "\n".join(finding.text for finding in configuration(view))
@@ -370,7 +370,7 @@ def test_a_client_learns_what_needs_a_restart(capsys: pytest.CaptureFixture[str]
         got = call(port, "PATCH", "/config", json.dumps({f"ü{n}": n for n in range(500)}).encode())
         assert json.loads(got.header("Patroni-Remarks") or "")[-1].startswith("and 4")
         assert call(port, "PATCH", "/config", b'{"ttl": 40}').header("Patroni-Remarks") is None
-    edit._validate(before, {**before, **change}, False, SERVER)
+    edit_config._validate(before, {**before, **change}, False, SERVER)
     assert capsys.readouterr().err.count("Note: postgresql.parameters.") == 2
 
 

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.config import Config, ConfigError, versions
+from patroni_clone.config import Config, ConfigError
+from patroni_clone.config import version_placeholder as versions
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
 from patroni_clone.features.upgrade.postgresql import settle

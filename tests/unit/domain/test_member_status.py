@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.member_status import MemberStatus, ReportedFault, read_status
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
 
 STANDBY = {
     "state": "running",

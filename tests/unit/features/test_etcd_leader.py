@@ -14,7 +14,7 @@ from patroni_clone.features.etcd_leader.rules import EtcdServer, Memory, decide
 from patroni_clone.features.setup import configuration
 from patroni_clone.features.setup.installing import founding
 from patroni_clone.features.setup.plan import Member, Plan
-from patroni_clone.rules.model import RunningAction
+from patroni_clone.rules.observation import RunningAction
 from tests.support.rules import cluster, down, member, memory_with, observation
 
 MEMBERS = (member("n1", role="primary"), *(member(name, replication_state="streaming") for name in ("n2", "n3")))

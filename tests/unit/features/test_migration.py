@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member
-from patroni_clone.domain.diagnosis import MemberFacts, Severity
+from patroni_clone.domain.reporting.diagnosis import MemberFacts, Severity
 from patroni_clone.features.migration.checklist import CHECKLIST, Unchecked, examine
 from patroni_clone.features.migration.differences import DIFFERENCES, affecting
 from patroni_clone.features.migration.facts import Facts, Slots

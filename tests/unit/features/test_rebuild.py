@@ -9,21 +9,21 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.inspection import ONLY_REWIND, Need, ProbeResult
 from patroni_clone.domain.kept_data import UNCOMPARED, Disposal
-from patroni_clone.domain.model import PgState, RemotePosition
+from patroni_clone.domain.reporting.inspection import ONLY_REWIND, Need, ProbeResult
 from patroni_clone.domain.restoring import Restore, RestorePlan
+from patroni_clone.domain.server import PgState, RemotePosition
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.features.rebuild import _daily_limit, _rules
-from patroni_clone.features.rebuild._rules import Evidence, Postponed, Step
+from patroni_clone.features.rebuild import daily_limit, rules
+from patroni_clone.features.rebuild.rules import Evidence, Postponed, Step
 from patroni_clone.postgresql.directory.sidecar_notes import stamp
-from patroni_clone.reports._probes import local
-from patroni_clone.rules.model import RunningAction
+from patroni_clone.reports.probes import local
+from patroni_clone.rules.observation import RunningAction
 from tests.support.rules import POSITION, PRIMARY, STANDBY, cluster, member, observation, peer
 
 DETACHED = replace(STANDBY, receiving=False, replication_state=None)
-CLAIMS = {_rules.CLAIM: True}
+CLAIMS = {rules.CLAIM: True}
 
 
 def seen_by_n2(n1=(), n2=(), n3=(), leader=(), **keys):
@@ -59,33 +59,33 @@ def upgrade(phase):
     ],
 )
 def test_an_obstacle_is_named(obs, words) -> None:
-    assert words in _rules.obstacle(obs)
+    assert words in rules.obstacle(obs)
 
 
 def test_a_finished_restore_or_upgrade_is_no_obstacle() -> None:
-    assert not _rules.obstacle(seen_by_n2(restore=restore("done"), upgrade=upgrade("done")))
+    assert not rules.obstacle(seen_by_n2(restore=restore("done"), upgrade=upgrade("done")))
 
 
 def test_only_a_standby_that_should_stream_is_examined() -> None:
     obs = seen_by_n2()
-    assert _rules.is_detached(obs)
-    assert not _rules.is_detached(replace(obs, tags=Tags({"nostream": True})))
-    assert not any(_rules.is_detached(replace(obs, server=server)) for server in (STANDBY, PRIMARY))
+    assert rules.is_detached(obs)
+    assert not rules.is_detached(replace(obs, tags=Tags({"nostream": True})))
+    assert not any(rules.is_detached(replace(obs, server=server)) for server in (STANDBY, PRIMARY))
 
 
 def test_a_member_begins_only_when_the_dcs_shows_its_claim_alone() -> None:
     contested = seen_by_n2(n2=CLAIMS, n3=CLAIMS)
-    assert not _rules.obstacle(contested)
-    assert not _rules.has_turn(contested)
-    assert not _rules.has_turn(seen_by_n2())
-    assert _rules.has_turn(seen_by_n2(n2=CLAIMS))
+    assert not rules.obstacle(contested)
+    assert not rules.has_turn(contested)
+    assert not rules.has_turn(seen_by_n2())
+    assert rules.has_turn(seen_by_n2(n2=CLAIMS))
 
 
 @pytest.mark.parametrize("change", [{"streaming": False}, {"position": 1}, {"timeline": 1}, {"error": "refused"}])
 def test_another_standby_counts_only_if_it_streams_past_the_gap(change) -> None:
     answer, primary = peer("n3", streaming=True, timeline=2), RemotePosition(2, False)
-    assert _rules.another_streams([answer], primary, POSITION)
-    assert not _rules.another_streams([replace(answer, **change)], primary, POSITION)
+    assert rules.another_streams([answer], primary, POSITION)
+    assert not rules.another_streams([replace(answer, **change)], primary, POSITION)
 
 
 CLAIMED = seen_by_n2(n2=CLAIMS)
@@ -110,7 +110,7 @@ CLAIMED = seen_by_n2(n2=CLAIMS)
     ],
 )
 def test_a_rebuild_begins_only_with_the_setting_and_a_valid_claim(obs, change, step) -> None:
-    assert _rules.next_step(obs, **{"enabled": True, "claimed_from": "n4", "expired": False} | change) is step
+    assert rules.next_step(obs, **{"enabled": True, "claimed_from": "n4", "expired": False} | change) is step
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_a_rebuild_begins_only_with_the_setting_and_a_valid_claim(obs, change, s
     ],
 )
 def test_each_doubt_prevents_a_rebuild(evidence, words) -> None:
-    found = _rules.obstacle_in(evidence)
+    found = rules.obstacle_in(evidence)
     assert words in found if words else not found
 
 
@@ -143,7 +143,7 @@ def test_each_doubt_prevents_a_rebuild(evidence, words) -> None:
     [(0, 114, 0, True), (0, 114, POSITION, False), (80, 114, 0, False), (0, 0, 0, False)],
 )
 def test_only_a_first_record_without_a_predecessor_shows_a_reset(continued, length, previous, reset) -> None:
-    assert _rules.shows_reset(_rules.WAL_HEADERS.pack(continued, length, previous)) is reset
+    assert rules.shows_reset(rules.WAL_HEADERS.pack(continued, length, previous)) is reset
 
 
 @pytest.mark.parametrize(
@@ -151,13 +151,13 @@ def test_only_a_first_record_without_a_predecessor_shows_a_reset(continued, leng
 )
 def test_data_that_the_primary_may_lack_are_not_replaced(why, primary, words) -> None:
     with pytest.raises(Postponed, match=words):
-        _rules.disposal(why, primary, [peer("n3", streaming=True, timeline=2)], POSITION)
+        rules.disposal(why, primary, [peer("n3", streaming=True, timeline=2)], POSITION)
 
 
 def test_the_old_data_are_expendable_only_if_another_standby_streams() -> None:
     answer, primary = peer("n3", streaming=True, timeline=2), RemotePosition(2, False)
-    assert _rules.disposal("", primary, [answer], POSITION) == (UNCOMPARED, Disposal(expendable=True))
-    assert _rules.disposal("", primary, [], POSITION) == (_rules.KEPT_REASON, Disposal(superseded_at=(2, POSITION)))
+    assert rules.disposal("", primary, [answer], POSITION) == (UNCOMPARED, Disposal(expendable=True))
+    assert rules.disposal("", primary, [], POSITION) == (rules.KEPT_REASON, Disposal(superseded_at=(2, POSITION)))
 
 
 def test_only_a_file_that_a_base_backup_reads_is_an_obstacle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,7 +166,7 @@ def test_only_a_file_that_a_base_backup_reads_is_an_obstacle(tmp_path: Path, mon
     for name, prevents in (("pg_wal/notes", False), ("pg_hba.conf.orig", True)):
         (tmp_path / name).touch()
         probe = local.files(str(tmp_path), rewinds=True)
-        assert (name in probe.detail, name in _rules.obstacle_in(Evidence(source_probes=(probe,)))) == (True, prevents)
+        assert (name in probe.detail, name in rules.obstacle_in(Evidence(source_probes=(probe,)))) == (True, prevents)
 
 
 @pytest.mark.parametrize("rewinds", [False, True])
@@ -180,20 +180,20 @@ def test_a_base_backup_reads_only_the_servers_part_of_a_tablespace(tmp_path: Pat
         (tmp_path / "volume" / name / "notes").touch()
         probe = local.files(f"{tmp_path}/data", rewinds=rewinds)
         assert (name in probe.detail) == (prevents or rewinds)
-        assert bool(_rules.obstacle_in(Evidence(source_probes=(probe,)))) == prevents
+        assert bool(rules.obstacle_in(Evidence(source_probes=(probe,)))) == prevents
 
 
 @pytest.mark.parametrize(("hours", "reached"), [(23, True), (25, False), (-1, True), (-1000, False)])
 def test_the_daily_limit_ends(tmp_path: Path, hours, reached) -> None:
     (tmp_path / "data.rebuild").write_text(stamp(time.time() - hours * 3600))
-    assert _daily_limit.is_reached(f"{tmp_path}/data") is reached
+    assert daily_limit.is_reached(f"{tmp_path}/data") is reached
 
 
 def test_only_a_rebuild_or_a_damaged_note_starts_the_day(tmp_path: Path) -> None:
     data, note = f"{tmp_path}/data", tmp_path / "data.rebuild"
-    assert not any(_daily_limit.is_reached(data) for _ in range(2))
-    _daily_limit.record_rebuild(data)
-    assert _daily_limit.is_reached(data)
+    assert not any(daily_limit.is_reached(data) for _ in range(2))
+    daily_limit.record_rebuild(data)
+    assert daily_limit.is_reached(data)
     note.write_bytes(b"\0")
-    assert _daily_limit.is_reached(data)
+    assert daily_limit.is_reached(data)
     assert stamp(time.time() - 60) < note.read_text() <= stamp(time.time())  # stamp() reads a coarser clock.

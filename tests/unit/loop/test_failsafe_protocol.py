@@ -13,10 +13,10 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Member, Status
-from patroni_clone.domain.model import Consent, FailsafePing
+from patroni_clone.domain.server import Consent, FailsafePing
 from patroni_clone.loop.failsafe import FailsafeState
+from patroni_clone.peers.requests import Peers
 from patroni_clone.rest.waiting import WaitingApi
-from patroni_clone.system.peers import Peers
 from tests.support.api import MB, GivenNode, call, node_status, running, view
 from tests.support.etcd import wait_until
 from tests.support.listeners import at, listening

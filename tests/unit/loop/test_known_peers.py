@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.cluster import Cluster, Leader, Member
-from patroni_clone.domain.model import PgState, Role
+from patroni_clone.domain.server import PgState, Role
 from patroni_clone.loop.known_peers import KnownPeers
+from patroni_clone.peers.requests import Peers
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.rules.failover.unlisted_primary import find_primary, unlisted_members
-from patroni_clone.system.peers import Peers
 from tests.support.api import GivenNode, node_status, running, snapshot
 
 OURS = snapshot().system_identifier

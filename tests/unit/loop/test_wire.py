@@ -10,10 +10,10 @@ from msgspec import defstruct
 
 from patroni_clone.domain.cluster import ClusterConfig, Member
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import Role
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry
-from patroni_clone.loop.wire import HIDDEN, decode, encode
+from patroni_clone.loop.recording_codec import HIDDEN, decode, encode
 from patroni_clone.rules.steps import Step, UpdateMemory
 
 

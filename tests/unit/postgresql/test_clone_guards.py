@@ -13,13 +13,13 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.kept_data import PROTECTED
-from patroni_clone.domain.model import RewindResult, Unfinished, Upstream
+from patroni_clone.domain.server import RewindResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.missing_wal import MissingWal
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.directory import links, reuse, unfinished
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server import orphans, processes
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
 from tests.support.postgres import eventually, with_limits
 from tests.support.scripted_member import ScriptedMember, member
@@ -258,7 +258,7 @@ def test_data_that_cannot_be_renamed_are_neither_overwritten_nor_given_up(
     member.create_data(wal=member.top / "wal")
     use_method(member, "", keep_data=True)
     member.set_program("initdb", "")
-    monkeypatch.setattr("patroni_clone.postgresql.directory.directories.rename_aside", lambda *_: "it is mounted")
+    monkeypatch.setattr("patroni_clone.postgresql.directory.removal.rename_aside", lambda *_: "it is mounted")
     server = member.daemon()
     assert (server.clone(None), server.bootstrap(), server.clear_data_directory("it has diverged")) == (False,) * 3
     assert (rows_of(member.data), server.runtime.unfinished) == ("rows", Unfinished.BOOTSTRAP)
@@ -394,7 +394,7 @@ def test_a_base_backup_replaces_the_method_of_an_uninstalled_package(
     caplog.set_level("INFO")
     use_method(member, "")
     (program := member.top / "bin/restore").unlink()
-    monkeypatch.setattr("patroni_clone.postgresql.copies.replica.DEBIANS_COPY", str(program))
+    monkeypatch.setattr("patroni_clone.postgresql.copies.clone.DEBIANS_COPY", str(program))
     member.set_program("pg_basebackup", copying(member))
     assert member.daemon().clone(source(member))
     assert "is not installed" in caplog.text

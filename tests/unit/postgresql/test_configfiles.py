@@ -7,11 +7,11 @@ from contextlib import closing
 
 import pytest
 
-from patroni_clone.domain.model import ControlData, Upstream
+from patroni_clone.domain.server import ControlData, Upstream
 from patroni_clone.postgresql.configuration import Configuration
 from patroni_clone.postgresql.configuration.configfiles import HEADER, ConfigError, ConfigFiles
 from patroni_clone.postgresql.configuration.recovery import recovery_settings
-from patroni_clone.postgresql.server.permissions import write_atomically
+from patroni_clone.postgresql.permissions import write_atomically
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from tests.support.postgres import member_config, settings_of
 

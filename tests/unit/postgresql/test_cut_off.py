@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.values import format_lsn
-from patroni_clone.postgresql.server import cut_off
+from patroni_clone.postgresql.wal import incomplete_record
 
 SIZE = 1 << 20
 END = 5 * SIZE + 1000
@@ -25,29 +25,29 @@ def wal(tmp_path: Path) -> Path:
 
 def test_the_new_timeline_begins_with_what_the_old_one_has_before_the_record(wal: Path) -> None:
     before = {path: path.read_bytes() for path in wal.iterdir()}
-    found = cut_off.find(str(wal), END, 7 * SIZE)
+    found = incomplete_record.find(str(wal), END, 7 * SIZE)
     assert found is not None
     assert (found.timeline, found.lsn, found.curable) == (3, END, True)
-    cut_off.repair(found)
+    incomplete_record.repair(found)
     made = wal / "000000040000000000000005"
     assert made.read_bytes() == bytes([5]) * 1000 + bytes(SIZE - 1000)
     assert {path: path.read_bytes() for path in wal.iterdir() if path != made} == before
-    assert cut_off.find(str(wal), END, 7 * SIZE) is None, "once is enough"
+    assert incomplete_record.find(str(wal), END, 7 * SIZE) is None, "once is enough"
 
 
 def test_a_segment_that_has_come_meanwhile_is_kept(wal: Path) -> None:
-    found = cut_off.find(str(wal), END, 7 * SIZE)
+    found = incomplete_record.find(str(wal), END, 7 * SIZE)
     assert found is not None
     made = wal / found.copy
     made.write_text("streamed")
-    cut_off.repair(found)
+    incomplete_record.repair(found)
     assert made.read_text() == "streamed"
 
 
 def test_the_timeline_after_the_one_that_has_ended_counts(wal: Path) -> None:
     history = (wal / "00000004.history").read_text()
     (wal / "00000005.history").write_text(f"{history}4\t0/600000\twhy\n")
-    found = cut_off.find(str(wal), END, 7 * SIZE)
+    found = incomplete_record.find(str(wal), END, 7 * SIZE)
     assert found is not None
     assert found.copy.startswith("00000004")
 
@@ -61,10 +61,10 @@ def test_the_timeline_after_the_one_that_has_ended_counts(wal: Path) -> None:
     ],
 )
 def test_others_go_on_by_themselves(wal: Path, replayed: int, received: int) -> None:
-    assert cut_off.find(str(wal), replayed, received) is None
+    assert incomplete_record.find(str(wal), replayed, received) is None
 
 
 def test_without_the_history_of_the_leader_nothing_is_known(wal: Path) -> None:
     (wal / "00000004.history").unlink()
-    assert cut_off.find(str(wal), END, 7 * SIZE) is None
-    assert cut_off.find(str(wal / "missing"), END, 7 * SIZE) is None
+    assert incomplete_record.find(str(wal), END, 7 * SIZE) is None
+    assert incomplete_record.find(str(wal / "missing"), END, 7 * SIZE) is None

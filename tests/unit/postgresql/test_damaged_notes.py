@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone import Config
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.restoring import RestoredData
+from patroni_clone.domain.server import Role
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.postgresql import PgSettings, Postgresql

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.kept_data import PROTECTED, Disposal
-from patroni_clone.postgresql.directory import directories, links, saved_wal
+from patroni_clone.postgresql.directory import links, removal, saved_wal
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs
 from patroni_clone.postgresql.directory.kept_copies import Keeper
-from patroni_clone.postgresql.server import cut_off
 from patroni_clone.postgresql.server.wal_budget import Share, WalBudget
+from patroni_clone.postgresql.wal import incomplete_record
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
 from tests.support.postgres import member_config, settings_of
 
@@ -23,28 +23,28 @@ SUFFIX = ".kept-20300101T000000Z"
 def test_a_rename_replaces_only_an_empty_directory(tmp_path: Path) -> None:
     new, old = write(tmp_path / "a/new", "new"), write(tmp_path / "a/old", "old")
     with pytest.raises(FileExistsError):
-        directories.rename(str(new), str(old))
+        removal.rename(str(new), str(old))
     (tmp_path / "b").mkdir()
-    directories.rename(str(tmp_path / "a"), str(tmp_path / "b"))
+    removal.rename(str(tmp_path / "a"), str(tmp_path / "b"))
     assert files_in(tmp_path) == {"b/new": "new", "b/old": "old"}
 
 
 def test_data_are_not_renamed_over_other_wal(tmp_path: Path) -> None:
     data = create_cluster(tmp_path / "data", "rows", wal=tmp_path / "wal")
     other = write(tmp_path / f"wal{SUFFIX}" / SEGMENT, "other")
-    assert "not empty" in directories.rename_aside(str(data), SUFFIX)
+    assert "not empty" in removal.rename_aside(str(data), SUFFIX)
     assert (rows_of(data), other.read_text()) == ("rows", "other")
 
 
 def test_data_are_not_renamed_without_their_tablespace(tmp_path: Path) -> None:
     data = create_cluster(tmp_path / "data", "rows", space=tmp_path / "space")
-    assert (directories.rename_without_wal(str(data), SUFFIX), rows_of(data)) == (False, "rows")
+    assert (removal.rename_without_wal(str(data), SUFFIX), rows_of(data)) == (False, "rows")
 
 
 def test_the_link_to_a_kept_directory_on_an_unmounted_disk_stays(tmp_path: Path) -> None:
     (tmp_path / "data").symlink_to(create_cluster(tmp_path / "disk", "rows"))
     (kept := tmp_path / f"data{SUFFIX}").symlink_to(tmp_path / "unmounted")
-    directories.undo_interrupted(str(tmp_path / "data"))
+    removal.undo_interrupted(str(tmp_path / "data"))
     assert kept.is_symlink()
 
 
@@ -53,14 +53,14 @@ def test_a_failed_base_backup_is_removed_without_a_tablespace_that_it_has_not_fi
     external = ExternalDirs(data)
     external.begin([str(tmp_path / "space")])
     external.spare(complete=True)
-    assert directories.remove_data_directory(data)
+    assert removal.remove_data_directory(data)
     assert files_in(tmp_path) == {"space/PG_15_1/table": "rows of the source"}
 
 
 def test_the_next_clone_learns_of_a_location_in_which_other_files_remain(tmp_path: Path) -> None:
     data = str(create_cluster(tmp_path / "data", "rows", wal=write(tmp_path / "wal/notes.txt").parent))
     with links.remembering_occupied(data):
-        directories.remove_data_directory(data)
+        removal.remove_data_directory(data)
     assert links.remembered(data) == {"pg_wal": str(tmp_path / "wal")}
 
 
@@ -115,7 +115,7 @@ def test_a_clone_is_refused_if_protected_data_cannot_be_renamed(
 def test_no_segment_is_made_from_one_that_ends_before_the_cut_off_record(tmp_path: Path) -> None:
     write(tmp_path / SEGMENT, "short")
     with pytest.raises(OSError, match="too short"):
-        cut_off.repair(cut_off.CutOff(str(tmp_path), 100, 1, SEGMENT, "copy", 1024))
+        incomplete_record.repair(incomplete_record.CutOff(str(tmp_path), 100, 1, SEGMENT, "copy", 1024))
     assert os.listdir(tmp_path) == [SEGMENT]
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.postgresql.directory import external_dirs
-from patroni_clone.postgresql.directory.directories import vacate
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs, user_of
+from patroni_clone.postgresql.directory.removal import vacate
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually

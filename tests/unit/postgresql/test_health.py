@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.health import Fault, Probe
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.health import HealthChecker, disk_program
 from patroni_clone.postgresql.health.commit import WalProgress
@@ -28,7 +28,7 @@ from patroni_clone.postgresql.health.disk import DiskAnswer, DiskProber
 from patroni_clone.postgresql.health.disk_probes import DiskProbes
 from patroni_clone.postgresql.health.disk_program import attempt, reserve, tablespaces
 from patroni_clone.postgresql.health.probe_history import ProbeHistory, fault_of
-from patroni_clone.postgresql.health.signs import Children, Writes, completed_writes
+from patroni_clone.postgresql.health.progress_signs import Children, Writes, completed_writes
 from patroni_clone.postgresql.lifecycle.stop import stop
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from patroni_clone import Config
-from patroni_clone.config.versions import present
+from patroni_clone.config.version_placeholder import present
 from patroni_clone.domain.restoring import RestoredData, RestorePlan
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.backup.pgbackrest import PgBackRest
@@ -29,7 +29,7 @@ from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.upgrade.postgresql import kept, settle
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
 from patroni_clone.postgresql import PgSettings, Postgresql
-from patroni_clone.postgresql.directory import _replaced_version, directories, links, unfinished
+from patroni_clone.postgresql.directory import links, removal, replaced_version, unfinished
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.directory.note_names import FORMER
 from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
@@ -86,9 +86,9 @@ class Machine:
             (self.disks / "large").mkdir()
             Path(self.data).symlink_to(self.disks / "large")
         create_cluster(Path(self.data), "earlier", 15, self.wal, self.space)
-        assert not directories.rename_aside(self.data, EARLIER)
+        assert not removal.rename_aside(self.data, EARLIER)
         create_cluster(Path(self.data), "old", 15, self.wal, self.space)
-        self.links = {os.path.relpath(k, self.data): v for k, v in directories.linked_directories(self.data).items()}
+        self.links = {os.path.relpath(k, self.data): v for k, v in removal.linked_directories(self.data).items()}
         self.others = [write(disk / "dumps/orders.sql") for disk in (self.wal, self.space) if disk]
         self.others += [write(self.space / "PG_14_1/table")] if self.space else []
 
@@ -125,14 +125,14 @@ def upgrade(machine: Machine, *, keep: bool = False) -> None:
         create_cluster(Path(new), "new", 18, wal, machine.space)
         conversion.completed()
         conversion.complete()
-    _replaced_version.remove(machine.path(), FORMER)
+    replaced_version.remove(machine.path(), FORMER)
 
 
 def roll_back(machine: Machine, *, keep: bool = False) -> None:
     settle(machine.path(), Upgrade("a", "18", "15", "n1", "back", old="18", new="15"))
     if rows_of(machine.path()) == "new":
         kept.restore_old_data(machine.path(), "15", keep=keep)
-    _replaced_version.remove(machine.path(), FORMER)
+    replaced_version.remove(machine.path(), FORMER)
 
 
 class Operation(NamedTuple):

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.kept_data import PROTECTED, UNCOMPARED, Disposal, parse_kept
-from patroni_clone.domain.model import HistoryLine, RemotePosition
+from patroni_clone.domain.server import HistoryLine, RemotePosition
+from patroni_clone.postgresql.archiving.archive_gap import ArchiveGap
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
 from patroni_clone.postgresql.directory.kept_listing import KeptListing
 from patroni_clone.postgresql.directory.sidecar_notes import Note, stamp
 from patroni_clone.postgresql.housekeeping import Housekeeper
-from patroni_clone.postgresql.lifecycle.archive_gap import ArchiveGap
-from patroni_clone.postgresql.server.inventory import Inventory
+from patroni_clone.postgresql.server.kept_inventory import Inventory
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.system.free_space import DiskSpace
 from patroni_clone.system.threads import start_thread

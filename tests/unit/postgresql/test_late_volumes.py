@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import DataDir, Unfinished
+from patroni_clone.domain.server import DataDir, Unfinished
 from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server import postmaster

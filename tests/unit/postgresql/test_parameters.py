@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER
-from patroni_clone.domain.model import ControlData, PendingChange
+from patroni_clone.domain.server import ControlData, PendingChange
 from patroni_clone.domain.timing import adjusted
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.configuration.guc import SettingRow

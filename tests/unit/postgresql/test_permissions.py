@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.postgresql.server.permissions import fix_directory_mode, fix_key_mode
+from patroni_clone.postgresql.permissions import fix_directory_mode, fix_key_mode
 
 
 @pytest.mark.parametrize(

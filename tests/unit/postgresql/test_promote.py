@@ -5,11 +5,11 @@ import subprocess
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, ServerSnapshot
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.postgresql.configuration import Configuration
-from patroni_clone.postgresql.lifecycle._promotion_attempt import PromotionAttempt
 from patroni_clone.postgresql.lifecycle.promote import end_slot_sync, promote
+from patroni_clone.postgresql.lifecycle.promotion_attempt import PromotionAttempt
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from tests.support.imitated_server import ImitatedServer, awaiting_threads
 from tests.support.postgres import eventually

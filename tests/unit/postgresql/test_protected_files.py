@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
-from patroni_clone.postgresql.directory import directories, links, note_names, other_files
+from patroni_clone.postgresql.directory import links, note_names, other_files, removal
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.health.wal_end import has_record_after
@@ -25,34 +25,34 @@ def data(tmp_path: Path) -> str:
 
 
 def keep_and_copy_back(data: str, suffix: str = FIRST) -> str:
-    assert not directories.rename_aside(data, suffix)
+    assert not removal.rename_aside(data, suffix)
     shutil.copytree(data + suffix, data, symlinks=True)
     return data + suffix
 
 
 def test_an_expired_directory_leaves_the_wal_and_tablespace_of_its_live_copy(data: str) -> None:
-    directories.remove_renamed(kept := keep_and_copy_back(data))
+    removal.remove_renamed(kept := keep_and_copy_back(data))
     assert (rows_of(data), os.path.exists(kept)) == ("rows", False)
 
 
 def test_a_removed_live_copy_leaves_the_wal_and_tablespace_of_the_kept_directory(data: str) -> None:
     kept = keep_and_copy_back(data)
-    assert directories.remove_data_directory(data)
+    assert removal.remove_data_directory(data)
     assert (rows_of(kept), os.path.exists(data)) == ("rows", False)
 
 
 def test_files_that_two_kept_directories_share_are_removed_with_the_last_one(data: str, tmp_path: Path) -> None:
     keep_and_copy_back(data)
-    assert not directories.rename_aside(data, SECOND)
+    assert not removal.rename_aside(data, SECOND)
     for suffix in (FIRST, SECOND):
         assert rows_of(data + suffix) == "rows"
-        directories.remove_renamed(data + suffix)
+        removal.remove_renamed(data + suffix)
     assert not list(tmp_path.glob("*.kept-*"))
 
 
 def test_a_copy_of_failed_data_stays_complete_when_it_replaces_them(data: str) -> None:
     failed = keep_and_copy_back(data, ".failed")
-    assert directories.move_aside(data)
+    assert removal.move_aside(data)
     assert rows_of(failed) == "rows"
 
 
@@ -61,7 +61,7 @@ def test_a_kept_directory_into_which_the_live_one_links_is_not_removed(tmp_path:
     kept, live = create_cluster(tmp_path / f"data{FIRST}", "rows"), tmp_path / "data" / link
     live.parent.mkdir(exist_ok=True)
     live.symlink_to(kept / link)
-    for remove in (directories.remove_renamed, lambda path: directories.remove_tree(path, f"{tmp_path}/data")):
+    for remove in (removal.remove_renamed, lambda path: removal.remove_tree(path, f"{tmp_path}/data")):
         with pytest.raises(OSError, match="uses files in"):
             remove(str(kept))
     assert rows_of(kept) == "rows"
@@ -73,9 +73,9 @@ def test_nothing_is_removed_if_the_links_of_another_directory_are_unreadable(dat
     os.chmod(f"{data}{unreadable}/pg_tblspc", 0)
     try:
         if unreadable:
-            assert not directories.remove_data_directory(data)
+            assert not removal.remove_data_directory(data)
         with pytest.raises(OSError, match="cannot be read"):
-            directories.invalidate(data) if unreadable else directories.remove_renamed(kept)
+            removal.invalidate(data) if unreadable else removal.remove_renamed(kept)
     finally:
         os.chmod(f"{data}{unreadable}/pg_tblspc", 0o700)
     assert rows_of(data) == rows_of(kept) == "rows"
@@ -83,33 +83,33 @@ def test_nothing_is_removed_if_the_links_of_another_directory_are_unreadable(dat
 
 def test_an_unreadable_kept_directory_does_not_prevent_the_removal_of_data_without_links(tmp_path: Path) -> None:
     (kept := tmp_path / f"data{FIRST}").mkdir(0)
-    assert directories.remove_data_directory(str(create_cluster(tmp_path / "data", "rows")))
+    assert removal.remove_data_directory(str(create_cluster(tmp_path / "data", "rows")))
     kept.rmdir()
 
 
 def test_nothing_expires_while_the_live_directory_is_not_mounted(data: str, tmp_path: Path) -> None:
-    assert not directories.rename_aside(data, FIRST)
+    assert not removal.rename_aside(data, FIRST)
     os.symlink(tmp_path / "unmounted/data", data)
     with pytest.raises(OSError, match="Is it mounted"):
-        directories.remove_renamed(data + FIRST)
+        removal.remove_renamed(data + FIRST)
     assert rows_of(data + FIRST) == "rows"
 
 
 @pytest.mark.parametrize("suffix", ["", FIRST])
 def test_other_files_in_a_wal_directory_or_tablespace_stay(data: str, tmp_path: Path, suffix: str) -> None:
     """Release 1.3.0 has renamed such files together with a kept directory."""
-    assert not suffix or not directories.rename_aside(data, suffix)
+    assert not suffix or not removal.rename_aside(data, suffix)
     wal, space = tmp_path / f"wal{suffix}", tmp_path / f"space{suffix}"
     for name in (f"{SEGMENT}.partial", f"{SEGMENT}.00000028.backup", "00000002.history", "pgsql_tmp.reserve"):
         write(wal / name)
     others = {write(path) for path in (wal / "dump.sql", wal / f"{SEGMENT}.gz", space / SEGMENT, space / "PG_15")}
-    (directories.remove_renamed if suffix else directories.remove_data_directory)(data + suffix)
+    (removal.remove_renamed if suffix else removal.remove_data_directory)(data + suffix)
     assert {*wal.iterdir(), *space.iterdir()} == others
 
 
 def test_other_files_beside_failed_data_do_not_block_the_next_failure(data: str, tmp_path: Path) -> None:
     other = write(tmp_path / "space.failed/dump.sql")
-    assert directories.move_aside(data)
+    assert removal.move_aside(data)
     assert (rows_of(f"{data}.failed"), other.exists()) == ("rows", True)
 
 
@@ -132,15 +132,15 @@ def test_the_wal_of_a_replica_method_is_moved_beside_other_files(data: str, tmp_
 
 def test_a_kept_directory_that_links_to_the_live_locations_does_not_block_a_clone(data: str, tmp_path: Path) -> None:
     shutil.copytree(data, data + FIRST, symlinks=True)
-    assert directories.remove_data_directory(data)
+    assert removal.remove_data_directory(data)
     assert rows_of(data + FIRST) == "rows"
     assert os.listdir(tmp_path / "wal") == os.listdir(tmp_path / "space") == []
 
 
 def test_the_data_for_a_rollback_keep_their_wal_if_a_clone_needs_its_directory(data: str, tmp_path: Path) -> None:
     Note(new := f"{tmp_path}/18", note_names.BEFORE).write(data)
-    directories.remove_unlinked(f"{tmp_path}/wal", new)
-    assert directories.vacate(f"{tmp_path}/wal", new)
+    removal.remove_unlinked(f"{tmp_path}/wal", new)
+    assert removal.vacate(f"{tmp_path}/wal", new)
     assert (rows_of(data), os.listdir(tmp_path / "wal")) == ("rows", [])
 
 
@@ -153,11 +153,11 @@ def test_an_abandoned_upgrade_spares_a_kept_tablespace_and_enables_the_old_data(
 
 @pytest.mark.parametrize("taken", ["wal/000000010000000000000009", "space/PG_15_1/table"])
 def test_a_staged_copy_is_not_mixed_with_other_data(tmp_path: Path, taken: str) -> None:
-    wal, space = (tmp_path / name / directories.STAGING for name in ("wal", "space"))
+    wal, space = (tmp_path / name / removal.STAGING for name in ("wal", "space"))
     data = create_cluster(tmp_path / "data", "rows", wal=wal, space=space)
     write(tmp_path / taken)
     with pytest.raises(FileExistsError):
-        directories.unstage(str(data))
+        removal.unstage(str(data))
     assert rows_of(data) == "rows"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from patroni_clone.domain.values import format_lsn
-from patroni_clone.postgresql.copies._received_wal import restart_position
+from patroni_clone.postgresql.copies.received_wal import restart_position
 
 
 def test_the_position_is_the_start_of_the_last_complete_segment(tmp_path: Path) -> None:

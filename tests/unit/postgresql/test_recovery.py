@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from patroni_clone.domain.model import RecoveryChange, Upstream
+from patroni_clone.domain.server import RecoveryChange, Upstream
 from patroni_clone.postgresql.configuration import Configuration
 from patroni_clone.postgresql.configuration.conninfo import conninfo, parse_conninfo, public_conninfo, same_conninfo
 from patroni_clone.postgresql.configuration.guc import SettingRow

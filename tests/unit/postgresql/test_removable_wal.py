@@ -6,8 +6,8 @@ import struct
 
 import pytest
 
-from patroni_clone.domain.model import ControlData, PgState
-from patroni_clone.postgresql.lifecycle._removable_wal import first_needed, removable_segments
+from patroni_clone.domain.server import ControlData, PgState
+from patroni_clone.postgresql.archiving.removable_wal import first_needed, removable_segments
 from tests.support.data_files import write
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, segment
 

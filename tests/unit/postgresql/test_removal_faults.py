@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult, Unfinished, Upstream
-from patroni_clone.postgresql.copies.replica import ReplicaBuilder
+from patroni_clone.domain.server import Role, StartResult, Unfinished, Upstream
+from patroni_clone.postgresql.copies.clone import ReplicaBuilder
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.tablespaces import TablespaceCopies
-from patroni_clone.postgresql.directory import directories, links, reuse
+from patroni_clone.postgresql.directory import links, removal, reuse
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import parse_control_data
 from tests.support.postgres import Member, member_config, settings_of
 
@@ -55,8 +55,8 @@ def data(tmp_path: Path) -> Path:
 
 
 def test_a_file_in_place_of_the_data_directory_is_removed(tmp_path: Path) -> None:
-    assert directories.remove_data_directory(str(create(tmp_path / "data")))
-    assert directories.move_aside(str(tmp_path / "data"))
+    assert removal.remove_data_directory(str(create(tmp_path / "data")))
+    assert removal.move_aside(str(tmp_path / "data"))
     assert not os.listdir(tmp_path)
 
 
@@ -64,7 +64,7 @@ def test_the_data_directory_is_removed_although_its_wal_cannot_be(tmp_path: Path
     segment = create(tmp_path / "wal" / SEGMENT)
     (data / "pg_wal").symlink_to(segment.parent)
     protect(segment.parent)
-    assert directories.remove_data_directory(str(data))
+    assert removal.remove_data_directory(str(data))
     assert (data.exists(), segment.exists()) == (False, True)
 
 
@@ -86,7 +86,7 @@ def test_undoing_an_interrupted_rename_overwrites_no_wal(tmp_path: Path, data: P
     segments = [create(tmp_path / name / SEGMENT) for name in ("wal", "wal.failed")]
     for name, segment in zip(("pg_wal", "pg_wal.new"), segments, strict=True):
         (data / name).symlink_to(segment.parent)
-    assert "it also exists in" in directories.rename_aside(str(data), ".failed")
+    assert "it also exists in" in removal.rename_aside(str(data), ".failed")
     assert all(segment.exists() for segment in segments)
 
 

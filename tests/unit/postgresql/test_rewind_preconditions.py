@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import RewindResult
+from patroni_clone.domain.server import RewindResult
 from patroni_clone.postgresql.copies.rewind import Rewinder
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import parse_control_data, read_control_data
 from tests.support.data_files import write
 from tests.support.postgres import Member, member_config, primary, settings_of

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from patroni_clone.domain.kept_data import PROTECTED, Disposal
-from patroni_clone.domain.model import StopMode
-from patroni_clone.postgresql.directory import directories
+from patroni_clone.domain.server import StopMode
+from patroni_clone.postgresql.directory import removal
 from patroni_clone.postgresql.directory.kept_copies import Keeper, write_label
 from tests.support.postgres import Member, member_config, primary, settings_of
 
@@ -43,15 +43,15 @@ def test_a_kept_copy_is_deleted_only_after_its_server_has_stopped(
     assert keeper.refusal("it has diverged", 1 << 20, PROTECTED), "the space of the copy is not available"
     assert not keeper.clear("it has diverged", 1 << 20)
     assert keeper.clear("", 10 << 20, Disposal(discard=True))
-    assert not directories.remove_data_directory(str(kept), live)
+    assert not removal.remove_data_directory(str(kept), live)
     assert not Keeper(rescue.settings).refusal("", 1, PROTECTED), "a member's own server does not prevent reinit"
     with pytest.raises(OSError, match="is running"):
-        directories.remove_tree(str(tmp_path), f"{tmp_path}-other/data")
+        removal.remove_tree(str(tmp_path), f"{tmp_path}-other/data")
     assert (kept / "global" / "pg_control").exists()
 
     os.mkdir(copied := tmp_path / "copied")
     shutil.copy(kept / "postmaster.pid", copied)
-    assert directories.remove_data_directory(str(copied), live), "its pid file names another directory's server"
+    assert removal.remove_data_directory(str(copied), live), "its pid file names another directory's server"
 
     assert rescue.server.stop(StopMode.IMMEDIATE)
     assert keeper.relieve_disks(cloning=True)

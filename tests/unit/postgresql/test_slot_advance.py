@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import ServerSnapshot, SlotInfo, SlotPlan
+from patroni_clone.domain.server import ServerSnapshot, SlotInfo, SlotPlan
 from patroni_clone.postgresql.slots.reconciler import _target
 
 PLAN = SlotPlan({"n2": 200})

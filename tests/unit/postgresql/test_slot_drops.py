@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import SlotInfo, SlotPlan
+from patroni_clone.domain.server import SlotInfo, SlotPlan
 from patroni_clone.postgresql.directory import primary_slots
-from patroni_clone.postgresql.server.inventory import Inventory
+from patroni_clone.postgresql.server.kept_inventory import Inventory
 from patroni_clone.postgresql.slots import Slots
 from patroni_clone.postgresql.slots.managed import ManagedSlots
 from patroni_clone.rules.replication import slots as rules

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import SlotInfo, SlotPlan
+from patroni_clone.domain.server import SlotInfo, SlotPlan
 from patroni_clone.postgresql.slots.failover_slots import _covers
 from patroni_clone.postgresql.slots.reconciler import Slots
 from patroni_clone.postgresql.slots.slot_copy import LeaderSlot

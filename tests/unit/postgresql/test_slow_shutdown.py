@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from patroni_clone.postgresql.lifecycle.stop import Stopping
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Upstream
+from patroni_clone.domain.server import Upstream
 from patroni_clone.postgresql.copies.tablespaces import TablespaceCopies
 from tests.support.postgres import member_config, settings_of
 

@@ -2,9 +2,9 @@
 
 import os
 
-from patroni_clone.domain.model import HistoryLine
+from patroni_clone.domain.server import HistoryLine
 from patroni_clone.domain.values import parse_lsn
-from patroni_clone.postgresql.server.timelines import local_history, parse_history, reserve
+from patroni_clone.postgresql.wal.timelines import local_history, parse_history, reserve
 
 
 def test_lines_are_read_and_others_skipped(caplog):

@@ -11,13 +11,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from patroni_clone.domain.model import HistoryLine, RemotePosition, Unfinished
+from patroni_clone.domain.server import HistoryLine, RemotePosition, Unfinished
 from patroni_clone.postgresql import PgSettings
+from patroni_clone.postgresql.archiving.saved_segments import gap_remark, report_gap
 from patroni_clone.postgresql.copies.diverged_wal import divergence_point
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.directory.kept_verdict import NotedVerdict
-from patroni_clone.postgresql.lifecycle._saved_segments import gap_remark, report_gap
 from patroni_clone.postgresql.server.wal_budget import Share, WalBudget, usable_space
 from tests.support.postgres import member_config, settings_of
 

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.doctor.cluster import replication
 from patroni_clone.domain.cluster import SyncState
-from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.reports._events import outcome
-from patroni_clone.reports._findings.checks import with_current_status
-from patroni_clone.reports._forecast.candidacy import candidacies
-from patroni_clone.reports._forecast.explanation import Facts
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.reports.events import outcome
+from patroni_clone.reports.findings.checks import with_current_status
+from patroni_clone.reports.forecast.candidacy import candidacies
+from patroni_clone.reports.forecast.explanation import Facts
 from tests.support.rules import NOON, PRIMARY, cluster, member, observation, peer, peers
 
 

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._forecast.explain import explain
-from patroni_clone.reports._forecast.explanation import Facts, text
-from patroni_clone.reports._state.overview import Overview
-from patroni_clone.system.peers import parse_answer
+from patroni_clone.peers.requests import parse_answer
+from patroni_clone.reports.forecast.explain import explain
+from patroni_clone.reports.forecast.explanation import Facts, text
+from patroni_clone.reports.state.overview import Overview
 from tests.support.evidence import DETACHED, inspected, seen, view
 from tests.support.overview import troubleshooting_section
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.reports._probes.client_programs import find_older_pg_dump
+from patroni_clone.reports.probes.client_programs import find_older_pg_dump
 
 
 def write(path: Path, text: str) -> None:

@@ -7,12 +7,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, Leader, Member
-from patroni_clone.domain.diagnosis import CheckResult, MemberFacts
-from patroni_clone.domain.fingerprint import HBA, SETTINGS, AccessRule, Fingerprint, Parameter
-from patroni_clone.domain.inspection import Inspection
-from patroni_clone.reports._findings.comparison import differences
-from patroni_clone.reports._findings.findings import is_accepted
-from patroni_clone.reports._findings.situation import situation_of
+from patroni_clone.domain.reporting.diagnosis import CheckResult, MemberFacts
+from patroni_clone.domain.reporting.fingerprint import HBA, SETTINGS, AccessRule, Fingerprint, Parameter
+from patroni_clone.domain.reporting.inspection import Inspection
+from patroni_clone.reports.findings.comparison import differences
+from patroni_clone.reports.findings.root_causes import is_accepted
+from patroni_clone.reports.findings.situation import situation_of
 
 PLAIN = Fingerprint("key", rules={HBA: ()}, from_setup=True)
 WITH_TLS = replace(PLAIN, parameters={"ssl": Parameter("on")})

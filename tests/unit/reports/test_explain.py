@@ -13,16 +13,16 @@ from msgspec.structs import replace
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CleanStop, Cluster, Failover, History, Status, SyncState
 from patroni_clone.domain.demotion import Demotion
-from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import DiskSpace
-from patroni_clone.domain.inspection import DcsServer, Inspection
-from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.domain.reporting.inspection import DcsServer, Inspection
+from patroni_clone.domain.server import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.reports._forecast.candidacy import timeline_ends
-from patroni_clone.reports._forecast.explain import explain
-from patroni_clone.reports._forecast.explanation import Explanation, Facts, text
+from patroni_clone.reports.forecast.candidacy import timeline_ends
+from patroni_clone.reports.forecast.explain import explain
+from patroni_clone.reports.forecast.explanation import Explanation, Facts, text
 from tests.support import evidence
 from tests.support.api import MB, GivenNode, call, member, node_status, running, snapshot, view
 

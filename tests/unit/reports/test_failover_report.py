@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
-from patroni_clone.domain.model import HistoryLine, PeerAnswer, ServerSnapshot
-from patroni_clone.reports._events.signs_of_life import LeaderContact
-from patroni_clone.reports._events.story import Sentence, Story, advance
+from patroni_clone.domain.server import HistoryLine, PeerAnswer, ServerSnapshot
+from patroni_clone.reports.events.failover_summary import Sentence, Story, advance
+from patroni_clone.reports.events.signs_of_life import LeaderContact
 from patroni_clone.rules.failover import history
 from patroni_clone.rules.steps import Acquire, Begin, Decision, Promote, ask, done
 from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, answered, cluster, mentions, observation, peer, peers

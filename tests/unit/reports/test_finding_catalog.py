@@ -11,16 +11,22 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, Leader, Member
-from patroni_clone.domain.diagnosis import CheckResult, MemberFacts, ServerFacts, decode_finding, encode_finding
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.inspection import Cause, Finding, Inspection, Need, ProbeResult
+from patroni_clone.domain.reporting.diagnosis import (
+    CheckResult,
+    MemberFacts,
+    ServerFacts,
+    decode_finding,
+    encode_finding,
+)
+from patroni_clone.domain.reporting.inspection import Cause, Finding, Inspection, Need, ProbeResult
 from patroni_clone.postgresql.server.settings import Credentials
 from patroni_clone.reports import Problem
-from patroni_clone.reports._findings.findings import is_accepted, not_among
-from patroni_clone.reports._findings.problems import all_findings
-from patroni_clone.reports._findings.situation import situation_of
-from patroni_clone.reports._inspector.schedule import Check, Intervals, Schedule
-from patroni_clone.reports._probes import refusals, servers
+from patroni_clone.reports.findings.problems import all_findings
+from patroni_clone.reports.findings.root_causes import is_accepted, not_among
+from patroni_clone.reports.findings.situation import situation_of
+from patroni_clone.reports.inspector.schedule import Check, Intervals, Schedule
+from patroni_clone.reports.probes import refusals, servers
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
 from tests.support.api import node_status
@@ -54,7 +60,7 @@ def test_no_warning_or_error_is_created_without_a_definition() -> None:
             if source == "inspection" and re.search(r"\bFinding\b", names) and re.search(r"\bFinding\(", text):
                 found.add((module, "Finding"))
         found |= {(module, call) for call in re.findall(r"\bCheckResult\(", text)}
-    others = {entry for entry in found if entry[0] != "patroni_clone.domain.diagnosis"}
+    others = {entry for entry in found if entry[0] != "patroni_clone.domain.reporting.diagnosis"}
     assert others == set(), "Create each further finding from a definition."
 
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from patroni_clone.config.schema import KEYS
 from patroni_clone.ctl import ctl
-from patroni_clone.domain._hints import access_rules_of, without_commands
-from patroni_clone.domain.inspection import Locations, ProbeResult
+from patroni_clone.domain.reporting.hints import access_rules_of, without_commands
+from patroni_clone.domain.reporting.inspection import Locations, ProbeResult
 from tests.support.evidence import DEAD, inspected, primary, seen, standby
 from tests.support.hints import VALUE, all_hints
 

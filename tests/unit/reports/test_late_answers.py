@@ -16,7 +16,7 @@ from patroni_clone.dcs.etcd_common.probe import probe_servers
 from patroni_clone.dcs.etcd_common.servers import Servers
 from patroni_clone.domain.cluster import Cluster, Member
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.reports._probes.dcs import probe_results
+from patroni_clone.reports.probes.dcs import probe_results
 from tests.support.evidence import primary
 from tests.support.patronictl import MemberApi
 

@@ -8,11 +8,11 @@ import pytest
 
 from patroni_clone.domain.cluster import Cluster, Failover, SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import LocalCommitter, PeerAnswer
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._findings import checks, local_commits
-from patroni_clone.reports._forecast.explain import explain
-from patroni_clone.reports._forecast.explanation import Facts
+from patroni_clone.domain.server import LocalCommitter, PeerAnswer
+from patroni_clone.reports.findings import checks, local_commits
+from patroni_clone.reports.forecast.explain import explain
+from patroni_clone.reports.forecast.explanation import Facts
 from tests.support.api import MB, member, view
 
 SUBSCRIPTION = [{"kind": "subscription", "name": "feed", "database": "shop"}]

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.status import as_text
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, Member, Status, SyncState
-from patroni_clone.domain.diagnosis import Contribution, MemberFacts, RefusedLogin
 from patroni_clone.domain.health import CRASH_LOOP
-from patroni_clone.domain.inspection import CommitWait, DcsServer, Finding
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._findings.situation import missing_members
-from patroni_clone.reports._state.overview import Evidence, Overview, combined, overview
-from patroni_clone.system.remarks import for_member_key
+from patroni_clone.domain.reporting.diagnosis import Contribution, MemberFacts, RefusedLogin
+from patroni_clone.domain.reporting.inspection import CommitWait, DcsServer, Finding
+from patroni_clone.log.remarks import for_member_key
+from patroni_clone.reports.findings.situation import missing_members
+from patroni_clone.reports.state.overview import Evidence, Overview, combined, overview
 from tests.support.book import TOP
 from tests.support.evidence import BLOCKED, DEAD, DETACHED, END, NAMES, inspected, primary, seen, standby, view
 from tests.support.overview import troubleshooting_section

@@ -10,9 +10,9 @@ import pytest
 import yaml
 
 from patroni_clone.config import Config
-from patroni_clone.config._programs import command_obstacle
-from patroni_clone.domain.diagnosis import CheckResult, encode_finding
-from patroni_clone.reports._probes import programs, promotion
+from patroni_clone.config.programs import command_obstacle
+from patroni_clone.domain.reporting.diagnosis import CheckResult, encode_finding
+from patroni_clone.reports.probes import programs, promotion
 from tests.support.evidence import inspected, seen, standby
 from tests.support.postgres import member_config, settings_of
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.inspection import Outcome
-from patroni_clone.reports._probes import local, promotion
+from patroni_clone.domain.reporting.inspection import Outcome
+from patroni_clone.reports.probes import local, promotion
 from tests.support.postgres import member_config, settings_of
 
 

@@ -6,10 +6,10 @@ import shlex
 
 import pytest
 
-from patroni_clone.domain.diagnosis import ServerFacts
-from patroni_clone.domain.inspection import ProbeResult
+from patroni_clone.domain.reporting.diagnosis import ServerFacts
+from patroni_clone.domain.reporting.inspection import ProbeResult
 from patroni_clone.postgresql.server.settings import Credentials
-from patroni_clone.reports._probes import refusals, servers
+from patroni_clone.reports.probes import refusals, servers
 from tests.support.evidence import inspected, primary, seen, standby, view
 
 NAME, ROLE, QUOTED_ROLE = "Ann's db; true", 'the "rewinder"', '"the ""rewinder"""'

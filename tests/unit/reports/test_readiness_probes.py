@@ -16,7 +16,7 @@ import pytest
 from patroni_clone.dcs import create_dcs
 from patroni_clone.dcs.raft.survey import VoterStatus
 from patroni_clone.domain.cluster import Cluster, Leader, Member, SyncState
-from patroni_clone.domain.inspection import (
+from patroni_clone.domain.reporting.inspection import (
     DcsServer,
     Inspection,
     Need,
@@ -26,10 +26,10 @@ from patroni_clone.domain.inspection import (
 )
 from patroni_clone.postgresql.lifecycle.replication_login import is_refusal
 from patroni_clone.postgresql.server.login_errors import LoginError
-from patroni_clone.reports._inspector.schedule import Check, Intervals, Schedule
-from patroni_clone.reports._probes import successors
-from patroni_clone.reports._probes.addresses import Keepalived
-from patroni_clone.reports._probes.dcs import last_write, probe_results
+from patroni_clone.reports.inspector.schedule import Check, Intervals, Schedule
+from patroni_clone.reports.probes import successors
+from patroni_clone.reports.probes.addresses import Keepalived
+from patroni_clone.reports.probes.dcs import last_write, probe_results
 from tests.support.postgres import eventually
 
 

@@ -15,20 +15,20 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import ClusterConfig, Failover
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.events import Selection
-from patroni_clone.domain.model import ControlData, PeerAnswer, PendingChange, Role, ServerOptions, Upstream
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.events import Selection
+from patroni_clone.domain.server import ControlData, PeerAnswer, PendingChange, Role, ServerOptions, Upstream
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop.wire import WireError, decode, encode
+from patroni_clone.loop.recording_codec import WireError, decode, encode
 from patroni_clone.replay import main, replay
-from patroni_clone.reports._recording.recorder import REMEMBERED, Lines, Recorder, line
+from patroni_clone.reports.recording.recorder import REMEMBERED, Lines, Recorder, line
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import CRASH_RECOVERY, Answers, Observation
+from patroni_clone.rules.observation import CRASH_RECOVERY, Answers, Observation
 from patroni_clone.rules.steps import Decision, Reason, ReloadView, SetRole, Step, done
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
-from patroni_clone.system.claim import Claim
+from patroni_clone.system.data_directory_lock import Claim
 from tests.support.api import member, snapshot, view
 from tests.support.etcd import wait_until
 from tests.support.rules import decide, memory_with

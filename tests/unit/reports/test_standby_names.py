@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.reports._probes.parameters import AUTO_CONF, Setting, own_standby_names
+from patroni_clone.reports.probes.parameters import AUTO_CONF, Setting, own_standby_names
 
 NAMES, COMMIT = "synchronous_standby_names", "synchronous_commit"
 

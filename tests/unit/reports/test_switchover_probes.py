@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import pytest
 
 from patroni_clone.domain.cluster import Member, Status, SyncState
-from patroni_clone.domain.diagnosis import MemberFacts
-from patroni_clone.domain.inspection import Inspection, Need, Outcome, ProbeResult
-from patroni_clone.reports._inspector.switchover import refusal
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.domain.reporting.inspection import Inspection, Need, Outcome, ProbeResult
+from patroni_clone.reports.inspector.switchover import refusal
 from tests.support.evidence import END, NAMES, primary, standby, view
 
 PASSED, FAILED, UNKNOWN = ((ProbeResult(Need.REPLICATION, outcome, target="db2"),) for outcome in Outcome)

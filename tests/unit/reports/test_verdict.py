@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.status import EXIT_STATUS, _seconds_to_wait, as_text
 from patroni_clone.domain.cluster import Cluster, Failover, Leader, Status, SyncState
-from patroni_clone.domain.diagnosis import Effect, MemberFacts, Topic, encode_finding
-from patroni_clone.domain.fingerprint import Fingerprint
-from patroni_clone.domain.inspection import (
+from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.diagnosis import Effect, MemberFacts, Topic, encode_finding
+from patroni_clone.domain.reporting.fingerprint import Fingerprint
+from patroni_clone.domain.reporting.inspection import (
     UNFINISHED,
     Cause,
     CommitWait,
@@ -24,17 +25,16 @@ from patroni_clone.domain.inspection import (
     Outcome,
     ProbeResult,
 )
-from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._findings.checks import settings_of
-from patroni_clone.reports._findings.threats import PASSWORD_FILE
-from patroni_clone.reports._forecast import site_loss
-from patroni_clone.reports._forecast.explain import explain
-from patroni_clone.reports._forecast.explanation import Explanation, Facts, text
-from patroni_clone.reports._state.overview import Evidence, Overview, combined, overview
-from patroni_clone.reports._state.verdict import commits_with, switchover_refusal
+from patroni_clone.peers.requests import parse_answer
+from patroni_clone.reports.findings.checks import settings_of
+from patroni_clone.reports.findings.threats import PASSWORD_FILE
+from patroni_clone.reports.forecast import site_loss
+from patroni_clone.reports.forecast.explain import explain
+from patroni_clone.reports.forecast.explanation import Explanation, Facts, text
+from patroni_clone.reports.state.overview import Evidence, Overview, combined, overview
+from patroni_clone.reports.state.verdict import commits_with, switchover_refusal
 from patroni_clone.rest import status as rest_status
 from patroni_clone.rest.metrics import metrics
-from patroni_clone.system.peers import parse_answer
 from tests.support.api import node_status
 from tests.support.book import fenced_blocks
 from tests.support.evidence import DETACHED, END, NAMES, primary, seen, standby, view

@@ -20,16 +20,16 @@ from cryptography import x509
 from patroni_clone.api import RestApi
 from patroni_clone.config import schema
 from patroni_clone.domain.cluster import ClusterConfig
-from patroni_clone.domain.key import Key
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.config_key import Key
 from patroni_clone.domain.node import Answer, ChangeConfig
+from patroni_clone.domain.server import Role
 from patroni_clone.features.upgrade.rest import ENDPOINTS
+from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.rest.access import Access
 from patroni_clone.rest.http import HttpRequest
 from patroni_clone.rest.listener import bind
 from patroni_clone.rest.routes import routes
 from patroni_clone.rest.settings import RestConfigError, advertised_url, read_settings
-from patroni_clone.system.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.system.tls import trusting
 from tests.support.api import GivenNode, call, exchange, member, node_status, parse, running, view
 from tests.support.certificates import CertificateAuthority

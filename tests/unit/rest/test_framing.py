@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import pytest
 import urllib3
 
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, Request
+from patroni_clone.domain.server import Role
 from patroni_clone.rest import server as server_module
 from tests.support.api import GivenNode, LivingNode, call, exchange, node_status, parse, running
 from tests.support.etcd import wait_until

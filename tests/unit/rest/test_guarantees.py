@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from patroni_clone.api import RestApi
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.schedule_time import read_moment
+from patroni_clone.domain.server import Role
 from patroni_clone.domain.values import parse_int
 from patroni_clone.features.backup import rest as backup
 from patroni_clone.features.backup.restore import rest as restore

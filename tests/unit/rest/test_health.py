@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import SyncState
-from patroni_clone.domain.model import PendingChange, PgState, Role, WalSender
 from patroni_clone.domain.node import NodeStatus, ScheduledRestart
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.server import PendingChange, PgState, Role, WalSender
 from patroni_clone.domain.upgrading import Upgrade
 from tests.support.api import MB, GivenNode, call, node_status, running, snapshot, view
 from tests.support.etcd import wait_until

@@ -16,13 +16,13 @@ from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
 from patroni_clone.ctl import ctl
-from patroni_clone.domain.events import Event
-from patroni_clone.domain.incidents import DONE, FAILED, IN_PROGRESS, UNKNOWN, Incident
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._recording.recorder import Recorder
+from patroni_clone.domain.reporting.events import Event
+from patroni_clone.domain.reporting.incidents import DONE, FAILED, IN_PROGRESS, UNKNOWN, Incident
+from patroni_clone.peers import event_poll
+from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rest.events import EventSource
 from patroni_clone.rules.steps import Decision, done
-from patroni_clone.system import event_poll
 from tests.support.api import LivingNode, call, member, node_status, view
 from tests.support.ports import free_ports
 

@@ -16,7 +16,8 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
-from patroni_clone.domain.inspection import (
+from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.inspection import (
     CommitWait,
     DcsServer,
     Finding,
@@ -25,11 +26,10 @@ from patroni_clone.domain.inspection import (
     ProbeResult,
     merged,
 )
-from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._inspector.schedule import Check, Intervals, Schedule
-from patroni_clone.reports._state.overview import Evidence, Overview, overview
-from patroni_clone.system import survey
-from patroni_clone.system.httpclient import WRONG_PASSWORD
+from patroni_clone.peers import survey
+from patroni_clone.peers.httpclient import WRONG_PASSWORD
+from patroni_clone.reports.inspector.schedule import Check, Intervals, Schedule
+from patroni_clone.reports.state.overview import Evidence, Overview, overview
 from tests.support.evidence import END, NAMES, primary, standby, view
 
 STRICT = {"synchronous_mode": "quorum", "synchronous_mode_strict": True}

@@ -17,12 +17,12 @@ import pytest
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CleanStop, Cluster, ClusterConfig, Failover, History, Leader, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import PeerAnswer, Role
 from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, WriteFailover
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.server import PeerAnswer, Role
 from patroni_clone.features.upgrade.requests import StartUpgrade
-from patroni_clone.rest import manual
-from patroni_clone.rest.fields import REMARKS
+from patroni_clone.rest import operations
+from patroni_clone.rest.unknown_fields import REMARKS
 from patroni_clone.rules.steps import Decision
 from tests.support.api import MB, GivenNode, Parsed, call, member, node_status, running, view
 
@@ -346,7 +346,7 @@ def test_a_switchover_that_would_stop_the_leader_in_vain_is_refused(
     api: Fixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No standby streams: the leader would stop, find nobody with its last WAL, and start again."""
-    monkeypatch.setattr(manual, "CANDIDATE_WAIT_SECONDS", 0.1)
+    monkeypatch.setattr(operations, "CANDIDATE_WAIT_SECONDS", 0.1)
     api.node.current = node_status(Role.PRIMARY, lock=True)
     not_receiving = {name: PeerAnswer(name, position=100 * MB, timeline=1, streaming=False) for name in ("n1", "n2")}
     api.node.peers = not_receiving
@@ -379,7 +379,7 @@ def test_a_candidate_that_is_not_ready_gets_some_seconds(
     api: Fixture, busy: PeerAnswer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As all are after a failover."""
-    monkeypatch.setattr(manual, "CANDIDATE_WAIT_SECONDS", 60.0)
+    monkeypatch.setattr(operations, "CANDIDATE_WAIT_SECONDS", 60.0)
     api.node.current = node_status(Role.PRIMARY, lock=True)
     api.node.peers = {"n1": busy}
     ask = api.node.ask_members
@@ -458,7 +458,7 @@ def test_outcome(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     if leader != "n0":
-        monkeypatch.setattr(manual, "POLL_SECONDS", 60.0)  # the publication is what it waits for
+        monkeypatch.setattr(operations, "POLL_SECONDS", 60.0)  # the publication is what it waits for
     api.node.fresh = view()
     pending = view(None, failover=Failover("n0", "n1"))
     FakeDcs(api.node, pending, view(leader))
@@ -470,7 +470,7 @@ def test_a_request_that_has_gone_while_there_is_no_primary_has_not_failed(api: F
     api.node.fresh = view()
 
     def write(_request: Request) -> Answer:
-        threading.Timer(1.5 * manual.SETTLE_SECONDS, lambda: setattr(api.node, "fresh", view("n2"))).start()
+        threading.Timer(1.5 * operations.SETTLE_SECONDS, lambda: setattr(api.node, "fresh", view("n2"))).start()
         api.node.fresh = view(None)
         return Answer(200)
 
@@ -505,7 +505,7 @@ def test_failover_to_an_asynchronous_member(api: Fixture) -> None:
 
 
 def test_unknown_outcome(api: Fixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manual, "max", lambda *_values: 0.25, raising=False)
+    monkeypatch.setattr(operations, "max", lambda *_values: 0.25, raising=False)
     api.node.fresh = view(failover=Failover("n0", "n1"))
     expected = "Switchover status unknown after 0 seconds; operation may still be in progress"
     assert api.post(SWITCH, {"leader": "n0", "candidate": "n1"}) == (503, expected)
@@ -529,7 +529,7 @@ def test_an_unknown_outcome_names_who_is_awaited(
 ) -> None:
     """The leader has released the lock, and only a member with all of its WAL may take it."""
     looks = itertools.count()  # a clock that moves only when it is read: a busy machine changes nothing
-    monkeypatch.setattr(manual, "time", SimpleNamespace(monotonic=lambda: 8.0 * next(looks)))
+    monkeypatch.setattr(operations, "time", SimpleNamespace(monotonic=lambda: 8.0 * next(looks)))
     status = Status(100 * MB, clean_stop=CleanStop(100 * MB, 1, complete) if complete else None)
 
     def release(_request: Request) -> Answer:

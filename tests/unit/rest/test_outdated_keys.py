@@ -7,9 +7,9 @@ import json
 import pytest
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Member, SyncState
-from patroni_clone.domain.model import PeerAnswer, Role
 from patroni_clone.domain.node import Answer, Request, WriteFailover
-from patroni_clone.rest import manual
+from patroni_clone.domain.server import PeerAnswer, Role
+from patroni_clone.rest import operations
 from tests.support.api import MB, LivingNode, call, member, node_status, running, view
 
 STREAMING = PeerAnswer("n1", None, True, 100 * MB, 1, streaming=True)
@@ -17,7 +17,7 @@ STREAMING = PeerAnswer("n1", None, True, 100 * MB, 1, streaming=True)
 
 @pytest.fixture(autouse=True)
 def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manual, "CANDIDATE_WAIT_SECONDS", 60.0)
+    monkeypatch.setattr(operations, "CANDIDATE_WAIT_SECONDS", 60.0)
 
 
 def synchronous(mode: str, *voters: str) -> Cluster:

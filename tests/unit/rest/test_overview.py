@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.diagnosis import MemberFacts
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.parameter import Parameter
-from patroni_clone.reports._state.overview import State
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.domain.server import Role
+from patroni_clone.peers import survey
+from patroni_clone.reports.state.overview import State
 from patroni_clone.rest import overview
 from patroni_clone.rest.overview import Ask, Reporter
-from patroni_clone.system import survey
 from patroni_clone.system.worker_pool import map_in_parallel
 from tests.support.api import GivenNode, LivingNode, call, node_status, running, snapshot, view
 from tests.support.etcd import wait_until

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.diagnosis import MemberFacts
-from patroni_clone.domain.inspection import Inspection
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
+from patroni_clone.domain.reporting.inspection import Inspection
+from patroni_clone.domain.server import Role
+from patroni_clone.peers import httpclient, survey
 from patroni_clone.rest import overview
 from patroni_clone.rest.overview import Reporter
-from patroni_clone.system import httpclient, survey
 from tests.support.api import LivingNode, call, member, node_status, running, view
 from tests.support.etcd import wait_until
 from tests.support.ports import free_ports

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from patroni_clone.domain.model import Role, ServerSnapshot
+from patroni_clone.domain.server import Role, ServerSnapshot
 from patroni_clone.rest import server
 from tests.support.api import GivenNode, Parsed, call, node_status, running, snapshot
 

@@ -13,10 +13,10 @@ import pytest
 
 from patroni_clone.api import RestApi
 from patroni_clone.domain.cluster import ClusterConfig
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer
+from patroni_clone.domain.server import Role
+from patroni_clone.peers.httpclient import basic_credentials
 from patroni_clone.rest.feature import RestFeature
-from patroni_clone.system.httpclient import basic_credentials
 from tests.support.api import LivingNode, call, member, node_status, running, view
 from tests.support.ports import free_ports
 

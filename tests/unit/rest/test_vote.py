@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from patroni_clone.domain.model import PeerAnswer
-from patroni_clone.system.httpclient import ApiClient
-from patroni_clone.system.peers import parse_answer
+from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.peers.httpclient import ApiClient
+from patroni_clone.peers.requests import parse_answer
 from tests.support.api import GivenNode, node_status, running
 
 

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import History
 from patroni_clone.domain.health import CRASH_LOOP, Ability, DiskSpace, Fault, Health, Probe, ProbeState, Vitals
-from patroni_clone.rules._member_key import Identity, record
-from patroni_clone.rules.health import assessment
+from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.memory import LoopMemory
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
+from patroni_clone.rules.step_down import assessment
 from tests.support.rules import NOON, cluster, member, memory_with, observation, peer
 
 ON = {"unable_primary": {"mode": "on"}}

@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.cluster import Cluster, SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.rules.replication.awaited import commits_wait_for
+from patroni_clone.rules.replication.awaited_standby import commits_wait_for
 from tests.support.evidence import view
 
 SYNC = {"synchronous_mode": True}

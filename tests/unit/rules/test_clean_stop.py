@@ -7,14 +7,14 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Cluster, RawKey, Status, SyncState, ViewBuilder
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import PeerAnswer
+from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.domain.values import format_lsn
-from patroni_clone.rules._status import publishable
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import following
+from patroni_clone.rules.status_key import publishable
 from patroni_clone.rules.steps import Decision
 from tests.support.rules import (
     POSITION,

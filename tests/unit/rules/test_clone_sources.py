@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, SyncState
-from patroni_clone.domain.model import ServerOptions
+from patroni_clone.domain.server import ServerOptions
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.steps import Begin, Clone
 from tests.support.rules import EMPTY, cluster, decide, member, observation, steps

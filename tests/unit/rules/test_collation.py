@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from patroni_clone.domain.health import CRASH_LOOP
-from patroni_clone.domain.model import PeerAnswer
-from patroni_clone.rules._member_key import Identity, record
+from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
+from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.replication import following
 from tests.support.rules import POSITION, STANDBY, answered, cluster, member, memory_with, observation, peer, peers
 from tests.support.sync_rules import looking, sender, wants

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, History, SyncState
 from patroni_clone.domain.health import Fault, Probe, ProbeState, Vitals
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     ControlData,
     DataDir,
     PgState,
@@ -24,7 +24,7 @@ from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, RunningAction
+from patroni_clone.rules.observation import CRASH_RECOVERY, DivergenceFacts, RunningAction
 from patroni_clone.rules.startup.bootstrap import NOT_PUBLISHED
 from patroni_clone.rules.steps import (
     AbandonBootstrap,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from patroni_clone.domain.model import HistoryLine, RemotePosition
+from patroni_clone.domain.server import HistoryLine, RemotePosition
 from patroni_clone.rules.remote_cluster import demotion
 from tests.support.rules import POSITION, observation
 

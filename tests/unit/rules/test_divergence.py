@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import History, PublishedPrimary, Status
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     ControlData,
     HistoryLine,
     LocalPosition,
@@ -15,11 +15,11 @@ from patroni_clone.domain.model import (
     ServerOptions,
     SlotInfo,
 )
-from patroni_clone.rules import _status as status
+from patroni_clone.rules import status_key as status
 from patroni_clone.rules.failover import history
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.replication import slots
 from patroni_clone.rules.startup import divergence
 from patroni_clone.rules.steps import (

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
-from patroni_clone.domain.model import HistoryLine, PgState
+from patroni_clone.domain.server import HistoryLine, PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.rules.asking import asks

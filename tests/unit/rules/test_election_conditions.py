@@ -12,34 +12,34 @@ from patroni_clone.domain.cluster import CleanStop, History, Status, SyncState
 from patroni_clone.domain.cluster.status import FlushedWal
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.model import PeerAnswer, Role, ServerSnapshot
 from patroni_clone.domain.node import ScheduledRestart
+from patroni_clone.domain.server import PeerAnswer, Role, ServerSnapshot
 from patroni_clone.rules.asking import AnswersNeeded
 from patroni_clone.rules.failover import (
-    _own_failover,
     advice,
     candidates,
     clean_stop,
     election,
     election_on_request,
     failsafe,
+    handover_readiness,
     history,
     leader_on_request,
     leader_race,
     lost_wal,
     missing_peers,
     outdated_dcs,
+    own_failover,
     positions,
     precedence,
     quorum_barrier,
-    readiness,
     running_primary,
     still_writing,
     unlisted_primary,
     votes,
 )
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import Answers, Observation
+from patroni_clone.rules.observation import Answers, Observation
 from patroni_clone.rules.reason_codes import Code
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import Acquire, AskUnlistedPeers, ClearFailover, Decision
@@ -414,10 +414,10 @@ def test_only_a_primary_finds_the_history_outdated() -> None:
 
 
 def test_a_primary_remembers_its_timeline_once_and_its_return_after_a_failed_succession() -> None:
-    [noted] = _own_failover.update_memory(observation())
+    [noted] = own_failover.update_memory(observation())
     assert noted.values["primary_timeline"] == 1
-    assert _own_failover.update_memory(observation(memory=memory_with(primary_timeline=1))) == ()
-    [noted] = _own_failover.update_memory(observation(memory=memory_with(contenders=frozenset({"n2"}))))
+    assert own_failover.update_memory(observation(memory=memory_with(primary_timeline=1))) == ()
+    [noted] = own_failover.update_memory(observation(memory=memory_with(contenders=frozenset({"n2"}))))
     assert noted.values["returned_at"] == 1000.0
 
 
@@ -430,20 +430,23 @@ def replaying(left: int, **more: Any) -> Observation:
 
 
 def test_a_standby_cluster_does_not_wait_for_replay() -> None:
-    assert readiness.wait_seconds(Dynamic({}), 9) == 9
-    assert readiness.wait_seconds(Dynamic({"standby_cluster": {"host": "a"}}), 9) == 0
+    assert handover_readiness.wait_seconds(Dynamic({}), 9) == 9
+    assert handover_readiness.wait_seconds(Dynamic({"standby_cluster": {"host": "a"}}), 9) == 0
 
 
 def test_only_standbys_in_the_requested_site_are_awaited() -> None:
     members = member("n1", role="primary"), member("n2"), member("n3", site="b")
     obs = observation(view=cluster("n1", *members, failover=switchover(site="b")))
     answers = peers(peer("n2", streaming=True), peer("n3", streaming=True, site="b"))
-    assert [each.name for each in readiness.awaited(answered(obs, peers=answers))] == ["n3"]
+    assert [each.name for each in handover_readiness.awaited(answered(obs, peers=answers))] == ["n3"]
 
 
 def test_the_backlog_of_a_member_that_does_not_stream_is_its_own_wal() -> None:
     obs = replaying(800, position=POSITION - 500)
-    assert [readiness.backlog(obs, member("n2", tags={"nostream": tag})) for tag in (False, True)] == [800, 300]
+    assert [handover_readiness.backlog(obs, member("n2", tags={"nostream": tag})) for tag in (False, True)] == [
+        800,
+        300,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -453,7 +456,7 @@ def test_the_backlog_of_a_member_that_does_not_stream_is_its_own_wal() -> None:
 def test_a_standby_whose_replay_stands_still_is_ready_only_without_a_backlog(
     left: int, state: dict[str, bool], ready: bool
 ) -> None:
-    assert readiness.is_ready(replaying(left, **state), member("n2"), 0) is ready
+    assert handover_readiness.is_ready(replaying(left, **state), member("n2"), 0) is ready
 
 
 @pytest.mark.parametrize(
@@ -465,5 +468,5 @@ def test_a_standby_whose_replay_stands_still_is_ready_only_without_a_backlog(
     ],
 )
 def test_the_refusal_names_the_trend_and_the_cause_of_the_backlog(first: int, state: str, words: tuple[str]) -> None:
-    text = readiness.timeout_message(replaying(8 << 20, **{state: True}), member("n2"), first, 30, POSITION)
+    text = handover_readiness.timeout_message(replaying(8 << 20, **{state: True}), member("n2"), first, 30, POSITION)
     assert all(each in text for each in words), text

@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Status
-from patroni_clone.domain.model import Consent, FailsafePing, PgState
+from patroni_clone.domain.server import Consent, FailsafePing, PgState
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election, failsafe
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory import LoopMemory
-from patroni_clone.rules.model import ConsentRound, Observation, RunningAction
+from patroni_clone.rules.observation import ConsentRound, Observation, RunningAction
 from patroni_clone.rules.replication import slots
 from patroni_clone.rules.steps import (
     AbortStart,

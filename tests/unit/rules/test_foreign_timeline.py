@@ -17,13 +17,13 @@ from patroni_clone.domain.cluster import (
     SyncState,
     parse_status,
 )
-from patroni_clone.domain.model import ControlData, RecoveryChange, ServerOptions
 from patroni_clone.domain.restoring import Restore, RestorePlan
-from patroni_clone.rules import _status
+from patroni_clone.domain.server import ControlData, RecoveryChange, ServerOptions
+from patroni_clone.rules import status_key
 from patroni_clone.rules.failover import election, foreign_timeline, positions
 from patroni_clone.rules.memory import promotion_memory
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.reason_codes import Code
 from patroni_clone.rules.startup import divergence
 from patroni_clone.rules.steps import CheckDivergence
@@ -175,7 +175,7 @@ def test_the_timeline_of_a_stopped_primary_is_remembered(state: str, noted: bool
 def test_status_names_the_last_primary_except_in_a_standby_cluster(
     obs: Observation, published: PublishedPrimary | None
 ) -> None:
-    status = _status.publishable(obs)
+    status = status_key.publishable(obs)
     assert status is not None
     assert parse_status(RawKey(status.filled_from(STATUS).encode(), 1))[0].primary == published
 

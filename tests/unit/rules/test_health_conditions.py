@@ -19,12 +19,12 @@ from patroni_clone.domain.health import (
     ProbeState,
     Vitals,
 )
-from patroni_clone.domain.model import ControlData, PeerAnswer, PgState
-from patroni_clone.rules.health import assessment, crash_failover, leader_changes, step_down
-from patroni_clone.rules.health.assessment import Rank
+from patroni_clone.domain.server import ControlData, PeerAnswer, PgState
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.memory.recovery_memory import LastPrimary
-from patroni_clone.rules.model import Observation, RunningAction
+from patroni_clone.rules.observation import Observation, RunningAction
+from patroni_clone.rules.step_down import assessment, crash_failover, leader_changes, unable_primary
+from patroni_clone.rules.step_down.assessment import Rank
 from patroni_clone.rules.steps import Note, Procedure, Renew, StepDown
 from tests.support.rules import (
     NOON,
@@ -116,7 +116,7 @@ def test_a_planned_leader_change_counts_only_with_the_setting(counted: bool, cha
 
 def test_crashes_during_a_pause_are_ignored() -> None:
     obs = observation(dynamic={**ON, "pause": True}, vitals=Vitals(crashes=(NOW - 1,)))
-    assert step_down.note_health(obs) == (health_memory.crashes_ignored(NOW),)
+    assert unable_primary.note_health(obs) == (health_memory.crashes_ignored(NOW),)
 
 
 @pytest.mark.parametrize(
@@ -128,16 +128,16 @@ def test_crashes_during_a_pause_are_ignored() -> None:
     ],
 )
 def test_a_healthy_server_forgets_its_fault(memory: dict[str, Any], change: object) -> None:
-    assert step_down.note_health(probed(**memory)) == (change,)
+    assert unable_primary.note_health(probed(**memory)) == (change,)
 
 
 def test_a_member_keeps_its_low_rank_while_its_fault_lasts() -> None:
-    assert health_memory.stepped_down(NOW) in step_down.note_health(probed(FULL, stepped_down_at=NOW - 70))
+    assert health_memory.stepped_down(NOW) in unable_primary.note_health(probed(FULL, stepped_down_at=NOW - 70))
 
 
 def test_the_log_reports_a_fault_with_its_error_and_duration() -> None:
     def reported(obs: Observation) -> Any:
-        [note] = (step for step in step_down.note_health(obs) if isinstance(step, Note))
+        [note] = (step for step in unable_primary.note_health(obs) if isinstance(step, Note))
         return note.reasons[0]
 
     begun = reported(probed(BROKEN))
@@ -149,29 +149,34 @@ def test_the_log_reports_a_fault_with_its_error_and_duration() -> None:
 
 
 def test_a_faulty_leader_renews_its_lock_first_and_stays_while_it_heals() -> None:
-    assert steps(step_down.decide(probed(FULL, health=NO_ROOM)), Renew)
+    assert steps(unable_primary.decide(probed(FULL, health=NO_ROOM)), Renew)
     healing = answered(probed(health=replace(NO_ROOM, trouble=Fault.SILENT, healing=True)), renewed=True, peers=HEALTHY)
-    assert step_down.decide(healing).steps == (health_memory.outlook_changed(step_down.HEALING),)
+    assert unable_primary.decide(healing).steps == (health_memory.outlook_changed(unable_primary.HEALING),)
 
 
 def test_a_new_daemon_keeps_a_read_only_leader_with_a_full_disk_read_only() -> None:
     obs = replace(probed(FULL, health=NO_ROOM), server=STANDBY)
-    decision = step_down._step_down_or_wait(obs, NO_ROOM, step_down.READ_ONLY, step_down.Verdict(False))
+    decision = unable_primary._step_down_or_wait(obs, NO_ROOM, unable_primary.READ_ONLY, unable_primary.Verdict(False))
     assert decision.steps[0].values["read_only"]
 
 
 def test_the_step_down_reports_how_long_the_fault_has_lasted() -> None:
-    assert step_down._step_down(probed(), NO_ROOM, step_down.CLEAN, step_down.Verdict(True)).reasons[0].value == 90
+    assert (
+        unable_primary._step_down(probed(), NO_ROOM, unable_primary.CLEAN, unable_primary.Verdict(True))
+        .reasons[0]
+        .value
+        == 90
+    )
 
 
 def test_any_position_suffices_if_the_server_can_still_send_its_wal() -> None:
-    assert step_down._required_position(probed(), NO_ROOM, step_down.READ_ONLY) == 0
-    assert step_down._required_position(probed(), NO_ROOM, step_down.CLEAN) is None
+    assert unable_primary._required_position(probed(), NO_ROOM, unable_primary.READ_ONLY) == 0
+    assert unable_primary._required_position(probed(), NO_ROOM, unable_primary.CLEAN) is None
 
 
 def test_leader_changes_double_the_second_timeout_only_while_the_server_is_a_primary() -> None:
     obs = observation(view=cluster(history=History(((1, POSITION, "", NOON.isoformat(), "n1"),))), dynamic=ON)
-    assert step_down._second_timeout(obs) == 2 * step_down._second_timeout(replace(obs, server=STANDBY))
+    assert unable_primary._second_timeout(obs) == 2 * unable_primary._second_timeout(replace(obs, server=STANDBY))
 
 
 class OnDisk(Procedure, frozen=True):
@@ -180,7 +185,7 @@ class OnDisk(Procedure, frozen=True):
 
 def test_an_action_that_needs_the_hung_disk_cannot_be_cancelled() -> None:
     hung, running = replace(NO_ROOM, trouble=Fault.SILENT), RunningAction("upgrade", 0.0, OnDisk())
-    assert step_down._is_stuck(hung, running, step_down.FENCE)
+    assert unable_primary._is_stuck(hung, running, unable_primary.FENCE)
 
 
 @pytest.mark.parametrize(
@@ -192,27 +197,27 @@ def test_an_action_that_needs_the_hung_disk_cannot_be_cancelled() -> None:
 )
 def test_a_failed_start_on_a_full_disk_releases_the_lock_on_request_or_without_the_mode(change: dict[str, Any]) -> None:
     obs = replace(probed(FULL), server=down(PgState.START_FAILED))
-    assert step_down.start_failed(obs) is not None
-    assert step_down.start_failed(replace(obs, **change)) is None
+    assert unable_primary.start_failed(obs) is not None
+    assert unable_primary.start_failed(replace(obs, **change)) is None
 
 
 def test_a_failed_start_does_not_restart_the_timer_of_a_full_disk() -> None:
     obs = answered(
         replace(probed(FULL, health=NO_ROOM), server=down(PgState.START_FAILED)), renewed=True, peers=HEALTHY
     )
-    assert step_down.start_failed(obs).steps[1].values["health"].unable_at == NO_ROOM.unable_at
+    assert unable_primary.start_failed(obs).steps[1].values["health"].unable_at == NO_ROOM.unable_at
 
 
 def test_a_lone_leader_does_not_keep_the_lock_for_the_repair_of_its_disk() -> None:
     obs = replace(probed(BROKEN), server=down(PgState.START_FAILED))
-    assert step_down.start_failed(obs) is not None
-    assert step_down.start_failed(replace(obs, cluster=cluster("n1", member("n1")))) is None
+    assert unable_primary.start_failed(obs) is not None
+    assert unable_primary.start_failed(replace(obs, cluster=cluster("n1", member("n1")))) is None
 
 
 def test_the_lock_is_renewed_while_the_disks_are_probed_after_a_failed_start() -> None:
     server = replace(down(PgState.START_FAILED), state_since=999.0)
     obs = replace(probed(Vitals({Probe.DATA: ProbeState(900.0)})), server=server)
-    assert steps(step_down.start_failed(obs), Renew)
+    assert steps(unable_primary.start_failed(obs), Renew)
 
 
 # ------------------------------------------------------------------------------------------ after a crash

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import PgState, Role, ServerSnapshot, Unfinished
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot, Unfinished
 from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.memory import LoopMemory
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import (
     Begin,
     Bootstrap,

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.cluster.raw import RawKey
 from patroni_clone.domain.cluster.status import parse_status
-from patroni_clone.domain.model import ServerSnapshot, SlotInfo
-from patroni_clone.rules._status import publishable
-from patroni_clone.rules.model import Observation
+from patroni_clone.domain.server import ServerSnapshot, SlotInfo
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication.slot_limit import invalidated
 from patroni_clone.rules.replication.slots import plan
+from patroni_clone.rules.status_key import publishable
 from tests.support.rules import PRIMARY, STANDBY, cluster, member, observation
 from tests.support.slot_rules import SLOTS
 

@@ -10,7 +10,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import DataDir, PgState, RecoveryChange, Role
+from patroni_clone.domain.server import DataDir, PgState, RecoveryChange, Role
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.steps import Demote, Fatal, ReleaseLock, Renew, SetRole
 from tests.support.rules import PRIMARY, STANDBY, SYSTEM_ID, all_steps, down, memory_with, observation, peer, peers

@@ -2,9 +2,9 @@
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role
+from patroni_clone.domain.server import PgState, Role
 from patroni_clone.domain.timing import Timing
-from patroni_clone.rules._lock_keeping import may_act, may_ask_for_consent, may_write_member_key
+from patroni_clone.rules.lock_keeping import may_act, may_ask_for_consent, may_write_member_key
 
 
 @pytest.mark.parametrize(

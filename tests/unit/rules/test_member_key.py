@@ -7,8 +7,8 @@ from datetime import timedelta
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, Status
-from patroni_clone.domain.model import PendingChange, PgState
-from patroni_clone.rules import _member_key as member_key
+from patroni_clone.domain.server import PendingChange, PgState
+from patroni_clone.rules import member_key
 from patroni_clone.rules.memory.promotion_memory import Checkpoint
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, cluster, down, member, memory_with, observation

@@ -7,7 +7,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from patroni_clone.loop.recorded_types import RENAMED_MEMORY_FIELDS
-from patroni_clone.loop.wire import decode, encode
+from patroni_clone.loop.recording_codec import decode, encode
 from patroni_clone.rules.memory import LoopMemory, election_memory, recovery_memory, rewind_memory
 from patroni_clone.rules.memory.loop_memory import GROUP_OF
 from patroni_clone.rules.memory.rewind_memory import Rewind, RewindMemory

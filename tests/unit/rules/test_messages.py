@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, History, Member, Status, SyncState
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     DataDir,
     PgState,
     RecoveryChange,
@@ -21,7 +21,7 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import Observation, RunningAction
+from patroni_clone.rules.observation import Observation, RunningAction
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import Fatal, Log
 from tests.support.rules import (

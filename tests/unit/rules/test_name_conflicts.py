@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER, SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import SlotInfo, WalSender
 from patroni_clone.domain.node import NodeStatus
+from patroni_clone.domain.server import SlotInfo, WalSender
 from patroni_clone.domain.syncnames import parse_standby_names
-from patroni_clone.reports._loop_reports import LoopReports
-from patroni_clone.rules.model import Observation
+from patroni_clone.reports.loop_reports import LoopReports
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import SetSyncNames, WriteSync
 from tests.support.rules import POSITION, member, memory_with

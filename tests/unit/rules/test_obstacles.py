@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Probe
-from patroni_clone.domain.model import PgState, RewindSupport, Role, SlotInfo
+from patroni_clone.domain.server import PgState, RewindSupport, Role, SlotInfo
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules.health import _obstacles, crash_failover, step_down
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.memory.recovery_memory import LastPrimary
+from patroni_clone.rules.step_down import crash_failover, obstacles, unable_primary
 from patroni_clone.rules.steps import Begin, ReleaseLock
 from tests.support.rules import (
     NOON,
@@ -67,7 +67,7 @@ def faulty(case):
 def begun_method(obs):
     """Return the method with which the rules step down, or None."""
     for _ in range(3):  # The outlook or the obstacle is noted first.
-        decision = crash_failover.decide(obs) or step_down.decide(obs)
+        decision = crash_failover.decide(obs) or unable_primary.decide(obs)
         if decision is None or decision.message:
             break
         for step in decision.steps:
@@ -162,7 +162,7 @@ def test_an_obstacle_prevents_exactly_its_methods(row):
     assert {case for case in CASES if begun_method(obstructed(case, row)) is None} == ROWS[row][1]
 
 
-@pytest.mark.parametrize(("condition", "reason"), [row[1:] for row in _obstacles.OBSTACLES])
+@pytest.mark.parametrize(("condition", "reason"), [row[1:] for row in obstacles.OBSTACLES])
 def test_each_obstacle_has_a_row(condition, reason):
     found = (condition(obstructed(c, row)) for row in ROWS for c in ROWS[row][1] if not condition(faulty(c)))
     assert any(each and reason.format(each) for each in found), "Add a row for this obstacle to ROWS."
@@ -170,7 +170,7 @@ def test_each_obstacle_has_a_row(condition, reason):
 
 def test_a_primary_with_pre_promote_waits_for_disk_space_during_a_crash_recovery_too():
     obs = with_pre_promote(replace(faulty("read-only"), server=replace(RECOVERING, role=Role.PRIMARY)))
-    assert "pre_promote is set" in _obstacles.find(obs, "read-only", Fault.NO_ROOM)
+    assert "pre_promote is set" in obstacles.find(obs, "read-only", Fault.NO_ROOM)
 
 
 def test_the_interval_after_futile_stops_doubles_up_to_ten_minutes():
@@ -178,7 +178,7 @@ def test_the_interval_after_futile_stops_doubles_up_to_ten_minutes():
     for _ in range(8):
         stopped = obs.now
         obs = remembering(**health_memory.stopped_in_vain(obs.memory.faults, stopped).values)(obs)
-        while _obstacles.find(obs, "unreachable"):
+        while obstacles.find(obs, "unreachable"):
             obs = replace(obs, now=obs.now + 1)
         intervals.append(obs.now - stopped)
     assert intervals == [18, 36, 72, 144, 288, 576, 600, 600]

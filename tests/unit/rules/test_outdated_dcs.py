@@ -5,11 +5,11 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, History, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote, parse_election_note
-from patroni_clone.domain.model import PeerAnswer, ServerOptions
+from patroni_clone.domain.server import PeerAnswer, ServerOptions
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules._member_key import Identity, record
 from patroni_clone.rules.failover import election, outdated_dcs
+from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication import sync
 from tests.support.rules import (

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain._waiver import Waiver
 from patroni_clone.domain.cluster import CleanStop, History, Status, parse_status
 from patroni_clone.domain.cluster.raw import RawKey
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.rules.failover import _own_failover
-from patroni_clone.rules.model import Observation
+from patroni_clone.domain.waiver import Waiver
+from patroni_clone.rules.failover import own_failover
+from patroni_clone.rules.observation import Observation
 from tests.support.rules import ME, POSITION, STANDBY, answered, cluster, memory_with, observation, peer, peers
 
 STOP = CleanStop(STANDBY.position, 1, ("n2", ME), stepped_down=True)
@@ -41,7 +41,7 @@ def standby(stop: CleanStop | None = None, leader: str | None = ME, **memory: An
     ],
 )
 def test_the_waiver_of_a_promotion(obs: Observation, waiver: Waiver) -> None:
-    assert _own_failover.waiver_for_promotion(obs) is waiver
+    assert own_failover.waiver_for_promotion(obs) is waiver
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_the_waiver_of_a_promotion(obs: Observation, waiver: Waiver) -> None:
     ],
 )
 def test_the_waiver_of_a_start(obs: Observation, waiver: Waiver) -> None:
-    assert _own_failover.waiver_for_start(obs) is waiver
+    assert own_failover.waiver_for_start(obs) is waiver
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_the_waiver_of_a_start(obs: Observation, waiver: Waiver) -> None:
 def test_a_member_notes_who_may_have_replaced_it(view: Any, dynamic: Any, contenders: set[str] | None) -> None:
     obs = observation(STANDBY, cluster(**{"leader": None, **view}), dynamic, memory=memory_with(**FORMER))
     memory = obs.memory
-    for step in _own_failover.update_memory(obs):
+    for step in own_failover.update_memory(obs):
         memory = memory.updated(step.values)
     assert memory.promotion.contenders == contenders
 

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Failover, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import (
+from patroni_clone.domain.node import ScheduledRestart
+from patroni_clone.domain.server import (
     DataDir,
     HistoryLine,
     LocalPosition,
@@ -24,12 +25,11 @@ from patroni_clone.domain.model import (
     ServerOptions,
     ServerSnapshot,
 )
-from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts, Observation
+from patroni_clone.rules.observation import DivergenceFacts, Observation
 from patroni_clone.rules.steps import (
     AbandonBootstrap,
     AbortStart,

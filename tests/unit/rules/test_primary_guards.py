@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Failover, FlushedWal, Followed, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     HistoryLine,
     LocalPosition,
     PgState,
@@ -21,7 +21,7 @@ from patroni_clone.domain.model import (
 from patroni_clone.rules import protected_commits
 from patroni_clone.rules.failover import lost_wal, positions, running_primary, still_writing
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup import divergence, paused_restart
 from patroni_clone.rules.steps import Acquire, Begin, ClearFailover
 from tests.support.rules import (

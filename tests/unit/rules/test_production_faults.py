@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
-from patroni_clone.domain.model import LocalPosition, PgState, RecoveryChange, RemotePosition, Role
+from patroni_clone.domain.server import LocalPosition, PgState, RecoveryChange, RemotePosition, Role
 from patroni_clone.rules.failover import candidates, election
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, Observation, RunningAction
+from patroni_clone.rules.observation import CRASH_RECOVERY, DivergenceFacts, Observation, RunningAction
 from patroni_clone.rules.steps import (
     AskPeers,
     Begin,

@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, FlushedWal, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.model import HistoryLine, LocalPosition, RemotePosition, WalSender
+from patroni_clone.domain.server import HistoryLine, LocalPosition, RemotePosition, WalSender
 from patroni_clone.rules import protected_commits
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.startup import divergence
 from patroni_clone.rules.steps import Log, UpdateMemory

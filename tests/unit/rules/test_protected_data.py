@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.model import ControlData, HistoryLine, LocalPosition, PgState, RemotePosition, ServerSnapshot
+from patroni_clone.domain.server import ControlData, HistoryLine, LocalPosition, PgState, RemotePosition, ServerSnapshot
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DivergenceFacts
+from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.reason_to_keep import reason_to_protect, shared_wal
 from tests.support.rules import memory_with, observation
 

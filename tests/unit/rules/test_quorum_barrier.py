@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.domain.model import PeerAnswer, Role, WalSender
+from patroni_clone.domain.server import PeerAnswer, Role, WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules import cycle
 from patroni_clone.rules.failover import quorum_barrier
 from patroni_clone.rules.memory.election_memory import Vote, VoteRequest
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import following
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import Detach, ReleaseLock, RequestVotes, UpdateMemory, WriteSync

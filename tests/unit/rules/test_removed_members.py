@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import ServerOptions
-from patroni_clone.rules import _status as status
+from patroni_clone.domain.server import ServerOptions
+from patroni_clone.rules import status_key as status
 from tests.support.rules import member
 from tests.support.slot_rules import leader
 

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
-from patroni_clone.domain.model import SlotInfo
-from patroni_clone.rules.health import step_down
-from patroni_clone.rules.model import RunningAction
+from patroni_clone.domain.server import SlotInfo
+from patroni_clone.rules.observation import RunningAction
+from patroni_clone.rules.step_down import unable_primary
 from patroni_clone.rules.steps import StartPrimary, UpdateMemory
 from tests.support.rules import (
     POSITION,
@@ -59,8 +59,8 @@ def test_primary_steps_down_only_if_its_slots_survive(
     obs = observation(server, view, {"slots": permanent}, memory=memory_with(health=CRASHES))
     obs = answered(obs, renewed=True, peers=peers(peer("n2"), peer("n3")))
     if state == "starting":
-        assert bool(step_down.end_action(obs, RunningAction("start", 999.0, StartPrimary(300)))) is steps_down
+        assert bool(unable_primary.end_action(obs, RunningAction("start", 999.0, StartPrimary(300)))) is steps_down
         return
-    outlook = steps(step_down.decide(obs), UpdateMemory)[0].values["outlook"]
+    outlook = steps(unable_primary.decide(obs), UpdateMemory)[0].values["outlook"]
     assert outlook.better is steps_down
     assert steps_down or "slot orders" in outlook.text

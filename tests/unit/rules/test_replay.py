@@ -11,11 +11,11 @@ from patroni_clone.dcs.kubernetes import codec
 from patroni_clone.domain.cluster import FAILOVER, Cluster, Failover, RawKey, SyncState, encode_failover, parse_failover
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.failover_time import CHOICES, steps
-from patroni_clone.domain.model import Role
 from patroni_clone.domain.replay import RateMeter
-from patroni_clone.reports._forecast.explain import explain
-from patroni_clone.reports._forecast.explanation import Facts, Guarantees
-from patroni_clone.rules.model import Answers
+from patroni_clone.domain.server import Role
+from patroni_clone.reports.forecast.explain import explain
+from patroni_clone.reports.forecast.explanation import Facts, Guarantees
+from patroni_clone.rules.observation import Answers
 from patroni_clone.rules.replication.blocked_replay import reason_to_end_queries
 from tests.support.rules import NOON, PRIMARY, cluster, member, mentions, observation, peer, peers
 

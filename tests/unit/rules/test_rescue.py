@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import History, Member
-from patroni_clone.domain.model import PgState, RecoveryChange, Role, SlotPlan, Upstream
+from patroni_clone.domain.server import PgState, RecoveryChange, Role, SlotPlan, Upstream
 from patroni_clone.rules import steps as s
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import Observation, RunningAction
+from patroni_clone.rules.observation import Observation, RunningAction
 from patroni_clone.rules.replication import readers, slots
 from tests.support.rules import (
     POSITION,

@@ -10,16 +10,16 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import RawKey, Status, SyncState, encode_failover, parse_failover, parse_status
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import WalSender
+from patroni_clone.domain.server import WalSender
 from patroni_clone.domain.tags import Tags
-from patroni_clone.reports._forecast import site_loss
-from patroni_clone.reports._forecast.explain import explain
-from patroni_clone.reports._forecast.explanation import Facts
-from patroni_clone.rules import _member_key as member_key
-from patroni_clone.rules import _status as status
+from patroni_clone.reports.forecast import site_loss
+from patroni_clone.reports.forecast.explain import explain
+from patroni_clone.reports.forecast.explanation import Facts
+from patroni_clone.rules import member_key
+from patroni_clone.rules import status_key as status
 from patroni_clone.rules.failover import candidates, election, leader_on_request
-from patroni_clone.rules.model import Observation
-from patroni_clone.rules.replication import fallbacks, following, sync, sync_standbys
+from patroni_clone.rules.observation import Observation
+from patroni_clone.rules.replication import following, sync, sync_standbys, upstream_choice
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.startup.bootstrap import clone_sources
 from patroni_clone.rules.steps import Begin, ClearFailover, UpdateMemory, WriteSync
@@ -202,7 +202,7 @@ def test_strict_mode_does_not_fall_back_on_a_standby_in_the_wrong_site() -> None
 
 def choose(obs: Observation, names: str = "abcd", seconds: float = 1, **tags: dict[str, Any]) -> Observation:
     obs = replace(obs, now=obs.now + seconds, cluster=cluster("a", *members(names, **tags)))
-    for step in fallbacks.update_choice(obs):
+    for step in upstream_choice.update_choice(obs):
         obs = replace(obs, memory=obs.memory.updated(step.values)) if isinstance(step, UpdateMemory) else obs
     return obs
 

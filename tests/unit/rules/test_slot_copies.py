@@ -7,9 +7,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, Status
-from patroni_clone.domain.model import SlotInfo
-from patroni_clone.reports._state.overview import Evidence, overview
-from patroni_clone.rules._member_key import Identity, record
+from patroni_clone.domain.server import SlotInfo
+from patroni_clone.reports.state.overview import Evidence, overview
+from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.replication import slot_copies
 from tests.support.rules import STANDBY, cluster, member, mentions, observation
 

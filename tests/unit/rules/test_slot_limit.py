@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Member, Status
-from patroni_clone.domain.model import SlotInfo
-from patroni_clone.reports._state.overview import Evidence, overview
-from patroni_clone.rules._member_key import Identity, record
+from patroni_clone.domain.server import SlotInfo
+from patroni_clone.reports.state.overview import Evidence, overview
+from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.replication.slot_limit import invalidated
 from tests.support.rules import PRIMARY, cluster, member, mentions, observation
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.rules.failover import leader_race
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication.following import choose_upstream
 from tests.support.rules import (
     POSITION,

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, Status
 from patroni_clone.domain.health import DiskSpace, Vitals
-from patroni_clone.domain.model import PgState, Role, SlotInfo, SlotPlan
+from patroni_clone.domain.server import PgState, Role, SlotInfo, SlotPlan
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules import _status as status
+from patroni_clone.rules import status_key as status
 from patroni_clone.rules.in_progress import SLOT_COPY_CANCELLED
-from patroni_clone.rules.model import Answers, Observation, RunningAction
+from patroni_clone.rules.observation import Answers, Observation, RunningAction
 from patroni_clone.rules.replication.slots import complaints, copy, copy_due_since, plan
 from patroni_clone.rules.steps import Begin, CancelAction, CopySlots
 from tests.support.rules import PRIMARY, STANDBY, cluster, decide, member, memory_with, mentions, observation

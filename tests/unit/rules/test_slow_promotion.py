@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.server import Role
 from patroni_clone.rules.steps import SetRole
 from tests.support.rules import PRIMARY, all_steps, observation
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Followed, History, Status
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     LocalPosition,
     PgState,
     RecoveryChange,
@@ -18,14 +18,14 @@ from patroni_clone.domain.model import (
     ServerOptions,
 )
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import wire
-from patroni_clone.rules._status import publishable
+from patroni_clone.loop import recording_codec
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import DEMOTE_CLUSTER, DivergenceFacts, RunningAction
+from patroni_clone.rules.observation import DEMOTE_CLUSTER, DivergenceFacts, RunningAction
 from patroni_clone.rules.remote_cluster import remote
 from patroni_clone.rules.replication.following import choose_upstream
 from patroni_clone.rules.replication.slots import plan
+from patroni_clone.rules.status_key import publishable
 from patroni_clone.rules.steps import (
     Acquire,
     ActivateWatchdog,
@@ -517,9 +517,11 @@ def test_reload_of_the_view_is_asked_for_after_the_race() -> None:
 def test_a_recorded_cycle_of_a_standby_leader_replays_alike() -> None:
     """Its commands are hidden in the recording, which may change nothing that is decided."""
     obs = answered(obs_of(STANDBY), renewed=True, timeline_ended=False, recovery_change=RecoveryChange.RELOAD)
-    text = wire.encode(obs)
+    text = recording_codec.encode(obs)
     assert "fetch" not in str(text)
-    assert wire.encode(decide(wire.decode(text, features=()))) == wire.encode(decide(obs))
+    assert recording_codec.encode(decide(recording_codec.decode(text, features=()))) == recording_codec.encode(
+        decide(obs)
+    )
 
 
 @pytest.mark.parametrize("known", [["n3"], ["n2", "n3"]], ids=["all answer", "one is off"])

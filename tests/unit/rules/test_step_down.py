@@ -21,15 +21,15 @@ from patroni_clone.domain.health import (
     ProbeState,
     Vitals,
 )
-from patroni_clone.domain.model import DataDir, LocalCommitter, PeerAnswer, PgState, SlotInfo
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.reports._forecast import outages
+from patroni_clone.domain.server import DataDir, LocalCommitter, PeerAnswer, PgState, SlotInfo
+from patroni_clone.reports.forecast import outages
 from patroni_clone.rules import in_progress, leading
 from patroni_clone.rules.cycle import prepare
 from patroni_clone.rules.failover import candidates, election
-from patroni_clone.rules.health import assessment, step_down
 from patroni_clone.rules.memory import LoopMemory
-from patroni_clone.rules.model import Observation, RunningAction
+from patroni_clone.rules.observation import Observation, RunningAction
+from patroni_clone.rules.step_down import assessment, unable_primary
 from patroni_clone.rules.steps import (
     Begin,
     CancelAction,
@@ -90,7 +90,7 @@ def leader(
     settings = {"dynamic": ON, **more}
     memory = memory or memory_with(cluster_seen=True, started_once=True)
     obs = replace(observation(server, memory=memory, **settings), vitals=Vitals(tried))
-    for step in step_down.note_health(obs):
+    for step in unable_primary.note_health(obs):
         if hasattr(step, "values"):
             obs = replace(obs, memory=obs.memory.updated(step.values))
     return answered(obs, renewed=True, peers=BETTER if answers is None else answers)
@@ -117,7 +117,7 @@ def way(obs: Observation) -> StepDown | None:
 
 def outlook(obs: Observation) -> Outlook:
     """What the row remembers first."""
-    decision = step_down.decide(obs)
+    decision = unable_primary.decide(obs)
     assert decision is not None
     (step,) = steps(decision, UpdateMemory)
     found = step.values["outlook"]
@@ -194,11 +194,11 @@ def test_the_leader_stays_while_paused_or_in_watch_mode_or_without_standbys() ->
 
 def test_a_single_member_reports_that_it_has_no_successor() -> None:
     alone = leader(FULL, view=cluster("n1", member("n1", role="primary")))
-    assert mentions(outlook(alone).text, step_down.NO_CANDIDATES)
+    assert mentions(outlook(alone).text, unable_primary.NO_CANDIDATES)
 
 
 def test_a_refused_renewal_causes_no_step_down() -> None:
-    assert step_down.decide(answered(leader(FULL), renewed=False)) is None
+    assert unable_primary.decide(answered(leader(FULL), renewed=False)) is None
 
 
 def test_in_synchronous_mode_only_a_synchronous_standby_will_do() -> None:
@@ -281,7 +281,7 @@ def test_the_leader_of_a_standby_cluster_releases_the_lock() -> None:
     assert steps(decision, ReleaseLock)
     assert {"yielded_at": obs.now}.items() <= steps(decision, UpdateMemory)[0].values.items()
     still_primary = leader(FULL, dynamic={**ON, "standby_cluster": {"host": "h"}})
-    assert step_down.decide(still_primary) is None
+    assert unable_primary.decide(still_primary) is None
     assert not steps(decision, Begin)
 
 
@@ -336,7 +336,7 @@ def test_a_failover_that_is_scheduled_for_later_allows_no_loss_today() -> None:
 @pytest.mark.parametrize("state", [PgState.RUNNING, PgState.STARTING])
 def test_after_a_fault_only_a_running_server_is_said_to_serve_clients_again(state: PgState) -> None:
     obs = replace(leader(FULL), server=replace(PRIMARY, state=state), vitals=Vitals({}))
-    [note] = steps(Decision(step_down.note_health(obs)), Note)
+    [note] = steps(Decision(unable_primary.note_health(obs)), Note)
     assert ("can serve clients again" in note.reasons[0].text) == (state is PgState.RUNNING)
 
 
@@ -348,21 +348,21 @@ def test_a_stopped_postmaster_gets_sigcont_once() -> None:
     first = prepare(obs)
     assert any(isinstance(s, ResumeServer) for s in first)
     assert any(isinstance(s, Note) for s in first)
-    assert not any(isinstance(s, (ResumeServer, Note)) for s in step_down.note_health(leader(STOPPED)))
+    assert not any(isinstance(s, (ResumeServer, Note)) for s in unable_primary.note_health(leader(STOPPED)))
 
 
 def test_a_postmaster_that_was_stopped_while_paused_gets_sigcont_after_the_resume() -> None:
     paused = leader(STOPPED, dynamic={**ON, "pause": True})
     assert paused.memory.faults.health.trouble is Fault.STOPPED
     after = replace(paused, dynamic=Dynamic(ON))
-    assert steps(Decision(step_down.note_health(after)), ResumeServer)
+    assert steps(Decision(unable_primary.note_health(after)), ResumeServer)
 
 
 @pytest.mark.parametrize(("server", "expected"), [(PRIMARY, 0), (STANDBY, 1)])
 def test_a_stopped_former_primary_gets_no_sigcont_until_it_is_demoted(server: Any, expected: int) -> None:
     """An operator has stopped it while paused, and another member was promoted."""
     obs = replace(observation(server, view=cluster("n2"), dynamic=ON), vitals=Vitals(STOPPED))
-    assert len(steps(Decision(step_down.note_health(obs)), ResumeServer)) == expected
+    assert len(steps(Decision(unable_primary.note_health(obs)), ResumeServer)) == expected
 
 
 # ------------------------------------------------------------------------------------------ a failed start
@@ -487,7 +487,7 @@ def test_a_failed_start_on_a_good_disk_releases_the_lock_as_ever() -> None:
     fine = {Probe.DATA: ProbeState(1000.0, row=1, row_since=1000.0)}
     assert steps(decided(leader(fine, server=FAILED, memory=TRIED)), ReleaseLock)
     stale = {Probe.DATA: ProbeState(980.0, row=1, row_since=980.0)}
-    assert decided(leader(stale, server=FAILED, memory=TRIED)).message == step_down.PROBING_DISKS
+    assert decided(leader(stale, server=FAILED, memory=TRIED)).message == unable_primary.PROBING_DISKS
 
 
 def test_no_standby_is_started_on_a_disk_that_hangs() -> None:
@@ -622,29 +622,29 @@ def test_a_leader_whose_disk_refuses_all_access_steps_down() -> None:
     unreadable = replace(PRIMARY, data_dir=DataDir.UNREADABLE, data_dir_error="Input/output error")
     found = way(leader(BROKEN, server=unreadable))
     assert found is not None
-    assert found.way == step_down.FENCE
+    assert found.way == unable_primary.FENCE
 
 
 def test_a_leader_steps_down_after_a_failed_start_only_with_a_renewed_lock() -> None:
     obs = leader(FULL, server=FAILED, memory=TRIED)
-    assert steps(step_down.start_failed(obs), Begin)
-    assert steps(step_down.start_failed(answered(obs, renewed=None)), Renew)
-    assert step_down.start_failed(answered(obs, renewed=False)) is None
+    assert steps(unable_primary.start_failed(obs), Begin)
+    assert steps(unable_primary.start_failed(answered(obs, renewed=None)), Renew)
+    assert unable_primary.start_failed(answered(obs, renewed=False)) is None
 
 
 def test_a_leader_waits_for_the_repair_of_its_disk_only_with_a_renewed_lock() -> None:
     silent = peers(PeerAnswer("n2", "timeout"), PeerAnswer("n3", "timeout"))
     obs = leader(BROKEN, server=FAILED, memory=TRIED, answers=silent)
-    assert "Repair the disk" in step_down.start_failed(obs).reasons[0].text
-    assert steps(step_down.start_failed(answered(obs, renewed=None)), Renew)
-    assert step_down.start_failed(answered(obs, renewed=False)) is None
+    assert "Repair the disk" in unable_primary.start_failed(obs).reasons[0].text
+    assert steps(unable_primary.start_failed(answered(obs, renewed=None)), Renew)
+    assert unable_primary.start_failed(answered(obs, renewed=False)) is None
 
 
 def test_a_leader_with_a_full_disk_rejects_a_switchover_without_a_successor() -> None:
     silent = peers(PeerAnswer("n2", "timeout"), PeerAnswer("n3", "timeout"))
     obs = leader(FULL, server=down(), answers=silent, view=cluster(failover=switchover()))
-    (outlook,) = step_down.decide(obs).steps
-    decision = step_down.decide(replace(obs, memory=obs.memory.updated(outlook.values)))
+    (outlook,) = unable_primary.decide(obs).steps
+    decision = unable_primary.decide(replace(obs, memory=obs.memory.updated(outlook.values)))
     assert steps(decision, ClearFailover)
     assert not steps(decision, Begin)
 

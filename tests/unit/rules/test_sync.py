@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER, SyncState
-from patroni_clone.domain.model import Role, WalSender
+from patroni_clone.domain.server import Role, WalSender
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules._member_key import Identity, record
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
+from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.memory import LoopMemory
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import sync, sync_standbys
 from patroni_clone.rules.replication.quorum import Published, Required, Wait
 from patroni_clone.rules.replication.sync_memory import Mark, Owing, SyncMemory

@@ -9,15 +9,15 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
-from patroni_clone.domain.model import RecoveryChange, Role
 from patroni_clone.domain.node import ScheduledRestart
+from patroni_clone.domain.server import RecoveryChange, Role
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules._status import slots_seen
 from patroni_clone.rules.failover.candidates import candidates
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication.following import choose_upstream
 from patroni_clone.rules.replication.slots import plan
 from patroni_clone.rules.startup.bootstrap import clone_sources
+from patroni_clone.rules.status_key import slots_seen
 from patroni_clone.rules.steps import (
     Acquire,
     Begin,

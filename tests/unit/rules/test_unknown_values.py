@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, History, Status, SyncState
-from patroni_clone.domain.model import DataDir, PgState, Role, ServerSnapshot
+from patroni_clone.domain.server import DataDir, PgState, Role, ServerSnapshot
 from patroni_clone.rules.failover import candidates, election, history
-from patroni_clone.rules.model import Observation
+from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.reason_codes import Code
 from patroni_clone.rules.steps import Begin, ReleaseLock
 from tests.support.rules import (

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.health import Ability, Fault, Probe, ProbeState, Vitals
-from patroni_clone.domain.model import PeerAnswer, SlotInfo, WalSender
-from patroni_clone.rules.health import _unreachable, assessment, step_down
-from patroni_clone.rules.model import Answers
+from patroni_clone.domain.server import PeerAnswer, SlotInfo, WalSender
+from patroni_clone.rules.observation import Answers
+from patroni_clone.rules.step_down import assessment, unable_primary, unreachable_primary
 from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, cluster, member, memory_with, observation
 
 SETTINGS = {
@@ -70,7 +70,7 @@ def test_another_fault_goes_first():
 )
 def test_only_a_running_standby_probes_only_a_running_primary(server, leader, probed):
     obs = observation(server, cluster("n2", member("n1"), member("n2", **leader)), SETTINGS)
-    assert (_unreachable.probed_primary(obs) is not None) is probed
+    assert (unreachable_primary.probed_primary(obs) is not None) is probed
 
 
 @pytest.mark.parametrize(
@@ -86,8 +86,8 @@ def test_only_a_running_standby_probes_only_a_running_primary(server, leader, pr
 )
 def test_the_outlook_names_what_keeps_the_primary(facts, streaming, outlook):
     obs = primary(**facts)
-    for step in step_down.note_health(obs):
+    for step in unable_primary.note_health(obs):
         obs = replace(obs, memory=obs.memory.updated(getattr(step, "values", {})))
     peers = {name: PeerAnswer(name, position=POSITION, timeline=1, streaming=streaming) for name in ("n2", "n3")}
-    [step] = step_down.decide(replace(obs, answers=Answers(renewed=True, peers=peers))).steps
+    [step] = unable_primary.decide(replace(obs, answers=Answers(renewed=True, peers=peers))).steps
     assert outlook in step.values["outlook"].text

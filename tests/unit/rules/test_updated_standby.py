@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import WAL_RECEIVER, RecoveryChange, Role
+from patroni_clone.domain.server import WAL_RECEIVER, RecoveryChange, Role
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.memory import recovery_memory
 from patroni_clone.rules.steps import Begin, FollowInPlace, RestartServer, Step

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from patroni_clone.rules.model import upstream_of
+from patroni_clone.rules.observation import upstream_of
 from tests.support.rules import member
 
 

@@ -9,13 +9,13 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Status
-from patroni_clone.domain.model import PgState, Role
 from patroni_clone.domain.node import ScheduledRestart
-from patroni_clone.rules import _status as status
+from patroni_clone.domain.server import PgState, Role
+from patroni_clone.rules import status_key as status
 from patroni_clone.rules.cycle import backoff_left, prepare
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.leading import NOT_ANNOUNCED
-from patroni_clone.rules.model import Observation, RunningAction
+from patroni_clone.rules.observation import Observation, RunningAction
 from patroni_clone.rules.replication.sync import POSTPONED
 from patroni_clone.rules.steps import (
     Acquire,

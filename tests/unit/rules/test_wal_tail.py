@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain._wal_tail import WalPiece
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import Role
-from patroni_clone.rules.health._wal_tail import refusal
+from patroni_clone.domain.server import Role
+from patroni_clone.domain.wal_tail import WalPiece
+from patroni_clone.rules.step_down.wal_tail import refusal
 from tests.support.rules import POSITION, STANDBY, SYSTEM_ID
 
 PIECE = WalPiece("n2", SYSTEM_ID, STANDBY.timeline, POSITION, b"wal")

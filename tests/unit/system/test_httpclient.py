@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.system.httpclient import MAX_ANSWER_BYTES, ApiClient, ApiUnreachable
+from patroni_clone.peers.httpclient import MAX_ANSWER_BYTES, ApiClient, ApiUnreachable
 from patroni_clone.system.worker_pool import map_in_parallel
 from tests.support.certificates import CertificateAuthority
 

@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.system.log import Logs
-from patroni_clone.system.remarks import Remarks
+from patroni_clone.log.remarks import Remarks
+from patroni_clone.log.writer import Logs
 from tests.support.etcd import wait_until
 
 log = logging.getLogger("patroni_clone.test")
@@ -322,7 +322,7 @@ def test_json_with_a_format_text(logs: Logs, output: Output) -> None:
 def test_json_without_its_library_falls_back() -> None:
     program = (
         "import sys, logging; sys.modules['pythonjsonlogger'] = None\n"
-        "from patroni_clone.system.log import Logs\n"
+        "from patroni_clone.log.writer import Logs\n"
         "logs = Logs(); logs.reload({'type': 'json', 'format': '%(message)s'})\n"
         "logging.info('plain line'); logs.close()"
     )
@@ -336,7 +336,7 @@ def test_json_without_its_library_falls_back() -> None:
 def test_nobody_reads_stderr() -> None:
     program = (
         "import os, logging\n"
-        "from patroni_clone.system.log import Logs\n"
+        "from patroni_clone.log.writer import Logs\n"
         "logs = Logs(); logs.start(); logging.info('lost'); print('alive' if logs.close() else 'stuck')"
     )
     reading, writing = os.pipe()

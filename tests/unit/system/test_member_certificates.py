@@ -19,10 +19,10 @@ from msgspec.structs import astuple
 
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.model import FailsafePing
-from patroni_clone.reports._probes import machine
-from patroni_clone.system.peers import Peers
-from patroni_clone.system.survey import Survey
+from patroni_clone.domain.server import FailsafePing
+from patroni_clone.peers.requests import Peers
+from patroni_clone.peers.survey import Survey
+from patroni_clone.reports.probes import machine
 from tests.support.api import LivingNode, call, member, node_status, running, view
 from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import eventually

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import FailsafePing
-from patroni_clone.system.httpclient import ApiClient
-from patroni_clone.system.peers import Peers
+from patroni_clone.domain.server import FailsafePing
+from patroni_clone.peers.httpclient import ApiClient
+from patroni_clone.peers.requests import Peers
 from tests.support.api import member, view
 from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import eventually

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from patroni_clone._startup.startup_guard import StartupGuard
+from patroni_clone.daemon.startup_guard import StartupGuard
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.model import FailsafePing, PeerAnswer, PgState, Role
 from patroni_clone.domain.ports import Peers as PeersPort
+from patroni_clone.domain.server import FailsafePing, PeerAnswer, PgState, Role
+from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable, endpoint_url
+from patroni_clone.peers.requests import Peers, daemon_answers, name_taken, parse_answer
 from patroni_clone.rest.waiting import WaitingApi
 from patroni_clone.rules.failover.missing_peers import comes_back
-from patroni_clone.system.httpclient import ApiClient, ApiUnreachable, endpoint_url
-from patroni_clone.system.peers import Peers, daemon_answers, name_taken, parse_answer
 from tests.support.api import MB, GivenNode, node_status, running, snapshot
 from tests.support.certificates import CertificateAuthority
 from tests.support.etcd import wait_until
@@ -33,7 +33,7 @@ from tests.support.stopwatch import Stopwatch
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """For members that answer. On a busy machine that may take seconds."""
-    monkeypatch.setattr("patroni_clone.system.peers.NAME_SECONDS", 60.0)
+    monkeypatch.setattr("patroni_clone.peers.requests.NAME_SECONDS", 60.0)
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def peers(request: pytest.FixtureRequest) -> Iterator[Peers]:
 
 
 def test_members_answer(peers: Peers, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level("INFO", "patroni_clone.system.peers")
+    caplog.set_level("INFO", "patroni_clone.peers.requests")
     port_of: PeersPort = peers
     leader = GivenNode(node_status(Role.PRIMARY, lock=True, watchdog_failed=True))
     replica = GivenNode(node_status(server=snapshot(replay_lsn=7, timeline=3)))
@@ -107,7 +107,7 @@ def test_a_member_reports_the_end_of_its_stored_commits(peers: Peers, in_recover
 def test_a_failure_is_reported_again_when_it_is_news(
     peers: Peers, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    caplog.set_level("INFO", "patroni_clone.system.peers")
+    caplog.set_level("INFO", "patroni_clone.peers.requests")
     good = GivenNode(node_status())
 
     def told() -> int:
@@ -124,7 +124,7 @@ def test_a_failure_is_reported_again_when_it_is_news(
         assert "Got response" not in caplog.text
         peers.ask([at("n1", free, "other")])
         assert told() == 3
-        monkeypatch.setattr("patroni_clone.system.peers._REPEAT_SECONDS", 0)
+        monkeypatch.setattr("patroni_clone.peers.requests._REPEAT_SECONDS", 0)
         peers.ask([at("n1", free, "other")])
         assert told() == 4
         peers.ask([at("n1", free, "other")], enough=lambda answers: False)  # like an open web page
@@ -156,7 +156,7 @@ def test_a_machine_that_is_gone_is_not_waited_for_like_a_slow_daemon(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An election waits for the connection only as long as one TCP retransmission takes."""
-    monkeypatch.setattr("patroni_clone.system.httpclient.CONNECT_SECONDS", 600.0)
+    monkeypatch.setattr("patroni_clone.peers.httpclient.CONNECT_SECONDS", 600.0)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, contextlib.ExitStack() as stack:
         for _ in range(3):  # from then on the kernel answers nobody
             client = stack.enter_context(socket.socket())

@@ -11,8 +11,8 @@ import pytest
 
 from patroni_clone.dcs import create_dcs
 from patroni_clone.domain.cluster import Failover
+from patroni_clone.peers.requests import Peers
 from patroni_clone.rest import listener
-from patroni_clone.system.peers import Peers
 from tests.support.api import GivenNode, node_status, running
 from tests.support.etcd import wait_until
 from tests.support.listeners import at

@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from patroni_clone.domain.model import FailsafePing
-from patroni_clone.system.peers import Peers
+from patroni_clone.domain.server import FailsafePing
+from patroni_clone.peers.requests import Peers
 from patroni_clone.system.reachable import is_silent
 from tests.support.listeners import at, http, listening, read_request
 from tests.support.ports import free_ports
@@ -34,8 +34,8 @@ def test_only_a_host_that_does_not_react_is_silent() -> None:
 
 
 def test_an_election_does_not_wait_for_a_silent_host(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("patroni_clone.system.peers.ASK_SECONDS", 30.0)
-    monkeypatch.setattr("patroni_clone.system.peers.CONNECT_SECONDS", 60.0)
+    monkeypatch.setattr("patroni_clone.peers.requests.ASK_SECONDS", 30.0)
+    monkeypatch.setattr("patroni_clone.peers.requests.CONNECT_SECONDS", 60.0)
     status = http('{"xlog": {"replayed_location": 7}}')
     with silent_port() as silent, listening(status) as alive, closing(Peers({"ttl": 5})) as peers:
         answers = peers.ask([at("n1", silent), at("n2", alive)])

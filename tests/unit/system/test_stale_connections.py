@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.model import FailsafePing
+from patroni_clone.domain.server import FailsafePing
+from patroni_clone.peers import httpclient
+from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
+from patroni_clone.peers.requests import Peers
 from patroni_clone.postgresql.server.connection import Unreachable, run_once
-from patroni_clone.system import httpclient
-from patroni_clone.system.httpclient import ApiClient, ApiUnreachable
-from patroni_clone.system.peers import Peers
 from patroni_clone.system.worker_pool import map_in_parallel
 from tests.support.certificates import CertificateAuthority
 

@@ -12,8 +12,8 @@ import psutil
 import pytest
 
 from patroni_clone.__main__ import main
-from patroni_clone.system import foreign_unit, helper
-from patroni_clone.system.journal import with_priority
+from patroni_clone.log.journal import with_priority
+from patroni_clone.system import foreign_unit, helper_processes
 from patroni_clone.system.reload_result import ReloadListener, reload_daemon
 
 
@@ -55,7 +55,7 @@ def test_a_helper_shows_a_short_command_line(tmp_path: Path) -> None:
     program = tmp_path / "probe.py"
     program.write_text("import sys; print(__name__, sys.argv[1], flush=True); sys.stdin.read()")
     with subprocess.Popen(
-        helper.command(str(program), "/data"), stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        helper_processes.command(str(program), "/data"), stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as child:
         assert child.stdout
         assert child.stdout.readline() == b"__main__ /data\n"

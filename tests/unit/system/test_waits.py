@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from patroni_clone.demo.members import wait_until
-from patroni_clone.system._waits import DiskMutex, is_waiting, waiting
+from patroni_clone.system.declared_waits import DiskMutex, is_waiting, waiting
 from patroni_clone.system.threads import start_thread
 
 

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from patroni_clone.features.warm_cache import _ranges
-from patroni_clone.features.warm_cache._list_messages import ListRequest
+from patroni_clone.features.warm_cache import ranges
 from patroni_clone.features.warm_cache._lister import list_cache
-from patroni_clone.features.warm_cache._messages import ReadRequest
 from patroni_clone.features.warm_cache._reader import Reader
+from patroni_clone.features.warm_cache.list_messages import ListRequest
+from patroni_clone.features.warm_cache.messages import ReadRequest
 
 from ..rounds import Figures
 
@@ -56,9 +56,9 @@ def _encode_scattered() -> Figures:
     buffered, cached = {}, {}
     for number in range(1024):
         listed, hot = (random.getrandbits(131072) & random.getrandbits(131072) for _ in range(2))
-        segment = _ranges.Segment(1663, 1, 16384, 0, number)
+        segment = ranges.Segment(1663, 1, 16384, 0, number)
         buffered[segment], cached[segment] = listed & hot, listed & ~hot
-    begun, document = time.process_time(), _ranges.encode(buffered, cached)
+    begun, document = time.process_time(), ranges.encode(buffered, cached)
     return {
         "CPU time of the list, ms": (time.process_time() - begun) * 1000,
         "size of the list, kB": len(document) / 1000,

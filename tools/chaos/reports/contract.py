@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from patroni_clone.reports._events import outcome
+from patroni_clone.reports.events import outcome
 from tools.chaos.reports.rounds import REDUCE_REDUNDANCY
 
 HEALTHY, NO_ACTION, FORECAST, NO_LOSS, OUTAGE = STATEMENTS = ("healthy", "no action", "forecast", "no loss", "outage")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster, Member
-from ....domain.diagnosis import CheckResult, Contribution, MemberFacts, ok
+from ....domain.reporting.diagnosis import CheckResult, Contribution, MemberFacts, ok
 from ..report import leader_report
 
 if TYPE_CHECKING:

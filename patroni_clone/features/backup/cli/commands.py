@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ....cli._completion import complete_member
+from ....cli.completion import complete_member
 from ....cli.options import argument_default_cluster, option_force, option_report_format, text_option
 
 if TYPE_CHECKING:

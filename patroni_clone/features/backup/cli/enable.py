@@ -8,14 +8,14 @@ from typing import Any
 
 import click
 
-from ....cli.members import dynamic
+from ....cli.member_table import dynamic
 from ....cli.selection import confirm
 from ....cli.session import Session, Store, loop_seconds
 from ....config import schema
 from ....config.backup_section import EXPECTED
 from ....domain.cluster import Cluster, Member
 from ....domain.values import mapping_at, patched, slot_name
-from ....system._polling import wait_until
+from ....system.polling import wait_until
 from ..findings import archiver_is_left_on
 from ..messages import BackupRequest, Check, CheckRequest
 from ..report import Report, leader_report

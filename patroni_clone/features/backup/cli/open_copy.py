@@ -15,7 +15,7 @@ from ....domain.cluster import Cluster, Member
 from ....domain.values import parse_amount
 from ..target import TargetError, format_time, parse_target
 from ..verify.state import MOST_OPEN_SECONDS, Copy, State, live_copies, ranked_standbys, state_of
-from ._polling import poll
+from .polling import poll
 from .requests import Refusal, ask, open_cluster
 from .restore import archive_current_wal, choose_member
 from .restore_texts import quoted, say

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import click
 from msgspec import Struct
 
-from ....cli.members import dynamic
+from ....cli.member_table import dynamic
 from ....cli.selection import confirm
 from ....cli.session import Session, Store, loop_seconds
 from ....domain.cluster import Cluster, Member

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import click
 
-from ....cli.members import dynamic
+from ....cli.member_table import dynamic
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import Store, StoreUnreachable, loop_seconds
 from ....domain.cluster import Cluster, Member

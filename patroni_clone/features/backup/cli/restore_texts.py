@@ -10,8 +10,8 @@ import click
 
 from ....cli.wrapping import escaped
 from ....domain.cluster import Cluster, Member
-from ....domain.model import PgState
 from ....domain.restoring import Restore, RestorePhase
+from ....domain.server import PgState
 from ....domain.values import format_lsn, mapping_at
 from ..choice import Choice
 from ..restore.configuration import Preview

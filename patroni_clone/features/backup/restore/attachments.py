@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ....domain.model import DataDir
 from ....domain.restoring import RestoredData, RestorePhase, Stage
+from ....domain.server import DataDir
 from ....loop.feature import Feature
 from ....loop.long_action import LongAction
 from ....loop.recorded_types import RecordedTypes
 from ....loop.state import LoopState
 from ....rules.cycle import FeatureRules
 from ....rules.memory import restore_memory
-from ....rules.model import Observation
+from ....rules.observation import Observation
 from . import facts, requests, rules, steps
 from .handlers import HANDLERS
 from .port import Restorer

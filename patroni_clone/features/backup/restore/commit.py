@@ -11,17 +11,17 @@ from msgspec.structs import replace
 
 from ....dcs import DcsError
 from ....domain.cluster import CleanStop, Status
-from ....domain.model import Role, ShutdownLsns, StopMode
 from ....domain.ports import CriticalTask
 from ....domain.replay import CHECKPOINT_SECONDS
 from ....domain.restoring import CommittedRestore, Restore, RestorePhase
-from ....loop import handover
-from ....loop.hooks import Refusal
+from ....domain.server import Role, ShutdownLsns, StopMode
+from ....loop.demotion import handover
+from ....loop.demotion.hooks import Refusal
 from ....loop.log import logger
 from ....loop.state import LoopState
-from ....rules.health import assessment
 from ....rules.memory import recovery_memory
 from ....rules.replication import sync
+from ....rules.step_down import assessment
 from . import facts, rules
 from .handlers import write_key
 from .steps import CommitData

@@ -14,7 +14,7 @@ from msgspec import Struct
 from ....config.keys.server import CONTROLLED_BY_NAME
 from ....config.redact import changes
 from ....domain.dynamic import Dynamic
-from ....domain.model import ControlData
+from ....domain.server import ControlData
 from ....domain.values import mapping_at, parse_bool, parse_int, patched, same_values
 from ....postgresql.configuration.guc import listed
 from ....postgresql.configuration.parameters import MINIMUMS, default_in_version

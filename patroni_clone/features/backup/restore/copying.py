@@ -14,14 +14,14 @@ from .. import release_check  # noqa: F401
 
 # isort: split
 from ....config import CACHE
-from ....domain.model import Progress
 from ....domain.restoring import RestorePlan
+from ....domain.server import Progress
 from ....postgresql import Postgresql
 from ....postgresql.configuration.configfiles import ConfigFiles
-from ....postgresql.directory import directories, links, rewind_marker
+from ....postgresql.directory import links, removal, rewind_marker
 from ....postgresql.directory.external_dirs import user_of
 from ....postgresql.directory.protection import wal_entries
-from ....postgresql.server.commands import user_option
+from ....postgresql.server.child_programs import user_option
 from ....system.files import fsync_directory
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
@@ -82,11 +82,11 @@ def copy_intact_backup(
 def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None:
     """Raises RestoreError, BackupError or OSError. The server must be stopped."""
     runtime, data_dir = server.runtime, os.path.abspath(server.settings.data_dir)
-    directories.undo_interrupted(data_dir)
+    removal.undo_interrupted(data_dir)
     if os.path.exists(os.path.join(data_dir, "global", "pg_control")) and not links.remembered(data_dir):
         links.remember(data_dir)
     resumable = any(os.path.exists(os.path.join(data_dir, name)) for name in _RESUMABLE)
-    remains = not resumable and os.path.isdir(data_dir) and directories.entries_of(data_dir)
+    remains = not resumable and os.path.isdir(data_dir) and removal.entries_of(data_dir)
     if remains and not server.clear_data_directory():
         raise RestoreError(f"{data_dir} cannot be emptied. See the daemon's log")
     if not resumable:
@@ -103,9 +103,9 @@ def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None
     show(0)
     tool.restore(data_dir, plan.backup, options, show)
     location, name = os.path.split(os.path.realpath(os.path.join(data_dir, links.WAL)))
-    if name == directories.STAGING:
-        directories.remove_unlinked(location, data_dir)
-        directories.unstage(data_dir)
+    if name == removal.STAGING:
+        removal.remove_unlinked(location, data_dir)
+        removal.unstage(data_dir)
     os.makedirs(os.path.join(data_dir, PRIVATE_DIRECTORY), 0o700, exist_ok=True)
     with contextlib.suppress(FileNotFoundError):
         os.replace(os.path.join(data_dir, CACHE), os.path.join(data_dir, STORED_CONFIG))
@@ -138,7 +138,7 @@ def _place_links(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> lis
             )
     for path in (path for oid, path in own.items() if oid not in stored and os.path.isdir(path)):
         if not user_of(path, programs):
-            directories.empty_tablespace(data_dir, path)
+            removal.empty_tablespace(data_dir, path)
     mapped = [f"--tablespace-map={oid}={path}" for oid, path in own.items() if oid in stored]
     return [*mapped, *([f"--link-map=pg_wal={_wal_destination(wal)}"] if wal else ())]
 
@@ -146,7 +146,7 @@ def _place_links(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> lis
 def _wal_destination(wal: str) -> str:
     """Return a subdirectory if the WAL directory contains other files, because pgBackRest would remove them."""
     shared = os.path.isdir(wal) and len(os.listdir(wal)) > len(wal_entries(wal))
-    return os.path.join(wal, directories.STAGING) if shared else wal
+    return os.path.join(wal, removal.STAGING) if shared else wal
 
 
 def stored_tablespaces(tool: PgBackRest, label: str) -> Mapping[str, str]:

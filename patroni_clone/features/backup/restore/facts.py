@@ -5,11 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ....domain.cluster import Member, primary_role
-from ....domain.model import DataDir, ServerSnapshot
 from ....domain.restoring import Reached, Restore, RestorePhase
+from ....domain.server import DataDir, ServerSnapshot
 from ....domain.values import mapping_at
 from ....rules.failover import history
-from ....rules.model import Observation
+from ....rules.observation import Observation
 from ....rules.remote_cluster import remote
 from .steps import RejoinAfterRestore
 

@@ -10,9 +10,9 @@ from ....domain.restoring import Restore, RestorePhase
 from ....loop.log import logger
 from ....loop.state import LoopState
 from ....loop.steps.handlers import IGNORE, Context, Handlers
-from ....rules.health.leader_changes import planned_stops
 from ....rules.memory import restore_memory
-from ....rules.model import Observation
+from ....rules.observation import Observation
+from ....rules.step_down.leader_changes import planned_stops
 from .reports import incident_of, replaced
 from .steps import ResetKeysAfterRestore, WriteRestore
 

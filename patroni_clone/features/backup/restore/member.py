@@ -6,13 +6,13 @@ from msgspec.structs import replace
 
 from ....config import Config
 from ....domain.values import mapping_at
-from ....loop.hooks import Hooks
+from ....loop.demotion.hooks import Hooks
 from ....loop.long_action import LongAction
 from ....loop.state import LoopState
 from ....postgresql import Postgresql
 from ....reports import no_checks
 from ....rest.feature import RestFeature
-from ....rules.model import Observation
+from ....rules.observation import Observation
 from ..settings import is_enabled
 from .attachments import restore_feature
 from .rest import RestoreApi

@@ -11,8 +11,8 @@ from ....domain.values import slot_name
 from ....domain.wal_names import status_path
 from ....postgresql.server.connection import Connection, QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
-from ....system._polling import wait_until
-from .._repositories import silent_repositories
+from ....system.polling import wait_until
+from ..repositories import silent_repositories
 from ..settings import Settings
 from . import catalog
 

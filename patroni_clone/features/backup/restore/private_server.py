@@ -26,18 +26,18 @@ from .. import release_check  # noqa: F401
 
 # isort: split
 from ....domain import pg_versions as pg
-from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
+from ....domain.server import Progress
 from ....domain.values import format_lsn, identifier
 from ....postgresql.configuration import Configuration, recovery, roles, wal_limits
 from ....postgresql.configuration.conninfo import public_conninfo
 from ....postgresql.lifecycle import promote
 from ....postgresql.server import controldata, postmaster
-from ....postgresql.server._scratch import ISOLATED, ScratchProcess, lines_in_log, stop_server
-from ....postgresql.server.commands import child_environment
+from ....postgresql.server.child_programs import child_environment
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.settings import without_timeouts
+from ....postgresql.server.temporary_server import ISOLATED, ScratchProcess, lines_in_log, stop_server
 from ..repository import without_secrets
 from ..target import Target, parse_target
 from .port import RestoreError

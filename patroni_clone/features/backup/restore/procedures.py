@@ -9,16 +9,16 @@ from msgspec.structs import replace
 
 from ....dcs import DcsError
 from ....domain.election_note import ElectionNote
-from ....domain.model import DataDir, RewindResult, Role, StopMode, Upstream
 from ....domain.ports import CriticalTask
 from ....domain.restoring import Restore, RestoredData, Stage
+from ....domain.server import DataDir, RewindResult, Role, StopMode, Upstream
 from ....loop import following
 from ....loop.log import logger
 from ....loop.replaced_data import reason_to_keep_data
 from ....loop.state import LoopState
 from ....rules.memory import election_memory, handover_memory, recovery_memory, restore_memory, rewind_memory
 from ....rules.memory.rewind_memory import Rewind
-from ....rules.model import DivergenceFacts, upstream_of
+from ....rules.observation import DivergenceFacts, upstream_of
 from ....rules.startup import divergence
 from ....rules.steps import Procedure
 from . import facts

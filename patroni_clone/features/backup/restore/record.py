@@ -19,8 +19,8 @@ from ....domain.restoring import RestoredData, RestorePlan, Stage
 from ....domain.values import parse_lsn
 from ....postgresql.directory import note_names
 from ....postgresql.directory.sidecar_notes import Note
+from ....postgresql.permissions import write_atomically
 from ....postgresql.server import controldata, postmaster
-from ....postgresql.server.permissions import write_atomically
 from ....postgresql.server.settings import PgSettings
 from ....system.files import fsync_directory
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ....domain import incidents
-from ....domain.incidents import Incident
+from ....domain.reporting import incidents
+from ....domain.reporting.incidents import Incident
 from ....domain.restoring import Restore, RestorePhase
 
 

@@ -9,7 +9,7 @@ from ....domain.node import Answer, Request
 from ....domain.restoring import Reached, Restore, RestorePhase, RestorePlan
 from ....loop.feature import RequestHandlers
 from ....loop.state import LoopState
-from ....rules.model import Observation
+from ....rules.observation import Observation
 from . import facts
 from .handlers import write_key
 

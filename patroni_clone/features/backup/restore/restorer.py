@@ -16,22 +16,23 @@ from msgspec.structs import replace
 from ....config import Config, merge, schema
 from ....config.checks.fatal import refusal_reason
 from ....config.normalize import normalize
-from ....domain.model import HistoryLine, PgState, Progress, Role
 from ....domain.restoring import Reached, RestoredData, RestorePlan, Stage
+from ....domain.server import HistoryLine, PgState, Progress, Role
 from ....domain.values import format_lsn, mapping_at, parse_lsn
 from ....domain.wal_names import HISTORY, SEGMENT, history_name, status_directory, timeline_of
 from ....postgresql import Postgresql
+from ....postgresql.archiving import remaining_wal
 from ....postgresql.configuration import next_start, parameters
 from ....postgresql.configuration.configfiles import ConfigError
 from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.directory import note_names, own_files
 from ....postgresql.directory.sidecar_notes import Note
-from ....postgresql.lifecycle import archive
-from ....postgresql.server import controldata, orphans, timelines
+from ....postgresql.permissions import file_mode, write_atomically
+from ....postgresql.server import controldata, orphans
 from ....postgresql.server.connection import QueryError
-from ....postgresql.server.permissions import file_mode, write_atomically
+from ....postgresql.wal import timelines
 from ....system.files import read_or_empty
-from .. import _repositories, ownership
+from .. import ownership, repositories
 from ..archives import effective_history
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
@@ -134,12 +135,12 @@ class PgBackRestRestorer:
         """Return pgBackRest for the stanza and the repository of a plan, by default the cluster's first one."""
         settings = self.settings().of_source(plan.source if plan else "")
         if plan and plan.repository:
-            others = (number for number in _repositories.numbers(settings) if number not in (0, plan.repository))
+            others = (number for number in repositories.numbers(settings) if number not in (0, plan.repository))
             settings = replace(settings, repository=plan.repository, further=tuple(others))
         return PgBackRest(settings, self._runtime.commands)
 
     def _reachable(self, tool: PgBackRest) -> PgBackRest:
-        return PgBackRest(_repositories.with_reachable_repository(tool.settings), self._runtime.commands)
+        return PgBackRest(repositories.with_reachable_repository(tool.settings), self._runtime.commands)
 
     @contextmanager
     def _reporting(self) -> Iterator[None]:
@@ -213,14 +214,14 @@ class PgBackRestRestorer:
         """Replay the WAL up to the target, and describe the data."""
         private, settings, tool = self._private_server(), self._server.settings, self._reachable(self._tool(plan))
         data_dir, to_end = os.path.abspath(settings.data_dir), _ends_with_wal(plan, parse_target(plan.target))
-        command = _repositories.recovery_command(tool.settings, data_dir, _MARKERS, to_end=to_end)
+        command = repositories.recovery_command(tool.settings, data_dir, _MARKERS, to_end=to_end)
         with inspection.explaining_damage(tool, settings.data_dir, plan, self.report_damage):
             reached = private.recover(plan, command, again=again)
         if private.has_locked_tables():
             # Recovery stops just before the commit of a DROP TABLE, and would keep its lock on the lost table.
             logger.info("Ending recovery now, because an unfinished transaction has locked a table")
             self._begin_timeline(plan, plan.least_timeline)
-        unanswered = _repositories.unanswered(tool.settings, os.path.join(data_dir, _MARKERS)) if to_end else ()
+        unanswered = repositories.unanswered(tool.settings, os.path.join(data_dir, _MARKERS)) if to_end else ()
         warnings = (
             *(_UNKNOWN_END.format(number) for number in unanswered),
             *inspection.backup_warnings(tool, settings, plan.backup),
@@ -350,7 +351,7 @@ class PgBackRestRestorer:
 
     def archive_remaining_wal(self) -> bool:
         settings = self._server.settings
-        archive.archive_ready_segments(settings, self._runtime.commands)
+        remaining_wal.archive_ready_segments(settings, self._runtime.commands)
         try:
             return not any(map(_UNARCHIVED.fullmatch, os.listdir(status_directory(settings.wal_dir))))
         except OSError:

@@ -17,14 +17,14 @@ from msgspec.structs import replace
 
 from ....domain.cluster import Failover, primary_role
 from ....domain.election_note import ElectionNote
-from ....domain.model import DataDir
 from ....domain.restoring import Restore, RestoredData, RestorePhase, Stage
+from ....domain.server import DataDir
 from ....rules import leading
 from ....rules.asking import require_peers
 from ....rules.failover import failsafe, history
 from ....rules.memory import election_memory, promotion_memory, restore_memory, rewind_memory
 from ....rules.memory.rewind_memory import Rewind
-from ....rules.model import Observation, upstream_of
+from ....rules.observation import Observation, upstream_of
 from ....rules.reason_codes import Code
 from ....rules.remote_cluster import remote
 from ....rules.startup import bootstrap, divergence

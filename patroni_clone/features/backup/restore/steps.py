@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from ....domain.model import Upstream
 from ....domain.restoring import Restore
+from ....domain.server import Upstream
 from ....rules.steps import Procedure, Step
 
 

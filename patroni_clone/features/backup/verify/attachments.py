@@ -9,8 +9,8 @@ from msgspec import Meta, Struct, ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
 from ....config import Config
+from ....loop.demotion.hooks import Hooks
 from ....loop.feature import Feature
-from ....loop.hooks import Hooks
 from ....loop.state import LoopState
 from ....postgresql.server.runtime import ServerRuntime
 from ....reports import no_checks
@@ -21,7 +21,7 @@ from ....rest.http import HttpRequest, Response, error_page, json_object, json_r
 from ....rest.metrics import Metric
 from ....rest.schemas import OBJECT, TEXT, described, object_of
 from ....rest.status import Facts
-from ....rules.model import Observation
+from ....rules.observation import Observation
 from ..context import Context
 from ..findings import shared_settings
 from ..target import TargetError, parse_target

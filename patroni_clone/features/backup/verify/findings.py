@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ....domain.cluster import Cluster
-from ....domain.diagnosis import Contribution, Effect, Topic
+from ....domain.reporting.diagnosis import Contribution, Effect, Topic
 from ..findings import shared_settings
 from ..target import format_time
 from .state import DISPLACED, Copy, last_result, live_copies, running_member

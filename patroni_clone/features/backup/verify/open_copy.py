@@ -9,8 +9,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ....domain.model import PgState
 from ....domain.restoring import RestorePlan
+from ....domain.server import PgState
 from ..choice import choose
 from ..restore.inspection import dropped_databases
 from ..restore.port import RestoreError

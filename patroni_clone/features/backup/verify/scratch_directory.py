@@ -18,7 +18,7 @@ from ....postgresql.server import orphans
 from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.settings import PgSettings
 from ....system.files import fsync_directory
-from .._repositories import recovery_command
+from ..repositories import recovery_command
 from ..restore.private_server import _MARKERS, PrivateServer
 from ..settings import Settings
 

@@ -11,21 +11,21 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
+from ....domain.server import Progress
 from ....domain.values import format_size
 from ....domain.wal_names import segment_name
 from ....postgresql.configuration.configfiles import ConfigError
 from ....postgresql.directory.disk_usage import disks_of
 from ....postgresql.server.connection import QueryError, run_once
-from ....system._polling import polls
 from ....system.free_space import disk_space
+from ....system.polling import polls
 from ....system.threads import Thread
-from .._repositories import fallback_note, with_reachable_repository
 from ..archives import Archive, read_archives
 from ..choice import Choice, choose
 from ..context import Context, logger
 from ..pgbackrest import PgBackRest
+from ..repositories import fallback_note, with_reachable_repository
 from ..repository import Backup, BackupError
 from ..restore import catalog
 from ..restore.copying import refuses_corrupt_pages, shows_damage, stored_tablespaces

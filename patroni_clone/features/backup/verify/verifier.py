@@ -13,7 +13,7 @@ from typing import TypeVar
 from msgspec import DecodeError, json
 from msgspec.structs import replace
 
-from ....domain.model import PRIMARY_ROLES, PgState
+from ....domain.server import PRIMARY_ROLES, PgState
 from ....domain.values import slot_name
 from ....postgresql.directory import note_names
 from ....postgresql.directory.sidecar_notes import Note

@@ -10,7 +10,7 @@ from ....domain.cluster import Cluster
 
 if TYPE_CHECKING:
     from ....cli.session import Store
-    from ....domain.diagnosis import CheckResult, MemberFacts
+    from ....domain.reporting.diagnosis import CheckResult, MemberFacts
 
 
 def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:

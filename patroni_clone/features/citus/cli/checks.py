@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from ....cli.members import dynamic
+from ....cli.member_table import dynamic
 from ....domain.cluster import Cluster
-from ....domain.diagnosis import CheckResult, Effect, Topic, hint, ok
+from ....domain.reporting.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..rules import COORDINATOR, PRIMARY, SECONDARY, Address, Row, Wanted, wanted_rows
 from .facts import GroupFacts
 

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster
-from ....domain.diagnosis import CheckResult, Effect, Topic, hint, ok
+from ....domain.reporting.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..messages import hold_of
 
 if TYPE_CHECKING:
     from ....cli.session import Store
-    from ....domain.diagnosis import MemberFacts
+    from ....domain.reporting.diagnosis import MemberFacts
 
 _POOLER_PAUSED = Topic("poolers").warning(
     "pooler_paused",

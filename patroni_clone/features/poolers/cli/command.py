@@ -10,7 +10,7 @@ from typing import Any
 import click
 from msgspec import ValidationError, convert, to_builtins
 
-from ....cli.members import dynamic
+from ....cli.member_table import dynamic
 from ....cli.session import ApiError, Session, Store
 from ....cli.table import draw, dump_document
 from ....domain.cluster import Cluster, Member

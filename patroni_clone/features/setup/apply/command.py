@@ -14,18 +14,18 @@ import click
 from msgspec.structs import replace
 
 from ....cli.progress import notice_on_interrupt
-from .. import _locale_names, _output, _pgbackrest_options, bundle, certificates, clients
+from .. import bundle, certificates, clients, locale_names, pgbackrest_options, printing
 from ..bundle import Bundle
 from ..configuration import step_label
-from ..installing import _company
+from ..installing import company_certificate
 from ..plan import Member, Plan, SetupError
-from ..planning import _gitignore, follow, rollout
+from ..planning import follow, gitignore, rollout
 from ..planning.directory import DEFAULT_DAYS, publish, require_plan
-from ..settings import _own_rules, validation
+from ..settings import own_rules, validation
 from ..sites import link
 from . import order
-from ._outcome import Outcome
 from .messages import Report, Request, Step
+from .outcome import Outcome
 from .ssh import Login
 
 _INTERRUPTED = "A machine that is being changed finishes its step. Repeat the command to do the remaining steps."
@@ -80,11 +80,11 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
         current.show_plan()
         if options.dry_run:
             current.record_plan()
-            _output.say("\nThis was a dry run. Nothing was changed.")
+            printing.say("\nThis was a dry run. Nothing was changed.")
             return
         current.confirm_losses()
         login.remember(directory)
-        _gitignore.write(directory, plan)
+        gitignore.write(directory, plan)
         current.carry_out()
         source = current.plan.pending_follow
         for _ in range(2):  # A change of the certificate has up to two further steps.
@@ -119,7 +119,7 @@ def _locked(directory: Path) -> Iterator[None]:
 def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
     """Return the bundles with the present settings. With `repair`, write those that are missing or outdated."""
     plan = require_plan(directory)
-    settings, options = validation.read(directory, plan), _pgbackrest_options.read(directory, plan)
+    settings, options = validation.read(directory, plan), pgbackrest_options.read(directory, plan)
     paths = {member: directory / f"{member.name}.bundle" for member in plan.machines}
     found = {member: bundle.read(str(path)) for member, path in paths.items() if path.exists()}
     if all(m in found and (found[m].name, found[m].plan) == (m.name, plan) for m in plan.machines):
@@ -167,8 +167,8 @@ class _Round:
         """The output of each machine's dry run."""
         self._awaits_restore = False
         # A skipped member may still present a certificate of a previous CA.
-        self.last_certificate_step: _company.Step = "switch" if options.skip else "forget"
-        self.certificate_step: _company.Step = self.last_certificate_step
+        self.last_certificate_step: company_certificate.Step = "switch" if options.skip else "forget"
+        self.certificate_step: company_certificate.Step = self.last_certificate_step
 
     def _change_plan(self, plan: Plan) -> None:
         """Check the machines with another plan, which `carry_out` then writes to the directory."""
@@ -208,7 +208,7 @@ class _Round:
         self._check_founders()
         self._adopt_locale()
         self._refuse(order.obstacles(reports))
-        self.certificate_step = _company.earliest(
+        self.certificate_step = company_certificate.earliest(
             self.certificate_step, *(r.certificate_step for r in reports.values())
         )
         departing = order.departing(self.plan, (report.installed for report in reports.values()))
@@ -239,10 +239,10 @@ class _Round:
         reports = self._reports
         is_new = all(report.empty for report in reports.values()) and not self._options.new_cluster
         members = [member for member in self.plan.members if member in reports]
-        if self.plan.locale == _locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
-            _output.say(f"The cluster gets the locale of {members[0].name}, {name}.")
+        if self.plan.locale == locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
+            printing.say(f"The cluster gets the locale of {members[0].name}, {name}.")
             self._change_plan(replace(self.plan, locale=name))
-            if name != _locale_names.NEUTRAL:
+            if name != locale_names.NEUTRAL:
                 reports |= {member: self._ask(member, "check") for member in members}
 
     def _new_cluster_advice(self) -> str:
@@ -273,7 +273,7 @@ class _Round:
         self._refuse({member: reason for member in former if self._ask(member, "check-former").installed})
 
     def _ask(self, member: Member, step: Step) -> Report:
-        _output.say(f"Checking {_label(member)} ...")
+        printing.say(f"Checking {_label(member)} ...")
         self._details[member] = []
         return self._login.run(member, step, self._request(member), self._details[member].append)
 
@@ -286,37 +286,39 @@ class _Round:
     def show_plan(self) -> None:
         pending = order.pending_in_order(self._reports)
         if pending or self._former or self.plan.ca_step or self.plan.raft_step:
-            _output.say(f"\nThe plan for {self.plan.cluster}:")
+            printing.say(f"\nThe plan for {self.plan.cluster}:")
         elif self._options.dry_run:
-            _output.say("\nThe checked machines are up to date.")
+            printing.say("\nThe checked machines are up to date.")
         for member, report in self._former.items():
             switchover = f"switch over to {report.successor or 'another member'}, then " if report.leader else ""
             action = f"{switchover}stop and disable its services"
-            _output.say(f"  {_label(member)}: {'leaves the cluster; keep it switched off' if report.error else action}")
+            printing.say(
+                f"  {_label(member)}: {'leaves the cluster; keep it switched off' if report.error else action}"
+            )
         for member in pending:
             report = self._reports[member]
             action = "update" if report.running else "update and start" if report.installed else "install and start"
             role = "witness" if report.witness else "leader" if report.leader else "member"
-            _output.say(f"  {_label(member)}: {action} the {role}")
+            printing.say(f"  {_label(member)}: {action} the {role}")
             for line in self._details[member] if self._options.dry_run else ():
-                _output.say(f"      {line}")
+                printing.say(f"      {line}")
             if report.needs_others and self._options.dry_run:
-                _output.say("      Its remaining checks need the changes above.")
+                printing.say("      Its remaining checks need the changes above.")
         if self.plan.ca_step or self.plan.raft_step:
-            _output.say("  All members then take the remaining steps to the new CA or raft password.")
+            printing.say("  All members then take the remaining steps to the new CA or raft password.")
         if self._options.new_cluster and self.plan.follow:
-            _output.say(f"Warning: {_NO_COPY.format(self.plan.follow.host)}.")
+            printing.say(f"Warning: {_NO_COPY.format(self.plan.follow.host)}.")
         for member, report in self._reports.items():
             for warning in report.warnings:
-                _output.say(f"Warning: {member.name}: {warning}.")
+                printing.say(f"Warning: {member.name}: {warning}.")
             self._outcome.of(member).warnings += report.warnings
         settings = validation.parse(self._bundles[self.plan.members[0]].secrets.get("settings", "")).data
-        if _own_rules.are_bypassed(settings, self.plan):
-            self._outcome.warnings.append(f"{_BYPASSED}: {_output.setup_command('enforce-hba', self._directory)}")
-            _output.say(f"Warning: {self._outcome.warnings[-1]}")
-        for warning in _own_rules.pooler_warnings(settings, self.plan):
+        if own_rules.are_bypassed(settings, self.plan):
+            self._outcome.warnings.append(f"{_BYPASSED}: {printing.setup_command('enforce-hba', self._directory)}")
+            printing.say(f"Warning: {self._outcome.warnings[-1]}")
+        for warning in own_rules.pooler_warnings(settings, self.plan):
             self._outcome.warnings.append(warning)
-            _output.say(f"Warning: {warning}")
+            printing.say(f"Warning: {warning}")
 
     def confirm_losses(self) -> None:
         """Ask an operator at a terminal before an irreversible change. Raises SetupError."""
@@ -367,11 +369,11 @@ class _Round:
                 self._login.run(member, "create-extension", self._request(member), click.echo)
 
     def _run(self, member: Member, step: Step, heading: str) -> Report:
-        _output.say(f"\n{heading}")
-        report = self._login.run(member, step, self._request(member), lambda line: _output.say(f"  {line}"))
+        printing.say(f"\n{heading}")
+        report = self._login.run(member, step, self._request(member), lambda line: printing.say(f"  {line}"))
         for each in report.next_steps:
             if each.phase != "install":  # This command installs the other bundles itself.
-                _output.add_step(each.phase, each.text, *each.lines, note=each.note)
+                printing.add_step(each.phase, each.text, *each.lines, note=each.note)
         if report.error:
             raise SetupError(f"{_label(member)}: {report.error}\nA repetition of this command continues from here.")
         return report
@@ -380,11 +382,11 @@ class _Round:
         """Do what `patronictl setup continue` does. Raises SetupError."""
         if self.plan.ca_step == "trust" and not self._options.ca_distributed:
             ca = self._directory / "ca.pem"
-            _output.say(
+            printing.say(
                 "\nThe members trust both CAs. The next step locks out clients that trust only the previous one."
             )
             if site := self.plan.other_site:
-                _output.say(f"The site {site.cluster} is such a client until you have applied its new bundles.")
+                printing.say(f"The site {site.cluster} is such a client until you have applied its new bundles.")
             if not (
                 sys.stdin.isatty() and click.confirm(f"Do all applications, poolers and HAProxy have the new {ca}?")
             ):
@@ -397,19 +399,21 @@ class _Round:
             raise SetupError(f"Another command has changed {self._directory}. Repeat this command")
         following = rollout.next_step(self.plan)
         publish(self._directory, self.plan, following, DEFAULT_DAYS, dry_run=False, quiet=True)
-        _output.say()
+        printing.say()
         rollout.announce_step(self._directory, following, self.plan)
 
     def show_result(self) -> None:
         was_paused = [member for member, report in self._reports.items() if report.paused]
         is_paused = bool(was_paused) and all(self._ask(member, "check").paused for member in was_paused)
         if skipped := [member.name for member in self.plan.machines if member not in self._members]:
-            _output.say(f"\nSkipped: {', '.join(skipped)}.")
-            _output.add_step("install", "Repeat the command without --skip as soon as possible.")
+            printing.say(f"\nSkipped: {', '.join(skipped)}.")
+            printing.add_step("install", "Repeat the command without --skip as soon as possible.")
         else:
-            _output.say(f"\nAll members of {self.plan.cluster} are up to date.")
+            printing.say(f"\nAll members of {self.plan.cluster} are up to date.")
         if is_paused:
-            _output.say("Warning: the cluster is still paused, so it has no automatic failover. See: patronictl status")
+            printing.say(
+                "Warning: the cluster is still paused, so it has no automatic failover. See: patronictl status"
+            )
         if not self._awaits_restore and not all(report.installed for report in self._reports.values()):
             ca, root = self._directory / "ca.pem", validation.company_root(self._directory)
             clients.show_connection(self.plan, ca, self._directory / "secrets" / "pgpass", root)

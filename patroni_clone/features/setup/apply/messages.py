@@ -6,10 +6,10 @@ from typing import Literal
 
 from msgspec import Struct
 
-from .._output import NextStep
 from ..bundle import Bundle
-from ..installing import _company
+from ..installing import company_certificate
 from ..plan import Plan
+from ..printing import NextStep
 
 Step = Literal["check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension"]
 
@@ -33,7 +33,7 @@ class Request(Struct, frozen=True, kw_only=True):
     skip: tuple[str, ...] = ()
     restart_etcd: bool = False
     force: bool = False
-    certificate_step: _company.Step = "forget"
+    certificate_step: company_certificate.Step = "forget"
     lists_steps: bool = False
     """The command prints `Report.next_steps`, which earlier releases ignore."""
     staying: tuple[str, ...] = ()
@@ -72,7 +72,7 @@ class Report(Struct, frozen=True, kw_only=True):
     """The machine is the witness, and stays one. It is `ready` if it votes."""
     has_buffercache: bool = False
     """The member has become ready, and has the library of pg_buffercache. `leader` is then filled in too."""
-    certificate_step: _company.Step = "forget"
+    certificate_step: company_certificate.Step = "forget"
     """The member's next step towards the certificate of the settings."""
     locale: str = ""
     """The system locale of an empty machine."""

@@ -21,13 +21,13 @@ from ....domain.member_status import read_status
 from ....domain.python310 import UTC
 from ....domain.values import format_lsn, is_true
 from ....system.worker_pool import map_in_parallel
-from .. import _output, bundle, clients, fence, revisions
+from .. import bundle, clients, fence, printing, revisions
 from ..bundle import Bundle, SecretName
 from ..configuration import Layout
 from ..host import running, service
 from ..installing.install import install
 from ..plan import Member, Plan, SetupError
-from ..planning import _steps
+from ..planning import next_steps
 from ..planning.directory import new_password, publish, read_plan
 from ..record import Record
 
@@ -40,7 +40,7 @@ def recover(
     _check_survivor(stored, member, layout)
     plan = _plan_recovery(stored, record, confirm=not (force or dry_run))
     if dry_run:
-        _output.say(f"Would restart {member.name} with a new DCS of one server, and promote it.")
+        printing.say(f"Would restart {member.name} with a new DCS of one server, and promote it.")
     pending = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
     passwords: dict[SecretName, str] = {"raft": new_password()} if pending else {}
     plan = plan.of_existing_cluster()
@@ -55,9 +55,9 @@ def recover(
     _promote(own.plan, own.member, layout, timeout)
     if first != own:
         run_install(own, survivor=True)
-    add_member = _output.setup_command("add-member NAME=ADDRESS", directory)
-    _output.add_step("afterwards", "The cluster has no standby. Add two members:", add_member)
-    _steps.update_clients(directory, "Remove the lost machines from")
+    add_member = printing.setup_command("add-member NAME=ADDRESS", directory)
+    printing.add_step("afterwards", "The cluster has no standby. Add two members:", add_member)
+    next_steps.update_clients(directory, "Remove the lost machines from")
     clients.show_member_connection(own.plan, layout)
 
 
@@ -133,10 +133,10 @@ def _check_lost(installed: Plan, plan: Plan, member: Member, layout: Layout) -> 
 def _announce(plan: Plan, member: Member, layout: Layout) -> None:
     view = running.ask(plan, member, layout, "cluster?view=last")
     rows = view.get("members", ()) if isinstance(view, dict) else ()
-    _output.say(f"{member.name} will become the primary and the only member of {plan.cluster}.\n")
+    printing.say(f"{member.name} will become the primary and the only member of {plan.cluster}.\n")
     for line in describe_loss(member.name, running.status(plan, member, layout), {r["name"]: r["role"] for r in rows}):
-        _output.say(line)
-    _output.say()
+        printing.say(line)
+    printing.say()
 
 
 def describe_loss(name: str, status: Mapping[str, Any], roles: Mapping[str, str]) -> Iterator[str]:
@@ -170,7 +170,7 @@ def describe_loss(name: str, status: Mapping[str, Any], roles: Mapping[str, str]
 
 def _promote(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
     """Request a failover to the survivor, which would otherwise wait for members that may have more WAL."""
-    _output.say("Waiting for PostgreSQL ...")
+    printing.say("Waiting for PostgreSQL ...")
     if not service.wait_for(lambda: bool(running.status(plan, member, layout)), seconds):
         raise SetupError(f"The daemon has not reached its new DCS. See its log: journalctl -u {layout.unit}")
     with running.open_dcs(running.read_config(layout)) as dcs:
@@ -190,11 +190,11 @@ def _promote(plan: Plan, member: Member, layout: Layout, seconds: float) -> None
             )
         config = dcs.get_cluster().config
     if config and Dynamic(config.data).standby_cluster is not None:
-        _output.say(f"{member.name} is the standby leader. The cluster accepts no writes until you promote it.")
+        printing.say(f"{member.name} is the standby leader. The cluster accepts no writes until you promote it.")
         return
-    _output.say(f"{member.name} is the primary.")
+    printing.say(f"{member.name} is the primary.")
     if config and is_true(config.data.get("synchronous_mode_strict")):
-        _output.add_step(
+        printing.add_step(
             "afterwards",
             "Commits wait until a standby is added. To write without one until then, run:",
             f"{layout.ctl} edit-config -s synchronous_mode_strict=false",

@@ -22,11 +22,11 @@ from ....cli.progress import EVERY_SECONDS
 from ....domain.member_status import MemberStatus
 from ....domain.timing import Deadline
 from ....domain.values import is_true, lookup
-from .. import _output, bundle
+from .. import bundle, printing
 from ..bundle import Bundle
 from ..changes import Changes, read_text
-from ..host import _locales, machine, running, service
-from ..installing import _buffercache, _company, checks, install, installer, pgbackrest_file, trust
+from ..host import installed_locales, machine, running, service
+from ..installing import buffercache, checks, company_certificate, install, installer, pgbackrest_file, trust
 from ..installing.etcd_servers import EtcdServers
 from ..installing.services import daemon, witness
 from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, SetupError
@@ -66,7 +66,7 @@ def main(step: str) -> None:
         except click.ClickException as error:
             report = Report(error=error.message)
         if request.lists_steps:
-            report = replace(report, next_steps=_output.take_steps(click.get_current_context(silent=True)))
+            report = replace(report, next_steps=printing.take_steps(click.get_current_context(silent=True)))
         click.echo(REPORT_PREFIX + msgspec.json.encode(report).decode())
 
 
@@ -174,7 +174,7 @@ def _check(request: Request) -> Report:
         record, wanted = _record(request), _bundle(request)
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
-        report = replace(report, witness=wanted.is_witness, locale="" if record else _locales.default())
+        report = replace(report, witness=wanted.is_witness, locale="" if record else installed_locales.default())
         warnings, loss = list(report.warnings), threading.Event()
         try:
             changes_files = _run_install(request, record, warnings, dry_run=True, on_loss=loss.set)
@@ -207,7 +207,7 @@ def _describe(request: Request, record: Record) -> Report:
         ),
         warnings=tuple(warnings),
         begun=_has_begun(request, record),
-        certificate_step=_company.next_step(_bundle(request), layout),
+        certificate_step=company_certificate.next_step(_bundle(request), layout),
     )
 
 
@@ -245,7 +245,7 @@ def _wait(request: Request) -> Report:
     if reason := service.reason_to_wait(record.plan, record.member, record.layout):
         raise SetupError(reason)
     if reason := pgbackrest_file.reason_to_wait(record, machine.os_user()):
-        _output.add_step("afterwards", reason)
+        printing.add_step("afterwards", reason)
         with _exclusive(request):  # The bundle is in effect, so nothing is left to install after the restore.
             if _record(request) == record:
                 _write_receipt(request, record)
@@ -262,12 +262,12 @@ def _finish(request: Request, record: Record) -> Report:
         if not record.is_witness:
             daemon.update_dcs(record, EtcdServers(_bundle(request), record.layout, request.timeout), request.timeout)
         _write_receipt(request, record)
-    has_buffercache = not record.is_witness and _buffercache.is_available(record)
+    has_buffercache = not record.is_witness and buffercache.is_available(record)
     return Report(leader=_is_leader(_status(record)), has_buffercache=has_buffercache)
 
 
 def _create_extension(request: Request) -> Report:
-    if (record := _record(request)) and _buffercache.create(record):
+    if (record := _record(request)) and buffercache.create(record):
         click.echo("Created the extension pg_buffercache in the database postgres, for warm_cache.")
     return Report()
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 
 from ....config import schema
-from ....config._recovery import RECOVERY_PARAMETERS
 from ....config.keys.server import CONTROLLED_BY_NAME
+from ....config.recovery import RECOVERY_PARAMETERS
 from ....postgresql.copies.source_inventory import Login, column, query
 from ..host import sizing
 from ..plan import Plan

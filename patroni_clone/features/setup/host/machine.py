@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from ....config import ConfigError, versions
-from ....config.passwords import resolved
+from ....config import ConfigError, version_placeholder
+from ....config.secret_sources import resolved
 from ....dcs import DcsConfigError, DcsError, create_dcs
 from ....domain.cluster import Cluster
 from ....domain.timing import Timing
@@ -104,15 +104,19 @@ def find_postgresql(bin_dir: str | None, wanted: int = 0) -> tuple[str, int]:
     """Return `postgresql.bin_dir`, with `{version}` where the layout allows it, and a major version in it.
 
     That is the `wanted` version if it is installed, and otherwise the newest one."""
-    candidates = [os.path.abspath(bin_dir)] if bin_dir else [p.replace("*", versions.MARK) for p in programs.PLACES]
+    candidates = (
+        [os.path.abspath(bin_dir)] if bin_dir else [p.replace("*", version_placeholder.MARK) for p in programs.PLACES]
+    )
     if not bin_dir:
         on_path = (d for d in os.get_exec_path() if os.path.isabs(d) and os.path.isfile(os.path.join(d, "postgres")))
         candidates += [*on_path, *programs.installed()]
-    found = {path: versions.newest_installed({"bin_dir": path, "default_version": wanted}) for path in candidates}
+    found = {
+        path: version_placeholder.newest_installed({"bin_dir": path, "default_version": wanted}) for path in candidates
+    }
     for candidate, version in sorted(found.items(), key=lambda item: item[1] != str(wanted)):
         if not version:
             continue
-        directory = candidate.replace(versions.MARK, version)
+        directory = candidate.replace(version_placeholder.MARK, version)
         missing = [name for name in programs.NEEDED if not os.access(os.path.join(directory, name), os.X_OK)]
         if missing:
             raise SetupError(f"{directory} lacks {', '.join(missing)}. Install all of PostgreSQL {version}")

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 from ....cli import settings
-from ....config import versions
+from ....config import version_placeholder
 from ....dcs import Dcs, DcsConfigError, DcsError, create_dcs
 from ....domain.cluster import Cluster
 from ....domain.member_status import MemberStatus, read_status
@@ -53,7 +53,7 @@ def read_config(layout: Layout) -> Mapping[str, Any]:
 
 def postgresql_section(layout: Layout) -> Mapping[str, Any]:
     """Return the member's section `postgresql`, with `{version}` replaced."""
-    section: Mapping[str, Any] = versions.of_this_machine(read_config(layout))["postgresql"]
+    section: Mapping[str, Any] = version_placeholder.of_this_machine(read_config(layout))["postgresql"]
     return section
 
 

@@ -18,13 +18,13 @@ from typing import Any
 
 import click
 
-from ....cli import daemons
-from ....config.passwords import resolved
+from ....cli import local_daemons
+from ....config.secret_sources import resolved
 from ....dcs import DcsError
 from ....domain.values import lookup
 from ....reports import file_expiry_time, server_expiry_time
-from ....system._polling import wait_until
-from .. import _output, probes
+from ....system.polling import wait_until
+from .. import printing, probes
 from ..changes import read_text
 from ..configuration import Layout
 from ..plan import RECOVER, Member, Plan, SetupError
@@ -66,7 +66,7 @@ def check_unit(layout: Layout) -> None:
 
 def daemon_pids(config_file: Path) -> list[int]:
     """Return the process IDs of the daemons that run with this configuration file."""
-    return [pid for pid, path in daemons.processes() if path == str(config_file)]
+    return [pid for pid, path in local_daemons.processes() if path == str(config_file)]
 
 
 def runs_replaced_program(unit: str) -> bool:
@@ -224,7 +224,7 @@ def await_member(plan: Plan, member: Member, layout: Layout, seconds: float) -> 
         raise SetupError(
             f"{member.name} is not ready after {seconds:g} seconds, and keeps trying. {_log_hint(layout)}{remarks}"
         )
-    _output.add_step("afterwards", f"{member.name} is still taking its base backup. Watch it:", f"{layout.ctl} list")
+    printing.add_step("afterwards", f"{member.name} is still taking its base backup. Watch it:", f"{layout.ctl} list")
 
 
 def wait_for_unit(layout: Layout, condition: Callable[[], bool], seconds: float) -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from ....config import versions
+from ....config import version_placeholder
 from ....domain.values import parse_int
 from ....system import capacity
 from ..configuration import Layout
@@ -94,7 +94,7 @@ def sized(layout: Layout, plan: Plan, other_clusters: int, wal_dir: str = "") ->
     if service.is_available():
         memory_mb, cpus = _within_unit(layout.unit, memory_mb, cpus)
     disk_mb = shutil.disk_usage(existing_parent(wal_dir or layout.data_dir)).free >> (20 + other_clusters)
-    version = layout.version or int(versions.newest_installed({"bin_dir": layout.bin_dir}) or 0)
+    version = layout.version or int(version_placeholder.newest_installed({"bin_dir": layout.bin_dir}) or 0)
     chosen = parameters(memory_mb, cpus, disk_mb, version)
     # The database and its retained WAL have since used up free space, and a lower limit could invalidate a slot.
     chosen |= {name: value for name, value in layout.parameters.items() if name in _WAL_LIMITS}

@@ -10,15 +10,15 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from .. import _locale_names, _output, certificates, configuration, probes, revisions
+from .. import certificates, configuration, locale_names, printing, probes, revisions
 from ..bundle import Bundle
 from ..changes import entries
 from ..configuration import Layout
-from ..host import _locales, machine, sizing
+from ..host import installed_locales, machine, sizing
 from ..plan import SetupError
 from ..record import HOW_TO_ERASE, Record, all_records, check_other_clusters, directory_of, read_record
-from ..settings import _own_rules, validation
-from . import _wal_directory, pgbackrest_file
+from ..settings import own_rules, validation
+from . import pgbackrest_file, wal_directory
 
 _SYSTEM_SOCKETS = "/var/run/postgresql"
 HOMES = ("/var/lib/postgresql", "/var/lib/pgsql")
@@ -72,20 +72,20 @@ def check_machine(
             check_other_clusters(top, plan, bundle.member, "move-to-etcd")
     if not record.is_witness and plan.locale and (before is None or before.plan.locale != plan.locale):
         _check_locale(
-            _locale_names.effective(plan.locale), founds=bundle.member.founder and not plan.follow, force=force
+            locale_names.effective(plan.locale), founds=bundle.member.founder and not plan.follow, force=force
         )
-    wal = "" if record.is_witness else _wal_directory.wanted(bundle, replace(record, layout=layout))
+    wal = "" if record.is_witness else wal_directory.wanted(bundle, replace(record, layout=layout))
     if not record.is_witness and (before is None or before.plan.memory != plan.memory):
         others = sum(other.plan.cluster != plan.cluster and not other.is_witness for other in all_records(top))
         record = replace(record, layout=sizing.sized(layout, plan, others, wal))
-    elif wal and not _wal_directory.elsewhere(record, wal):
+    elif wal and not wal_directory.elsewhere(record, wal):
         record = replace(record, layout=sizing.within_volume(layout, wal))
     return before, record
 
 
 def _check_locale(name: str, *, founds: bool, force: bool) -> None:
     """Refuse a machine without the cluster's locale, because its server would admit no login."""
-    problem = _locales.problem(name)
+    problem = installed_locales.problem(name)
     if problem and force:
         click.echo(f"Warning: {problem}.")
     elif problem:
@@ -174,7 +174,7 @@ def _check_new(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, as_witne
 def _check_rule_order(before: Record, bundle: Bundle, *, force: bool) -> None:
     """Refuse a bundle that would exempt the members from the operator's rules again. Release 1.6.0 writes such."""
     settings = validation.parse(bundle.secrets.get("settings", "")).data
-    if before.plan.own_rules_first and not force and _own_rules.are_bypassed(settings, bundle.plan):
+    if before.plan.own_rules_first and not force and own_rules.are_bypassed(settings, bundle.plan):
         raise SetupError(
             f"The bundle would exempt the members' machines from pg_hba in {validation.FILE}, because an earlier "
             "release has written the setup directory. With this release, run: patronictl setup enforce-hba"
@@ -233,7 +233,7 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
             "address on an empty machine, with patronictl setup replace-member"
         )
     if old.failover_time != new.failover_time:
-        _output.add_step(
+        printing.add_step(
             "afterwards", "If the cluster exists, also run:", f"{layout.ctl} failover-time --set {new.failover_time}"
         )
     if new.locale and old.locale != new.locale:
@@ -241,4 +241,4 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
     if old.replication != new.replication:
         wanted = {"synchronous_mode": False, "synchronous_mode_strict": False} | configuration.replication_settings(new)
         options = " ".join(f"-s {name}={str(value).lower()}" for name, value in wanted.items())
-        _output.add_step("afterwards", "If the cluster exists, also run:", f"{layout.ctl} edit-config {options}")
+        printing.add_step("afterwards", "If the cluster exists, also run:", f"{layout.ctl} edit-config {options}")

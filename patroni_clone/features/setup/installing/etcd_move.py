@@ -14,7 +14,7 @@ import click
 
 from ....dcs import Dcs
 from ....domain import cluster as keys
-from .. import _output, configuration
+from .. import configuration, printing
 from ..bundle import Bundle
 from ..changes import Action
 from ..configuration import Layout
@@ -127,7 +127,7 @@ def resume_when_complete(plan: Plan, member: Member, layout: Layout) -> None:
             if not statuses[other.name] or service.is_listening(other.ip, plan.ports.raft)
         ]
         if waiting:
-            _output.add_step("install", f"The cluster stays paused. Install the bundles of {', '.join(waiting)} next.")
+            printing.add_step("install", f"The cluster stays paused. Install the bundles of {', '.join(waiting)} next.")
             return
         running.set_pause(etcd, False)
         etcd.backend.delete(_PAUSED_BY_MOVE, None, etcd.timeout)

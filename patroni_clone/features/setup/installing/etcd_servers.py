@@ -25,8 +25,8 @@ import yaml
 from msgspec import Struct, field
 
 from ....dcs.etcd3.wire import Message
-from ....system._polling import polls_before
 from ....system.files import read_or_empty
+from ....system.polling import polls_before
 from ....system.tls import client_context
 from ....system.worker_pool import map_in_parallel
 from .. import configuration, probes

@@ -23,7 +23,7 @@ from ..configuration import Layout
 from ..host import machine, running, service
 from ..plan import Member, Plan, SetupError
 from ..record import Record
-from ..settings import _basebackup
+from ..settings import basebackup
 from . import pgbackrest_file
 
 _KEY = "founding_members"
@@ -77,7 +77,7 @@ def create_cluster(plan: Plan, member: Member, layout: Layout, seconds: float) -
         text = read_text(layout.config_file) or ""
         config = parse_document(text.encode(), str(layout.config_file)).data
         as_founder = configuration.daemon(plan, replace(member, founder=True), layout, ())
-        generated = _basebackup.completed({**config, "bootstrap": as_founder["bootstrap"]})["bootstrap"]
+        generated = basebackup.completed({**config, "bootstrap": as_founder["bootstrap"]})["bootstrap"]
         section = {**generated, **(config.get("bootstrap") or {}), _KEY: {member.name: plan.api_url(member)}}
         if cluster.config is None and not member.founder:  # The daemon reads `bootstrap.dcs` only when it starts.
             dcs.set_config_value(section["dcs"])

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ..bundle import Bundle
 from ..host import machine
 from ..sites import link
-from . import _company, checks, installer
+from . import checks, company_certificate, installer
 from .job import Job
 
 
@@ -28,7 +28,7 @@ def install(
     force: bool = False,
     restart_etcd: bool = False,
     settle: bool = True,
-    certificate_step: _company.Step = "switch",
+    certificate_step: company_certificate.Step = "switch",
     warn: Callable[[str], None] = lambda text: click.echo(f"Warning: {text}."),
     on_loss: Callable[[], None] = lambda: None,
 ) -> bool:
@@ -39,7 +39,7 @@ def install(
     if new_cluster:
         link.check_new_cluster(bundle.plan)
     before, record = checks.check_machine(bundle, config_dir, data_dir, bin_dir, user, force=force)
-    record = replace(record, layout=_company.after_step(bundle, record.layout, certificate_step))
+    record = replace(record, layout=company_certificate.after_step(bundle, record.layout, certificate_step))
     job = Job(
         bundle,
         before,

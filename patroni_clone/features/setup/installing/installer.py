@@ -16,7 +16,7 @@ from ..record import Record
 from . import trust
 from .job import Job
 from .services import witness
-from .services._backup_server import BackupServer
+from .services.backup_server import BackupServer
 from .services.base import Service
 from .services.daemon import Daemon
 from .services.etcd import Etcd

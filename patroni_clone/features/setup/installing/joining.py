@@ -7,12 +7,12 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
 
-from ....config import versions
+from ....config import version_placeholder
 from ....postgresql.copies.source_inventory import Login, query
 from ....postgresql.server.connection import QueryError
 from .. import probes
 from ..plan import SetupError
-from . import _company, requirements, settings, trial
+from . import company_certificate, requirements, settings, settings_check
 from .job import Job
 
 _CLONED_SETTINGS = """
@@ -34,11 +34,11 @@ def check(job: Job, warn: Callable[[str], None]) -> None:
     member = [*leaders, *roles][0]
     try:
         with NamedTemporaryFile("w") as ca:
-            ca.write(_company.server_cas(bundle, job.record.layout))
+            ca.write(company_certificate.server_cas(bundle, job.record.layout))
             ca.flush()
-            link = {**_company.verified_link(member, ca.name), "port": plan.ports.postgresql}
+            link = {**company_certificate.verified_link(member, ca.name), "port": plan.ports.postgresql}
             role = {"dbname": "postgres", "user": plan.roles.superuser, "password": bundle.secrets["superuser"].strip()}
-            missing = _compare(job, link | role, trial.dynamic_config(job), warn)
+            missing = _compare(job, link | role, settings_check.dynamic_config(job), warn)
     except (SetupError, QueryError, OSError) as error:
         warn(f"This machine's locales and extensions could not be compared with those of {member.name}: {error}")
         return
@@ -51,9 +51,9 @@ def check(job: Job, warn: Callable[[str], None]) -> None:
 
 def _compare(job: Job, login: Login, dynamic: Mapping[str, Any], warn: Callable[[str], None]) -> list[str]:
     """Return the missing software. If there is none, warn of the differences with which a member may still work."""
-    config = versions.of_this_machine(settings.new_config(job.bundle, job.record))
+    config = version_placeholder.of_this_machine(settings.new_config(job.bundle, job.record))
     base, altered = (dict(query(login, _CLONED_SETTINGS, auto)) for auto in (False, True))
-    given = base | trial.parameters(config, dynamic, "primary") | altered
+    given = base | settings_check.parameters(config, dynamic, "primary") | altered
     libraries = {name: value for name, value in given.items() if name.endswith("_libraries")}
     with requirements.empty_server(Path(config["postgresql"]["bin_dir"]), job.user) as local:
         requirements.set_search_paths(local, given)

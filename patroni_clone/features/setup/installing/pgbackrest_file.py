@@ -20,8 +20,8 @@ from typing import Any
 
 import click
 
-from ....domain._pgbackrest import without_warnings
-from .. import _output, _pgbackrest_options
+from ....domain.pgbackrest import without_warnings
+from .. import pgbackrest_options, printing
 from ..bundle import Bundle, repository_secrets
 from ..changes import UNCHANGED, Changes, Owner, entries, read_text
 from ..configuration import Layout
@@ -47,7 +47,7 @@ def location(cluster: str) -> Path:
 def render(bundle: Bundle, repository: Repository, ca_file: Path) -> str:
     """Return the content of the file, which has secrets. Raises SetupError."""
     cluster = bundle.plan.cluster
-    own = _pgbackrest_options.parse(bundle.secrets.get("pgbackrest", ""), cluster)
+    own = pgbackrest_options.parse(bundle.secrets.get("pgbackrest", ""), cluster)
     text, current = _section(bundle, cluster, repository, ca_file, "backup"), cluster
     for section, name, value in (*own, (cluster, "", "")):  # The options of `_tuning` follow in the cluster's section.
         text += f"[{section}]\n" * (section != current) + f"{name}={value}\n" * bool(name)
@@ -56,7 +56,7 @@ def render(bundle: Bundle, repository: Repository, ca_file: Path) -> str:
 
 
 def _further(bundle: Bundle) -> dict[int, str]:
-    return _pgbackrest_options.further_repositories(bundle.secrets.get("pgbackrest", ""), bundle.plan.cluster)
+    return pgbackrest_options.further_repositories(bundle.secrets.get("pgbackrest", ""), bundle.plan.cluster)
 
 
 def _render_source(bundle: Bundle, source: Source, ca_file: Path) -> str:
@@ -128,7 +128,7 @@ def is_current(bundle: Bundle, before: Record | None) -> bool:
     plan = bundle.plan
     if before is None or (before.plan.repository, before.plan.source) != (plan.repository, plan.source):
         return False
-    names = (*repository_secrets(plan), _pgbackrest_options.SECRET)
+    names = (*repository_secrets(plan), pgbackrest_options.SECRET)
     same = all(read_text(before.layout.secret(name)) == bundle.secrets.get(name) for name in names)
     files = ((plan.repository, location(plan.cluster)), (plan.source, before.layout.source_file))
     return same and all(os.path.exists(path) for needed, path in files if needed)
@@ -145,12 +145,12 @@ def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layou
     if plan.repository is not None:
         text = render(bundle, plan.repository, layout.secret("backup-s3-ca.pem"))
         _write_own(changes, plan, text + _tuning(plan.cluster, layout, text), owner)
-    copy = layout.secret(_pgbackrest_options.SECRET)
-    installed = _pgbackrest_options.further_repositories(read_text(copy) or "", plan.cluster)
+    copy = layout.secret(pgbackrest_options.SECRET)
+    installed = pgbackrest_options.further_repositories(read_text(copy) or "", plan.cluster)
     if before and _further(bundle).keys() != installed.keys():
         text = "The repositories change, and WAL can accumulate. As soon as all members have their bundles, run:"
-        _output.add_step("afterwards", text, f"{layout.ctl} backup enable")
-    if options := bundle.secrets.get(_pgbackrest_options.SECRET):
+        printing.add_step("afterwards", text, f"{layout.ctl} backup enable")
+    if options := bundle.secrets.get(pgbackrest_options.SECRET):
         changes.file(copy, options, 0o600, owner)
     else:
         changes.remove(copy)
@@ -216,7 +216,7 @@ def _check_options(program: str, bundle: Bundle, repository: Repository, user: p
         if found := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", messages):
             raise SetupError(
                 f"pgBackRest rejects its configuration: {found[1].partition(' at line ')[0]}. Correct "
-                f"{_pgbackrest_options.FILE} in the setup directory, which must not repeat an option of set-repository"
+                f"{pgbackrest_options.FILE} in the setup directory, which must not repeat an option of set-repository"
             )
 
 
@@ -357,7 +357,7 @@ def _listing_problem(program: str, bundle: Bundle, repository: Repository, user:
     reason = f"no answer in {_CHECK_SECONDS} s" if done is None else done.stderr.strip().partition("\n")[0]
     name, place = repository.location, "the options of patronictl setup set-repository"
     if number != 1:
-        name, place = f"repo{number}", f"{_pgbackrest_options.FILE} in the setup directory"
+        name, place = f"repo{number}", f"{pgbackrest_options.FILE} in the setup directory"
     return (
         f"pgBackRest cannot read the repository {name}: {reason.rstrip(':.')}. Correct the network, "
         f"pgBackRest's other files or {place}"

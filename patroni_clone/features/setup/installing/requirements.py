@@ -14,17 +14,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from ....config import versions
+from ....config import version_placeholder
 from ....domain.values import lookup
 from ....postgresql.copies.source_inventory import Login, column, current_settings, in_all_databases, query
-from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.connection import QueryError, failure_of, run_once
+from ....postgresql.server.temporary_server import scratch_options
 from .. import probes
 from ..bundle import Bundle
 from ..changes import entries
 from ..configuration import Layout
 from ..follow import access, parameters, scripts, source
-from ..host import _locales, machine
+from ..host import installed_locales, machine
 from ..host.machine import run_as
 from ..plan import Follow, SetupError
 from ..settings import validation
@@ -60,7 +60,7 @@ def check(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callabl
         raise SetupError(f"The repository has backups of {plan.cluster}, so a new cluster needs another name. {_LOST}")
     if machine.find_postgresql(layout.bin_dir, plan.version)[1] != plan.version:
         raise SetupError(f"The source runs PostgreSQL {plan.version}. Name that version's programs with --bin-dir")
-    programs = Path(layout.bin_dir.replace(versions.MARK, str(plan.version)))
+    programs = Path(layout.bin_dir.replace(version_placeholder.MARK, str(plan.version)))
     try:
         with _logged_in(bundle, follow) as login, empty_server(programs, user) as local:
             settings = validation.parse(bundle.secrets.get("settings", "")).data
@@ -197,7 +197,7 @@ def missing_software(login: Login, local: Login, configured: dict[str, str]) -> 
     locales = {name for provider, name in in_all_databases(login, _COLLATIONS) if provider == "c"}
     for name in sorted(locales.union(value for name, value in values if name.startswith("lc_"))):
         if not _has_locale(local, name):
-            yield _locales.missing(name)
+            yield installed_locales.missing(name)
 
 
 def _has_library(local: Login, name: str) -> bool:

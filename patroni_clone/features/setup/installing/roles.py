@@ -25,7 +25,7 @@ from ..host import machine
 from ..plan import Member, NeedsOtherMembers, Plan, SetupError
 from ..pooler import files
 from ..record import Record, parse_config
-from ._company import server_cas, verified_link
+from .company_certificate import server_cas, verified_link
 
 _UNCHANGED = "No password was changed"
 _NEW_USERS = "convert_from(decode(current_setting('setup.pooler_users'), 'hex'), 'UTF8')"

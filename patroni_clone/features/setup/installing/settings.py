@@ -16,12 +16,12 @@ from ..changes import read_text
 from ..host import running, service
 from ..plan import SetupError
 from ..record import Record, parse_config
-from ..settings import _certificate, _own_rules, merging, validation
+from ..settings import company_certificate, merging, own_rules, validation
 from . import founding
 
 
 def _shared(text: str, source: str) -> dict[str, Any]:
-    return merging.without_empty(_certificate.without_files(validation.parse(text, source).data))
+    return merging.without_empty(company_certificate.without_files(validation.parse(text, source).data))
 
 
 def _installed(record: Record) -> dict[str, Any]:
@@ -57,7 +57,7 @@ def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapp
         config = {**config, "bootstrap": planned["bootstrap"]}
     if same_order != record.plan and record.plan.own_rules_first and lookup(_wanted(bundle), "postgresql.pg_hba"):
         rules = lookup(config, "postgresql.pg_hba")
-        config, planned = (_own_rules.with_narrowed_rules(each, rules, record.plan) for each in (config, planned))
+        config, planned = (own_rules.with_narrowed_rules(each, rules, record.plan) for each in (config, planned))
     return merging.update(config, planned, new_config(bundle, record)) or {}
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from ....config import versions
+from ....config import version_placeholder
 from ....domain.dynamic import Dynamic
 from ....domain.values import patched
 from ....postgresql.server.connection import QueryError, run_once
@@ -22,7 +22,7 @@ from ..host import running
 from ..plan import SITE_SLOT, OtherSite, SetupError
 from ..record import Record
 from ..sites.link import SHARED_SECRETS
-from . import _company, pgbackrest_file, requirements
+from . import company_certificate, pgbackrest_file, requirements
 
 _LOGIN_SECONDS = 10.0
 _SLOT = {"type": "physical", "cluster_type": "primary"}
@@ -38,7 +38,7 @@ def _logged_in(
     plan, failures = bundle.plan, []
     servers = [(member, plan.ports.postgresql) for member in plan.members if own_site]
     with NamedTemporaryFile("w") as ca:
-        ca.write(_company.server_cas(bundle, layout))
+        ca.write(company_certificate.server_cas(bundle, layout))
         ca.flush()
         options = {"dbname": "postgres", "sslmode": "verify-full", "sslrootcert": ca.name}
         for member, port in (*servers, *((member, site.port) for member in site.members)):
@@ -69,7 +69,7 @@ def check_first_copy(
         return
     if pgbackrest_file.backup_versions(bundle, user):
         raise SetupError(f"The repository has backups of {plan.cluster}, so a new second site needs another name")
-    programs = Path(layout.bin_dir.replace(versions.MARK, str(plan.version)))
+    programs = Path(layout.bin_dir.replace(version_placeholder.MARK, str(plan.version)))
     try:
         with (
             _logged_in(bundle, layout, site, own_site=False) as login,

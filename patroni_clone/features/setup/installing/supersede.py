@@ -50,15 +50,15 @@ def plan_stop(bundle: Bundle, layout: Layout, seconds: float, *, survivor: bool)
 
 def _rename_data(data_dir: str, suffix: str) -> None:
     """Rename the data directory with its linked WAL and tablespaces, because the clone needs their locations."""
-    from ....postgresql.directory import directories, links
+    from ....postgresql.directory import links, removal
 
     with machine.as_user(user := machine.os_user()):  # The clone must be able to write into the new directories.
         if not links.remembered(data_dir):  # An interrupted command may already have changed some links.
             links.remember(data_dir)
-        if not (problem := directories.rename_aside(data_dir, suffix)):
+        if not (problem := removal.rename_aside(data_dir, suffix)):
             return
         links.forget(data_dir)
-        if directories.rename_without_wal(data_dir, suffix):
+        if removal.rename_without_wal(data_dir, suffix):
             click.echo(f"A linked directory cannot be renamed, so the clone and its WAL will be in {data_dir}.")
             return
         raise SetupError(

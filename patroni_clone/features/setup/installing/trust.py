@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from ....domain.member_status import MemberStatus
-from .. import _output, certificates, probes
+from .. import certificates, printing, probes
 from ..bundle import Bundle
 from ..changes import Changes, Owner, read_text
 from ..configuration import Layout
@@ -117,10 +117,10 @@ def restart_etcd(bundle: Bundle, layout: Layout, seconds: float, *, systemd: boo
             _resume(bundle, layout, seconds)
     else:
         if needs_pause:
-            _output.add_step(
+            printing.add_step(
                 "prepare", "etcd has no majority without this server, so first run:", f"{layout.ctl} pause --wait"
             )
-        _output.add_step(
+        printing.add_step(
             "prepare", "The CAs have changed. Restart this machine's etcd before you install the next bundle."
         )
     _marker(layout).unlink()

@@ -13,15 +13,15 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from ....domain.python310 import UTC
-from .. import _locale_names, _output, _pgbackrest_options, certificates, clients, hba, record, revisions
+from .. import certificates, clients, hba, locale_names, pgbackrest_options, printing, record, revisions
 from ..bundle import SecretName, encode, generated_secrets
 from ..bundle import repository_secrets as needed_by_repository
 from ..changes import Changes, entries, is_generated, read_text
-from ..host import _locales, machine
+from ..host import installed_locales, machine
 from ..plan import DCS_SERVERS, Member, Plan, SetupError, check
-from ..settings import _own_rules, validation
+from ..settings import own_rules, validation
 from ..sites import link
-from . import _bundles, _former_rules, _gitignore, _steps, haproxy_file, two_members
+from . import bundles, former_rules, gitignore, haproxy_file, next_steps, two_members
 
 _PLAN, _CA, _CA_KEY = "plan.json", "ca.pem", "ca.key"
 DEFAULT_DAYS = 730
@@ -88,8 +88,10 @@ def create(
         return
     prepare()
     if stored is None and not (plan.follow or plan.source):
-        _output.say("This cluster will begin with an empty database. To move an existing server into it, add --follow.")
-        _output.say(_describe_locale(plan))
+        printing.say(
+            "This cluster will begin with an empty database. To move an existing server into it, add --follow."
+        )
+        printing.say(_describe_locale(plan))
     if plan != stored:
         _show_warnings(plan, stored)
     _add_first_steps(directory, plan, stored)
@@ -98,47 +100,47 @@ def create(
 def _choose_locale(plan: Plan, *, other_machine: bool) -> str:
     """Return the locale to record. Raises SetupError if this machine is a member and cannot use the given one."""
     if other_machine or not any(map(machine.is_here, plan.members)):
-        return plan.locale or _locale_names.AUTO
-    if plan.locale in ("", _locale_names.AUTO):
-        return _locales.default()
-    if problem := _locales.problem(plan.locale):
+        return plan.locale or locale_names.AUTO
+    if plan.locale in ("", locale_names.AUTO):
+        return installed_locales.default()
+    if problem := installed_locales.problem(plan.locale):
         raise SetupError(f"--locale: {problem}. To list the installed locales, run: locale -a")
     return plan.locale
 
 
 def _describe_locale(plan: Plan) -> str:
-    automatic = f"that of {plan.members[0].name}, or {_locale_names.NEUTRAL} if you install the bundles by hand"
-    name = automatic if plan.locale == _locale_names.AUTO else plan.locale
+    automatic = f"that of {plan.members[0].name}, or {locale_names.NEUTRAL} if you install the bundles by hand"
+    name = automatic if plan.locale == locale_names.AUTO else plan.locale
     return f"Its locale will be {name}. To choose another one, add --locale and --force."
 
 
 def _show_warnings(plan: Plan, stored: Plan | None) -> None:
     two_members.show_advice(plan, exists=False)
     if plan.dcs == "etcd":
-        _output.say(
+        printing.say(
             "Warning: etcd keeps all old values by default, so the members can fill its quota within weeks. Check "
             "that each etcd server has a setting such as auto-compaction-retention: 1h."
         )
     if any(url.startswith("http:") for url in plan.etcd_urls):
-        _output.say("Warning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
+        printing.say("Warning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
     if not plan.version and (not plan.bin_dir or "{version}" in plan.bin_dir):
-        _output.say(
+        printing.say(
             "Warning: each machine will use its newest PostgreSQL. If the machines differ, repeat this command "
             "with --force and the --bin-dir of one version."
         )
     if warning := clients.pool_mode_warning(stored.pooler if stored else None, plan.pooler):
-        _output.say(f"\n{warning}")
+        printing.say(f"\n{warning}")
 
 
 def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
     show_next_steps(directory, plan)
     if plan.source is not None:
-        _output.add_step("afterwards", "Fill the copy:", "patronictl restore --to latest")
+        printing.add_step("afterwards", "Fill the copy:", "patronictl restore --to latest")
     elif plan.repository and not plan.pending_follow and not (stored and stored.repository == plan.repository):
-        _output.add_step("afterwards", "Check the backup repository:", "patronictl backup enable")
+        printing.add_step("afterwards", "Check the backup repository:", "patronictl backup enable")
     root = validation.company_root(directory)
     if stored is None:
-        _output.add_step(
+        printing.add_step(
             "connect",
             f"Give applications {root}. For those that take only a host name, the setup directory has haproxy.cfg, and "
             "pg_service.conf with the timeouts."
@@ -147,21 +149,21 @@ def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
             "haproxy.cfg, and pg_service.conf with the timeouts.",
         )
     psql = clients.psql_commands(plan, directory / _CA, directory / "secrets" / "pgpass", root)[0]
-    _output.add_step("connect", "Connect to the primary:", psql)
+    printing.add_step("connect", "Connect to the primary:", psql)
     if stored is None or stored.pooler != plan.pooler:
         clients.show_pooler(plan, directory / _CA, root)
 
 
 def check_unused(directory: Path) -> None:
     """Check that a directory without a plan may become a setup directory."""
-    prepared = {validation.FILE, ".git", _gitignore.FILE, _pgbackrest_options.FILE}
+    prepared = {validation.FILE, ".git", gitignore.FILE, pgbackrest_options.FILE}
     if set(entries(directory)) - prepared and not _is_unfinished(directory):
         raise SetupError(f"{directory} is not empty. Name a new directory with --directory")
 
 
 def _is_unfinished(directory: Path) -> bool:
     """Return True if the directory has only what an interrupted `create` writes before the plan."""
-    files = (_CA_KEY, _CA, ".git", _gitignore.FILE, _pgbackrest_options.FILE, validation.FILE)
+    files = (_CA_KEY, _CA, ".git", gitignore.FILE, pgbackrest_options.FILE, validation.FILE)
     temporary = tuple(f".{name}." for name in (*files, _PLAN))
     others = [name for name in entries(directory) if name not in files and not name.startswith(temporary)]
     return others == ["members", "secrets"]
@@ -249,7 +251,7 @@ def add_member(directory: Path, member: Member, *, days: int, dry_run: bool, wit
         if witness:
             two_members.show_advice(plan, exists=True)
             return
-        _steps.update_clients(directory, f"Add {member.host} to")
+        next_steps.update_clients(directory, f"Add {member.host} to")
 
 
 def _with_witness(stored: Plan, witness: Member) -> Plan:
@@ -281,7 +283,7 @@ def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> No
     )
     show_next_steps(directory, plan, order)
     if stored.member(name):
-        _steps.update_clients(directory, f"Remove {removed.host} from")
+        next_steps.update_clients(directory, f"Remove {removed.host} from")
     two_members.show_advice(plan, exists=True)
     show_how_to_lock_out(name, plan, witness=witness, directory=directory)
 
@@ -290,22 +292,22 @@ def show_how_to_lock_out(
     machine_name: str, plan: Plan, *, witness: bool = False, directory: Path | None = None
 ) -> None:
     """Add the steps that revoke the access of a machine that has left the cluster."""
-    command = _output.setup_command("change-passwords", directory or Path("patroni-setup").absolute())
+    command = printing.setup_command("change-passwords", directory or Path("patroni-setup").absolute())
     if not witness:
-        _output.add_step("afterwards", f"{machine_name} still knows the cluster's passwords. Change them:", command)
+        printing.add_step("afterwards", f"{machine_name} still knows the cluster's passwords. Change them:", command)
     elif plan.dcs == "raft":
-        _output.add_step("afterwards", f"{machine_name} still knows raft's password. Change it:", f"{command} raft")
+        printing.add_step("afterwards", f"{machine_name} still knows raft's password. Change it:", f"{command} raft")
     else:
-        _output.add_step("afterwards", f"{machine_name} still has a copy of etcd's data. Erase it.")
+        printing.add_step("afterwards", f"{machine_name} still has a copy of etcd's data. Erase it.")
     if plan.dcs == "new-etcd":
-        _output.add_step(
+        printing.add_step(
             "afterwards",
             "Its certificate also lets it write to etcd, and thereby run programs on the members. Unless you erase its "
             "disk, replace the CA: rename the setup directory, and run on a member:",
             "patronictl setup rebuild-directory",
         )
     elif plan.dcs == "etcd":
-        _output.add_step(
+        printing.add_step(
             "afterwards", "It also has the cluster's password or certificate for etcd. Revoke these in etcd."
         )
 
@@ -320,12 +322,12 @@ def renew(directory: Path, *, days: int, dry_run: bool) -> None:
     ca, order = read_text(directory / _CA), ""
     if publish(directory, plan, plan, days, dry_run=dry_run, renewal=True):
         if extended := read_text(directory / _CA) != ca:
-            _output.add_step(
+            printing.add_step(
                 "afterwards",
                 f"Before the previous CA certificate expires, give {directory / _CA} to applications and HAProxy.",
             )
         if extended and plan.dcs == "new-etcd":
-            _output.say("The installation restarts each etcd server, so that it loads the extended CA.")
+            printing.say("The installation restarts each etcd server, so that it loads the extended CA.")
             order = "Install one bundle at a time."
         show_next_steps(directory, plan, order)
 
@@ -378,7 +380,7 @@ def publish(
     if stored is not None and not quiet:
         hba.show_planned(stored, plan)
     if stored is not None and settings is None:
-        settings = _former_rules.revise_settings(directory, stored, plan, lost=lost)
+        settings = former_rules.revise_settings(directory, stored, plan, lost=lost)
     changes = Changes()
     changes.directory(directory, 0o700, adopt=stored is None)
     for name in ("members", "secrets"):  # These come first, because `_is_unfinished` looks for them.
@@ -392,9 +394,9 @@ def publish(
     )
     secrets |= _settings(changes, directory, plan, settings)
     if not quiet:
-        for warning in _own_rules.pooler_warnings(validation.parse(secrets.get("settings", "")).data, plan):
-            _output.say(f"Warning: {warning}")
-    secrets |= _pgbackrest_options.publish(
+        for warning in own_rules.pooler_warnings(validation.parse(secrets.get("settings", "")).data, plan):
+            printing.say(f"Warning: {warning}")
+    secrets |= pgbackrest_options.publish(
         changes, directory, plan, (repository_secrets or given or {}).get("pgbackrest")
     )
     pairs = {
@@ -403,7 +405,7 @@ def publish(
     if stored is not None and (changes or plan != stored or ca != read_text(directory / _CA)):
         plan = _as_successor(stored, plan)
     changes.file(directory / _PLAN, encode(plan))
-    _gitignore.add(changes, directory, plan, secrets.get("settings", ""))
+    gitignore.add(changes, directory, plan, secrets.get("settings", ""))
     for secret in passwords or ():  # These follow the plan, whose `password_serial` makes the members take them.
         changes.file(directory / "secrets" / secret, secrets[secret])
     changes.file(directory / "secrets" / "pgpass", clients.password_file(secrets["superuser"], plan.roles.superuser))
@@ -412,18 +414,18 @@ def publish(
     if stored is not None:  # A previous CA is dropped only after the plan says so.
         changes.file(directory / _CA, ca, 0o644)
     for name, pair in pairs.items():
-        changes.file(directory / f"{name}.bundle", encode(_bundles.for_machine(name, plan, ca, *pair, secrets)))
+        changes.file(directory / f"{name}.bundle", encode(bundles.for_machine(name, plan, ca, *pair, secrets)))
     for member in (each for each in (stored.machines if stored else ()) if each.name not in pairs):
         changes.remove(directory / f"{member.name}.bundle")
     haproxy_file.add(changes, directory, stored, plan)
     _add_client_files(changes, directory, plan, ca, secrets)
     changes.apply(dry_run=dry_run)
     if not (dry_run or quiet):
-        _steps.report_written(directory, stored, plan, changed=bool(changes))
+        next_steps.report_written(directory, stored, plan, changed=bool(changes))
     if pass_on and not dry_run and (stored is not None or not plan.pending_follow):
         _update_other_site(directory, plan, lost=lost)
     if dry_run and not quiet:
-        _output.say("This was a dry run. Nothing was written.")
+        printing.say("This was a dry run. Nothing was written.")
     return not dry_run
 
 
@@ -495,7 +497,7 @@ def _ca(
     if ca is not None and renewal:
         end = certificates.validity(ca)[1]
         if end < datetime.now(UTC) + timedelta(days=days) + _CA_RESERVE:
-            _output.say(f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too.")
+            printing.say(f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too.")
             own = ""
     ca = own or certificates.issue_ca(plan.cluster, key, len(plan.former_cas))
     if plan.ca_step:
@@ -559,7 +561,7 @@ def _settings(changes: Changes, directory: Path, plan: Plan, text: str | None) -
         if present:
             previous = path.with_name(f"{path.name}.before-{plan.serial + 1}")
             changes.file(previous, present)
-            _output.say(f"{path} is rewritten. {previous.name} has the previous text.")
+            printing.say(f"{path} is rewritten. {previous.name} has the previous text.")
         changes.file(path, text)
     if not validation.parse(text).data:
         changes.remove(published)
@@ -596,4 +598,4 @@ def show_next_steps(directory: Path, plan: Plan, order: str = "", last: str = ""
     )
     note = " ".join(filter(None, (by_hand, order, last and f"Install {last}.bundle last.")))
     whose = f" of {plan.cluster}" if plan.other_site else ""
-    _output.add_step("install", f"Install the bundles{whose}:", _output.setup_command("apply", directory), note=note)
+    printing.add_step("install", f"Install the bundles{whose}:", printing.setup_command("apply", directory), note=note)

@@ -20,7 +20,7 @@ from ....domain import pg_versions as pg
 from ....domain.values import lookup, patched, slot_name
 from ....postgresql.copies.source_inventory import Login, column, current_settings, left_behind
 from ....postgresql.server.connection import QueryError
-from .. import _output, certificates
+from .. import certificates, printing
 from ..bundle import SecretName
 from ..changes import Changes, read_text
 from ..follow import access, parameters, scripts, source
@@ -28,7 +28,7 @@ from ..host import machine
 from ..plan import Follow, Plan, Roles, SetupError, addresses_of, check, parse_host
 from ..settings import merging, validation
 from . import directory as setup_directory
-from ._former_rules import MOVE_HEADER
+from .former_rules import MOVE_HEADER
 
 _WITHOUT_VALUE = re.compile(r".*(_command|conninfo|file|director(y|ies)|_dir)")
 """The omitted parameters whose value may contain a secret, or is only a path."""
@@ -64,7 +64,7 @@ def create(conninfo: str, directory: Path, plan: Plan, etcd_files: Mapping[Secre
     settings = _settings_file(move, directory, repeated=stored is not None)
     _show_carried(move, directory / validation.FILE, kept=settings is None)
     for warning in _warnings(move, directory):
-        _output.say(f"Warning: {warning}.")
+        printing.say(f"Warning: {warning}.")
     options |= {"settings": settings, "prepare": lambda: _write_scripts(move, directory, conninfo)}
     setup_directory.create(directory, move.plan, etcd_files, **options)
     if not options["dry_run"]:
@@ -73,7 +73,7 @@ def create(conninfo: str, directory: Path, plan: Plan, etcd_files: Mapping[Secre
 
 def add_promotion_step(plan: Plan) -> None:
     backups = " and takes no backups" if plan.repository else ""
-    _output.add_step(
+    printing.add_step(
         "connect",
         f"The cluster is read-only{backups} until you complete the move:",
         "patronictl promote-cluster --after-shutdown",
@@ -178,7 +178,7 @@ def _settings_file(move: _Move, directory: Path, *, repeated: bool) -> str | Non
 
 def _show(heading: str, lines: Iterable[str]) -> None:
     if text := "".join(f"\n    {without_secrets(line)}" for line in lines):
-        _output.say(f"{heading}:{text}\n")
+        printing.say(f"{heading}:{text}\n")
 
 
 def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
@@ -187,7 +187,7 @@ def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
 
     _show("These parameters go into the dynamic configuration", assignments(parameters.shared(move.settings)))
     if kept:
-        _output.say(f"{path} is kept. To read the source's settings again, delete it and repeat this command.\n")
+        printing.say(f"{path} is kept. To read the source's settings again, delete it and repeat this command.\n")
         return
     _show(f"These parameters are carried over into {path}", assignments(move.carried))
     _show(
@@ -195,7 +195,7 @@ def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
         (f"{', '.join(names)} ({reason})" for reason, names in move.omitted.items()),
     )
     if any(reason.startswith("sized") for reason in move.omitted):
-        _output.say(
+        printing.say(
             "patronictl setup apply --dry-run shows the new sizes. To keep one of the source's values, add it to "
             f"parameters_default in {path.name}.\n"
         )
@@ -203,7 +203,7 @@ def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
     for heading, rules in move.rules.notes.items():
         _show(heading, rules)
     networks = ", ".join(("its own members", *move.plan.clients))
-    _output.say(
+    printing.say(
         f"The cluster also admits every role with its password from {networks}. To admit more clients, add rules to "
         "that file, or run: patronictl setup add-clients NETWORK\n"
     )
@@ -235,8 +235,8 @@ def _write_scripts(move: _Move, directory: Path, conninfo: str) -> None:
         changes.file(directory / name, text)
     changes.make()
     rules = [*access.for_source(plan), *move.rules.guards]
-    _output.add_step("prepare", f"Add these lines at the top of the source's {move.settings['hba_file']}:", *rules)
-    _output.add_step(
+    printing.add_step("prepare", f"Add these lines at the top of the source's {move.settings['hba_file']}:", *rules)
+    printing.add_step(
         "prepare",
         f"Create the roles {', '.join(astuple(plan.roles))} and the slot there, and reload its configuration:",
         without_secrets(shlex.join(["psql", conninfo, "-f", str(directory / scripts.PREPARE)])),

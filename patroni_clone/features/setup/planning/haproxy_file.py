@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from .. import _output, clients
+from .. import clients, printing
 from ..changes import Changes, read_text
 from ..plan import Plan
 
@@ -19,7 +19,7 @@ def add(changes: Changes, directory: Path, stored: Plan | None, plan: Plan) -> N
     previous, wanted = (_with_timeouts(clients.haproxy(each), present) for each in (stored or plan, plan))
     if present.split() not in ([], previous.split(), wanted.split()):
         changes.file(saved, present, 0o600)
-        _output.say(
+        printing.say(
             f"Warning: {path} has been edited, or is from an earlier release. The new file keeps only the values of "
             f"timeout client and timeout server. Repeat any other edits, which you find in {saved.name}."
         )

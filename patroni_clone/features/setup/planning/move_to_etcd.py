@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from .. import _output
+from .. import printing
 from ..plan import SetupError
 from .directory import publish, require_plan, show_next_steps
 
@@ -21,5 +21,5 @@ def write_bundles(directory: Path, ports: Mapping[str, int | None], *, days: int
     plan = replace(stored, dcs="new-etcd", ports=chosen, etcd_servers=stored.etcd_servers or stored.machines)
     if publish(directory, stored, plan.of_existing_cluster(), days, dry_run=dry_run):
         if stored.dcs != plan.dcs:
-            _output.say("Warning: during the installation, there is no automatic failover. PostgreSQL keeps running.")
+            printing.say("Warning: during the installation, there is no automatic failover. PostgreSQL keeps running.")
         show_next_steps(directory, plan, "Begin with the primary.")

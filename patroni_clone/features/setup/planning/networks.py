@@ -7,9 +7,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from .. import _output
+from .. import printing
 from ..plan import parse_clients
-from ..settings import _own_rules, validation
+from ..settings import own_rules, validation
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
 
@@ -19,14 +19,14 @@ def change_clients(directory: Path, add: Sequence[str], remove: Sequence[str], *
     added, removed = ([parse_clients(network, "NETWORK") for network in given] for given in (add, remove))
     for network in removed:
         if network not in stored.clients:
-            _output.say(
+            printing.say(
                 f"Warning: {network} is not among the admitted networks: {', '.join(stored.clients) or 'none'}."
             )
     clients = tuple(network for network in dict.fromkeys((*stored.clients, *added)) if network not in removed)
     plan = replace(stored, clients=clients)
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         if set(removed) & set(stored.clients):
-            _output.add_step("afterwards", "Close any connections from the removed network. Otherwise they stay open.")
+            printing.add_step("afterwards", "Close any connections from the removed network. Otherwise they stay open.")
         show_next_steps(directory, plan)
 
 
@@ -35,11 +35,11 @@ def enforce_hba(directory: Path, *, dry_run: bool) -> None:
     stored = require_plan(directory)
     plan = replace(stored, own_rules_first=True)
     if plan != stored:
-        _output.say(
+        printing.say(
             "Warning: the rules in settings.yml will also apply to clients on the members' machines, and to those of "
             "a proxy or pooler there. Check that the rules admit them from the members' addresses."
         )
-        for rule in _own_rules.trusting_members(validation.parse(validation.read(directory, plan)).data, plan):
-            _output.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
+        for rule in own_rules.trusting_members(validation.parse(validation.read(directory, plan)).data, plan):
+            printing.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         show_next_steps(directory, plan)

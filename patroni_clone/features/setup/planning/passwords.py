@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from .. import _output
+from .. import printing
 from ..bundle import SecretName, generated_secrets
 from ..changes import read_text
 from ..plan import SetupError
@@ -25,19 +25,19 @@ def change_passwords(directory: Path, names: Collection[str], *, dry_run: bool) 
     raft, previous = (read_text(directory / "secrets" / name) for name in ("raft", "raft-old"))
     new: dict[SecretName, str] = {}
     if stored.raft_step and raft != previous:  # They are equal if the first run was interrupted.
-        _output.say("No password is replaced, because the previous change has steps left.")
+        printing.say("No password is replaced, because the previous change has steps left.")
     else:
         new = {name: new_password() for name in available if name in names or not names}
         plan = replace(with_new_passwords(stored, new), password_serial=stored.password_serial + 1)
         if "raft" in new and raft:
             new["raft-old"], plan = raft, replace(plan, raft_step="accept")
-        _output.say(f"New passwords: {', '.join(name for name in available if name in new)}.")
+        printing.say(f"New passwords: {', '.join(name for name in available if name in new)}.")
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run, passwords=new):
         rollout.show_step(directory, plan)
         if new.keys() & {"superuser", "replication", "rewind"}:
-            _output.say(
+            printing.say(
                 "The first installation changes the database roles. Until a member has its bundle, it keeps its "
                 "connections, but cannot open new ones."
             )
         if new:
-            _output.add_step("afterwards", f"Give your own programs the new passwords from {directory / 'secrets'}.")
+            printing.add_step("afterwards", f"Give your own programs the new passwords from {directory / 'secrets'}.")

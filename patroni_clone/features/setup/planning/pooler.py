@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from .. import _output, clients
+from .. import clients, printing
 from ..plan import PoolMode, new_pooler
 from ..settings.validation import company_root
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
@@ -21,17 +21,17 @@ def set_pooler(
     kept_size = before.size if mode in (None, before.mode) else None
     plan = replace(stored, pooler=new_pooler(port or before.port, pool_size or kept_size, mode or before.mode))
     if warning := clients.pool_mode_warning(stored.pooler, plan.pooler):
-        _output.say(f"{warning}\n")
+        printing.say(f"{warning}\n")
     if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         return
     show_next_steps(directory, plan)
     root = company_root(directory)
     if stored.pooler is None:
         direct = clients.psql_commands(plan, directory / "ca.pem", directory / "secrets" / "pgpass", root)
-        _output.add_step("connect", "Connect directly unless an application needs the pooler:", *direct)
+        printing.add_step("connect", "Connect directly unless an application needs the pooler:", *direct)
         clients.show_pooler(plan, directory / "ca.pem", root)
     elif port not in (None, before.port):
-        _output.say("Warning: the installation restarts PgBouncer, which disconnects its clients.")
+        printing.say("Warning: the installation restarts PgBouncer, which disconnects its clients.")
         clients.show_pooler(plan, directory / "ca.pem", root)
 
 
@@ -40,7 +40,7 @@ def remove_pooler(directory: Path, *, dry_run: bool) -> None:
     plan = replace(stored, pooler=None)
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         if stored.pooler:
-            _output.add_step(
+            printing.add_step(
                 "prepare", f"Move the applications to port {plan.ports.postgresql}, because PgBouncer will stop."
             )
         show_next_steps(directory, plan)

@@ -11,7 +11,7 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from .. import _output, certificates, probes, revisions
+from .. import certificates, printing, probes, revisions
 from ..bundle import SecretName, repository_secrets
 from ..changes import Changes, read_text
 from ..installing import roles
@@ -44,7 +44,7 @@ def rebuild(directory: Path, record: Record, *, days: int, dry_run: bool) -> Non
         written = publish(directory, plan, plan, days, dry_run=dry_run)
     if written:
         if plan.ca_step:
-            _output.say("The key of the previous CA is lost, so the directory has a new CA.")
+            printing.say("The key of the previous CA is lost, so the directory has a new CA.")
         rollout.show_step(directory, plan)
 
 
@@ -64,7 +64,7 @@ def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_ru
     trusted, secrets, changes = _read(record.layout.ca), _secrets(record), Changes()
     _check_members(record, trusted)
     roles.warn_of_outdated_passwords(record, trusted)
-    _output.say(
+    printing.say(
         f"{directory} is outdated, so it gets the plan and the passwords of {record.name}, and keeps its CA. Changes "
         f"that {record.name} has not installed are discarded."
     )
@@ -74,7 +74,7 @@ def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_ru
     for member in stored.machines:
         changes.remove(directory / f"{member.name}.bundle")
     if dry_run:
-        _output.say("This was a dry run. Nothing was written.")
+        printing.say("This was a dry run. Nothing was written.")
         return
     changes.make()
     plan, settings = replace(record.plan, refreshed=True), secrets.get("settings", "")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from .. import _output
+from .. import printing
 from ..plan import SetupError, parse_member
-from . import _steps
+from . import next_steps
 from .directory import publish, require_plan, show_how_to_lock_out, show_next_steps
 
 
@@ -26,8 +26,8 @@ def replace_member(directory: Path, given: str, *, days: int, dry_run: bool) -> 
     plan = plan.with_members(new if member == lost else member for member in stored.members).of_existing_cluster()
     if not publish(directory, stored, plan, days, dry_run=dry_run, lost=True):
         return
-    _output.add_step("prepare", f"Keep the former machine of {name} switched off.")
+    printing.add_step("prepare", f"Keep the former machine of {name} switched off.")
     show_next_steps(directory, plan, last=name)
     if new.host != lost.host and not stored.is_witness(lost):
-        _steps.update_clients(directory, f"Replace {lost.host} by {new.host} in")
+        next_steps.update_clients(directory, f"Replace {lost.host} by {new.host} in")
     show_how_to_lock_out(f"The former machine of {name}", plan, witness=stored.is_witness(lost), directory=directory)

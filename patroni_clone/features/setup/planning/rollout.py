@@ -15,7 +15,7 @@ from tempfile import NamedTemporaryFile
 
 from msgspec.structs import replace
 
-from .. import _output, certificates, probes
+from .. import certificates, printing, probes
 from ..bundle import Bundle, read
 from ..configuration import STEP_TAG, step_label
 from ..host.service import wait_for
@@ -117,19 +117,19 @@ def show_step(directory: Path, plan: Plan, before: Plan | None = None) -> None:
     announce_step(directory, plan, before)
     order = "Install one bundle at a time."
     if step_label(plan):
-        order += f" Then run: {_output.setup_command('continue', directory)}"
+        order += f" Then run: {printing.setup_command('continue', directory)}"
     show_next_steps(directory, plan, order)
 
 
 def announce_step(directory: Path, plan: Plan, before: Plan | None) -> None:
     """Print what the bundles of the present step do, and add what the clients need to the next steps."""
     for line in describe_step(directory, plan, before):
-        _output.say(line)
+        printing.say(line)
     ca, clients = directory / "ca.pem", "all applications, poolers, monitoring and HAProxy"
     if plan.ca_step == "trust":
-        _output.add_step("prepare", f"Give {ca}, which has both CAs, to {clients}.")
+        printing.add_step("prepare", f"Give {ca}, which has both CAs, to {clients}.")
     elif before and before.ca_step and not plan.ca_step:
-        _output.add_step("afterwards", f"Give {ca}, which now has only the new CA, to {clients}.")
+        printing.add_step("afterwards", f"Give {ca}, which now has only the new CA, to {clients}.")
 
 
 def describe_step(directory: Path, plan: Plan, before: Plan | None) -> list[str]:

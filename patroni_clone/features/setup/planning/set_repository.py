@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from .. import _output, repository
+from .. import printing, repository
 from .directory import DEFAULT_DAYS, check_same_repository, publish, require_plan, show_next_steps
 
 
@@ -22,8 +22,8 @@ def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, 
         return
     show_next_steps(directory, plan)
     if stored.repository is None:
-        _output.add_step("afterwards", "Turn on backups:", "patronictl backup enable")
+        printing.add_step("afterwards", "Turn on backups:", "patronictl backup enable")
     elif replaces:
-        _output.add_step(
+        printing.add_step(
             "afterwards", "Set up the new repository. Archiving fails until then:", "patronictl backup enable"
         )

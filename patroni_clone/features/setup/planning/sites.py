@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ....config.redact import masked_values
 from ....domain.dynamic import Dynamic
 from ....domain.values import mapping_at
-from .. import _locale_names, _output, _pgbackrest_options, probes
+from .. import locale_names, pgbackrest_options, printing, probes
 from ..bundle import SecretName, repository_secrets
 from ..host import running
 from ..plan import SITE_SLOT, Follow, Plan, Replication, SetupError, check
@@ -55,7 +55,7 @@ def create(
     def update_first() -> None:
         linked = link.updated(first, first_directory, require_plan(directory), directory)[0]
         publish(first_directory, first, linked, DEFAULT_DAYS, dry_run=False, pass_on=False)
-        _output.add_step("install", f"Make {first.cluster} admit the new site:", link.apply_command(first_directory))
+        printing.add_step("install", f"Make {first.cluster} admit the new site:", link.apply_command(first_directory))
 
     files = {**etcd_files, **link.shared_passwords(first_directory)}
     options |= {"repository_secrets": secrets, "settings": settings, "prepare": update_first}
@@ -65,8 +65,8 @@ def create(
         roots = dict.fromkeys(
             validation.company_root(d) or str(directory / link.BOTH_CAS) for d in (directory, first_directory)
         )
-        _output.add_step("connect", f"Give {' and '.join(roots)} to applications that connect to either site.")
-        _output.add_step(
+        printing.add_step("connect", f"Give {' and '.join(roots)} to applications that connect to either site.")
+        printing.add_step(
             "connect",
             f"{plan.cluster} is read-only. Whenever it should take over the writes, run:",
             f"patronictl -c {own} swap-cluster --with {other}",
@@ -117,7 +117,7 @@ def _inherit(plan: Plan, first: Plan, dynamic: Dynamic, given: Mapping[str, Any]
     return replace(
         plan,
         roles=first.roles,
-        locale=_locale_names.effective(first.locale),
+        locale=locale_names.effective(first.locale),
         follow=Follow(site.hosts, site.port, SITE_SLOT, parameters=tuple(parameters.items()), md5=md5),
         repository=plan.repository or first.repository,
         replication=given.get("replication") or _replication(dynamic),
@@ -137,7 +137,7 @@ def _replication(dynamic: Dynamic) -> Replication:
 def _show_inherited(plan: Plan, first: Plan, *, settings: bool) -> None:
     assert plan.follow is not None
     backups = f"stanza {plan.cluster} in {plan.repository.location}" if plan.repository else "none"
-    _output.say(
+    printing.say(
         f"{plan.cluster} becomes the second site of {first.cluster}:\n"
         f"    Replication within the site: {plan.replication}\n"
         f"    Clients: {', '.join(plan.clients) or f'those of {validation.FILE}'}\n"
@@ -151,9 +151,9 @@ def _show_inherited(plan: Plan, first: Plan, *, settings: bool) -> None:
 
 def _warn_of_own_options(first_directory: Path, directory: Path) -> None:
     """They are not copied, because they name storage that the second site may not reach."""
-    first, second = (each / _pgbackrest_options.FILE for each in (first_directory, directory))
+    first, second = (each / pgbackrest_options.FILE for each in (first_directory, directory))
     if first.exists() and not second.exists():
-        _output.say(
+        printing.say(
             f"Warning: {first} is not copied, so its repositories get no WAL or backups while the second site has the "
             f"primary. Write {second} before you apply, and run patronictl backup enable after the first swap.\n"
         )
@@ -172,7 +172,7 @@ def relink(directory: Path, other_directory: Path) -> None:
         linked, passwords = link.updated(stored, receiver, require_plan(giver), giver)
         publish(receiver, stored, linked, DEFAULT_DAYS, dry_run=False, passwords=passwords, pass_on=False)
     commands = map(link.apply_command, (directory, other_directory))
-    _output.add_step("install", "Install the bundles, beginning with the site of the primary:", *commands)
+    printing.add_step("install", "Install the bundles, beginning with the site of the primary:", *commands)
 
 
 def unlink(directory: Path, *, dry_run: bool) -> None:
@@ -184,9 +184,9 @@ def unlink(directory: Path, *, dry_run: bool) -> None:
         raise SetupError(f"{stored.cluster} has yet to copy its first site. Name that site's directory instead")
     if publish(directory, stored, replace(stored, other_site=None), DEFAULT_DAYS, dry_run=dry_run):
         show_next_steps(directory, stored)
-        _output.add_step(
+        printing.add_step(
             "afterwards",
             f"Drop the slot that retains WAL for {stored.other_site.cluster}, and change the passwords that it knows:",
             f"patronictl edit-config -s slots.{SITE_SLOT}=null",
-            _output.setup_command("change-passwords", directory),
+            printing.setup_command("change-passwords", directory),
         )

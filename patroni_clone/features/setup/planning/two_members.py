@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .. import _output
+from .. import printing
 from ..plan import Plan
 
 STRICT_COST = "with two members in a strict mode, the loss of either machine stops all writes until a standby is back"
@@ -20,17 +20,17 @@ def show_advice(plan: Plan, *, exists: bool) -> None:
     strict = plan.replication.endswith("-strict")
     if exists:
         remedy = "To leave such a mode, run: patronictl edit-config -s synchronous_mode_strict=false"
-        _output.say(f"{'Warning' if strict else 'Note'}: {STRICT_COST}. {remedy}")
+        printing.say(f"{'Warning' if strict else 'Note'}: {STRICT_COST}. {remedy}")
     elif strict:
-        _output.say(f"Warning: {STRICT_COST}. To keep writing, {choose}. {_SYNC}")
-        _output.say(
+        printing.say(f"Warning: {STRICT_COST}. To keep writing, {choose}. {_SYNC}")
+        printing.say(
             "If you keep the strict mode, patronictl status reports this risk until you run: patronictl edit-config "
             "-s 'accepted_findings=[no_spare_standby]'"
         )
     elif plan.replication == "async":
-        _output.say(f"The recommended mode is sync, because {STRICT_COST}. To use it, {choose}. {_SYNC}")
+        printing.say(f"The recommended mode is sync, because {STRICT_COST}. To use it, {choose}. {_SYNC}")
     else:
-        _output.say(
+        printing.say(
             "While one member is down, the other commits alone, and has the only copy of those commits. A strict "
             "mode would stop all writes instead."
         )

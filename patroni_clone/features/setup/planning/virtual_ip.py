@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from .. import _output
+from .. import printing
 from ..plan import Plan, SetupError, VirtualIp
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
@@ -25,12 +25,12 @@ def change_virtual_ip(directory: Path, wanted: VirtualIp | None, *, dry_run: boo
 def _show_effects(stored: Plan, plan: Plan) -> None:
     old, new = (each.virtual_ip.address if each.virtual_ip else "" for each in (stored, plan))
     if plan.listen_on_all and not stored.listen_on_all:
-        _output.say(
+        printing.say(
             "Warning: the installation restarts PostgreSQL to listen on all addresses, which disconnects its clients."
         )
         if "samenet" in plan.clients:
-            _output.say("Warning: samenet then admits logins from every subnet to which a member is attached.")
+            printing.say("Warning: samenet then admits logins from every subnet to which a member is attached.")
     if old not in ("", new):
-        _output.say(f"Warning: after the installation, applications can no longer use {old}.")
+        printing.say(f"Warning: after the installation, applications can no longer use {old}.")
     if new not in ("", old):
-        _output.add_step("connect", f"Point the applications at {new}.")
+        printing.add_step("connect", f"Point the applications at {new}.")

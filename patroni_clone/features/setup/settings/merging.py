@@ -10,7 +10,7 @@ from ....domain.hba_fields import fields
 from ....domain.values import lookup, patched, same_values
 from .. import configuration
 from ..plan import Plan
-from . import _basebackup, _own_rules
+from . import basebackup, own_rules
 
 _RULE_LISTS = ("pg_hba", "pg_ident")
 
@@ -26,13 +26,13 @@ def combine(generated: Mapping[str, Any], settings: Mapping[str, Any], plan: Pla
 
     The operator's rules of pg_hba precede the general ones, which would hide them. They follow the rules for the
     cluster's own roles, so that they cannot stop replication."""
-    result, own = _basebackup.completed(patched(generated, settings)), lookup(settings, "postgresql.pg_hba")
+    result, own = basebackup.completed(patched(generated, settings)), lookup(settings, "postgresql.pg_hba")
     if isinstance(own, list):
         rules = generated["postgresql"]["pg_hba"]
         local = [rule for rule in rules if rule.startswith("local ")]
         peer = [rule for rule in local if rule.endswith(" peer")]
         own_local = [rule for rule in own if fields(str(rule))[:1] == ["local"]]
-        ordered = [*peer, *own_local, *local, *_own_rules.ahead_of_general_rules(own, plan), *rules]
+        ordered = [*peer, *own_local, *local, *own_rules.ahead_of_general_rules(own, plan), *rules]
         unique = [rule for number, rule in enumerate(ordered) if rule not in ordered[:number]]
         result["postgresql"] = {**result["postgresql"], "pg_hba": unique}
     return result

@@ -9,19 +9,19 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ....config import schema, versions
+from ....config import schema, version_placeholder
 from ....config.checks.spelling import file_findings
 from ....config.checks.unused import unused_keys
 from ....config.document import MAX_BYTES, ConfigError, Document, decode, parse_document
 from ....config.finding import Finding, error
-from ....config.keys.stores import STORES
+from ....config.keys.dcs import STORES
 from ....configtool import content, machine
 from ....domain.values import lookup, patched
 from ....system.addresses import is_address
 from .. import configuration
 from ..changes import entries
 from ..plan import Plan, SetupError
-from . import _certificate
+from . import company_certificate
 from .merging import combine, leaves, without_empty
 
 FILE = "settings.yml"
@@ -84,8 +84,8 @@ def read(directory: Path, plan: Plan) -> str:
     if not document.data:
         return ""
     generated = configuration.daemon(plan, plan.members[0], _ANY_MACHINE, ())
-    _refuse(_reserved_keys(_certificate.without_files(document.data), generated), document)
-    _refuse(_certificate.findings(document.data), document)
+    _refuse(_reserved_keys(company_certificate.without_files(document.data), generated), document)
+    _refuse(company_certificate.findings(document.data), document)
     config = patched(generated, document.data)  # The rules of pg_hba keep their numbers, which locate them in the file.
     found = [*file_findings(document), *content.findings(config), *_unknown_methods(config)]
     ineffective = {finding.path for finding in unused_keys(config)}
@@ -99,8 +99,8 @@ def company_root(directory: Path) -> str:
     return given.roots[0] if given.certificate and given.roots else ""
 
 
-def _own_files(directory: Path) -> _certificate.Files:
-    return _certificate.files(parse(file_text(directory / FILE), str(directory / FILE)).data)
+def _own_files(directory: Path) -> company_certificate.Files:
+    return company_certificate.files(parse(file_text(directory / FILE), str(directory / FILE)).data)
 
 
 def check_other_site(directory: Path, plan: Plan) -> None:
@@ -118,7 +118,7 @@ def check_machine(text: str, generated: Mapping[str, Any], plan: Plan) -> list[s
     """Check the settings against this machine's programs and files, and return the warnings. Raises SetupError."""
     document = parse(text)
     try:
-        config = versions.of_this_machine(combine(generated, document.data, plan))
+        config = version_placeholder.of_this_machine(combine(generated, document.data, plan))
     except ConfigError as problem:
         raise SetupError(str(problem)) from None
     paths = dict(leaves(document.data))

@@ -12,7 +12,7 @@ import yaml
 from msgspec.structs import replace
 
 from ....domain.values import join_host_port
-from .. import _output, certificates, configuration
+from .. import certificates, configuration, printing
 from ..bundle import SecretName
 from ..changes import Changes, read_text
 from ..plan import OtherSite, Plan, SetupError
@@ -116,7 +116,7 @@ def show_pending(plan: Plan, other: Plan, other_directory: Path, *, passwords: b
     """Tell the operator to install the bundles that a change of `plan` has given the other site."""
     order = "before the members switch to the new CA" if plan.ca_step == "trust" else "too"
     first = " Begin with the site that has the primary." if passwords else ""
-    _output.add_step(
+    printing.add_step(
         "other site",
         f"The other site, {other.cluster}, has new bundles as well.{first} Install them {order}, because the "
         "replication between the sites needs them:",
@@ -125,11 +125,11 @@ def show_pending(plan: Plan, other: Plan, other_directory: Path, *, passwords: b
 
 
 def show_not_updated(directory: Path, site: OtherSite, reason: str) -> None:
-    _output.add_step(
+    printing.add_step(
         "other site",
         f"Warning: the other site, {site.cluster}, was not updated: {reason}. After a change of members, passwords or "
         "the CA, the replication between the sites can fail until you put both setup directories on one machine, and "
         "run:",
         f"patronictl setup link OTHER_DIRECTORY --directory {shlex.quote(str(directory))}",
-        note=f"If that site no longer exists, run: {_output.setup_command('unlink', directory)}",
+        note=f"If that site no longer exists, run: {printing.setup_command('unlink', directory)}",
     )

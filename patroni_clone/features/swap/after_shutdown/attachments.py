@@ -11,9 +11,9 @@ from typing import Any
 from msgspec import ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
-from ....domain.model import Upstream
+from ....domain.server import Upstream
+from ....loop.demotion.hooks import Hooks
 from ....loop.feature import Feature
-from ....loop.hooks import Hooks
 from ....loop.log import log_and_continue, logger
 from ....loop.state import LoopState
 from ....postgresql.server.connection import QueryError
@@ -25,7 +25,7 @@ from ....rest.handlers import Handlers
 from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
 from ....rest.schemas import OBJECT, described, object_of
 from ....rules.remote_cluster import remote
-from ....system._polling import polls
+from ....system.polling import polls
 from ....system.threads import try_start_thread
 from . import fence, findings, probe
 from .messages import Link, Request

@@ -12,14 +12,14 @@ from typing import Any
 
 import click
 
-from ....cli import standby
-from ....cli.members import dynamic, timestamp
+from ....cli import standby_cluster
+from ....cli.member_table import dynamic, timestamp
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import Session, StoreUnreachable
 from ....domain.cluster import ClusterConfig, Member
 from ....domain.dynamic import Dynamic
 from ....postgresql.copies.sort_order import PENDING_REINDEX
-from ....system._polling import polls
+from ....system.polling import polls
 from ..handshake import Section
 from ..rules import WalEnd, missing_wal
 from ..side import Side
@@ -71,7 +71,7 @@ def run(session: Session, name: str | None, grace: float | None, accepted: Colle
     except rules.Unsafe as error:
         raise click.ClickException(f"{error}.\n{_REMEDY}") from None
     with notice_on_interrupt(_MAY_HAVE_BEGUN):
-        standby.wait_for_promotion(side.store, leader.name)
+        standby_cluster.wait_for_promotion(side.store, leader.name)
     if link.pending_reindex:
         click.echo("Before any application connects, run REINDEX DATABASE wherever patronictl status asks for it.")
     click.echo(
@@ -116,7 +116,7 @@ def promote_at_once(session: Session, name: str | None, *, force: bool) -> None:
     before = side.store.read()
     section, leader = dynamic(before).standby_cluster or {}, before.leader_member
     try:
-        standby.promote(session, name, force=force)
+        standby_cluster.promote(session, name, force=force)
     finally:
         if leader and section.get("remote_sslmode") and "," not in str(section.get("host")):
             former = _former_source(section, before.initialize or "", leader.timeline or 0)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from ....domain import pg_versions as pg
 from ....postgresql.copies.source_inventory import Login, column, query
 from ....postgresql.server.connection import QueryError, run_once
-from ....system._polling import wait_until
+from ....system.polling import wait_until
 
 _TRIGGER = "fence.promote"
 _LOGIN_SECONDS, _PROMOTION_SECONDS = 10.0, 60.0

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from ....domain.cluster import Cluster
-from ....domain.diagnosis import Contribution, Effect, Topic
 from ....domain.dynamic import Dynamic
+from ....domain.reporting.diagnosis import Contribution, Effect, Topic
 from ....domain.values import mapping_at, parse_int
 
 KEY = "former_source"

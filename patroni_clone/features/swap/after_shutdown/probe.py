@@ -7,7 +7,7 @@ import secrets
 import socket
 from contextlib import closing
 
-from ....domain.model import Upstream
+from ....domain.server import Upstream
 from ....domain.syncnames import standby_name
 from ....domain.values import format_lsn, parse_lsn
 from ....postgresql.copies import sort_order

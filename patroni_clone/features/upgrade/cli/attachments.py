@@ -7,7 +7,7 @@ from datetime import datetime
 
 from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster, Member
-from ....domain.diagnosis import CheckResult, hint
+from ....domain.reporting.diagnosis import CheckResult, hint
 from ....domain.upgrading import Phase
 
 

@@ -20,10 +20,10 @@ from ....domain.dynamic import kind_of_slot
 from ....domain.upgrading import Examination, Finding, read_examination, unexamined
 from ....domain.values import format_major, slot_name
 from ....system.worker_pool import map_in_parallel
-from .._keeping import choose_keeper
 from ..comparison import differences
+from ..keeping import choose_keeper
 from . import plan
-from .look import Server, View, look
+from .snapshot import Server, View, look
 
 CHECK_SECONDS = 1800.0
 """The timeout of a member's check. It is long because pg_upgrade examines every table."""

@@ -12,7 +12,7 @@ from msgspec import Struct
 from ....domain import pg_versions as pg
 from ....domain.upgrading import Phase
 from ....domain.values import format_version
-from .look import Server, View, names
+from .snapshot import Server, View, names
 
 LeaderStep = Literal["switchover", "restart", "skip"]
 

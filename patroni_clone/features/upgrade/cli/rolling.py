@@ -23,10 +23,10 @@ from ....cli import table
 from ....cli.session import ApiError, Session, Store, StoreUnreachable
 from ....domain.timing import Deadline
 from ....domain.values import format_version
-from ....system._polling import polls
+from ....system.polling import polls
 from ....system.threads import start_thread
 from . import plan
-from .look import Server, View, look, names
+from .snapshot import Server, View, look, names
 
 BEGIN_SECONDS = 60.0
 """How long to wait for the cluster to become ready, because an earlier run may have just ended."""

@@ -20,10 +20,10 @@ from ....domain.timing import Deadline
 from ....domain.upgrading import Phase, Upgrade
 from ....domain.values import format_major, lookup
 from ....rules.data_version import FAILED
-from ....system._polling import polls
+from ....system.polling import polls
 from . import major, plan
-from .look import View, look
 from .major import Wish
+from .snapshot import View, look
 
 LOOK_SECONDS = 1.0
 SILENT_SECONDS = 120.0

@@ -9,8 +9,8 @@ from contextlib import suppress
 
 from ....domain.upgrading import Finding
 from ....domain.wal_names import status_directory
-from ....postgresql.server.commands import Commands
-from ....system._polling import polls
+from ....postgresql.server.child_programs import Commands
+from ....system.polling import polls
 from ..port import UpgradeError
 from .empty_server import Query
 

@@ -22,7 +22,7 @@ from ....domain.conf_syntax import assigned_name, format_settings, parse_line, p
 from ....domain.values import parse_int
 from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.configuration.parameters import COMMAND_LINE, server_parameters
-from ....postgresql.server.permissions import directory_mode
+from ....postgresql.permissions import directory_mode
 from ....postgresql.server.settings import PgSettings
 from .target import Target
 

@@ -17,16 +17,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ....config import versions
+from ....config import version_placeholder
 from ....domain import pg_versions as pg
 from ....domain.upgrading import Examination, Finding, Level
 from ....domain.values import format_major, format_version, identifier, mapping_at
 from ....postgresql.configuration.pgpass import secret_environment
 from ....postgresql.server import postmaster
-from ....postgresql.server._scratch import scratch_options
-from ....postgresql.server.commands import Commands
+from ....postgresql.server.child_programs import Commands
 from ....postgresql.server.connection import QueryError, failure_of, run_once
 from ....postgresql.server.runtime import ServerRuntime
+from ....postgresql.server.temporary_server import scratch_options
 from ....reports import find_older_pg_dump
 from . import archiving, layout
 from .carry_over import Places, of_others, plugins, slots
@@ -36,10 +36,10 @@ from .conversion import Conversion
 from .empty_server import EmptyServer
 from .facts import Facts, gather
 from .failure import explain
+from .first_start import Trial
 from .kept import can_clone, can_copy
 from .scratch_server import EmptyServerError
 from .target import Target
-from .trial import Trial
 
 QUERY_SECONDS = 60.0
 PG_UPGRADE_SECONDS = 1800.0
@@ -352,7 +352,7 @@ class Checker:
 
     def _has_backups(self) -> bool:
         """Return True if the daemon sets the commands for WAL itself, because of the section `backup`."""
-        command = versions.wal_commands(self._settings.raw).get("restore_command", "")
+        command = version_placeholder.wal_commands(self._settings.raw).get("restore_command", "")
         return bool(mapping_at(self._settings.dynamic.data, "backup")) and " archive-get " in command
 
     def _check_archiver(self) -> Iterator[Finding]:
@@ -365,11 +365,11 @@ class Checker:
             yield self._error("server", f"WAL archiving could not be tested: {error}", "See the server's log")
 
     def _check_archive(self) -> Iterator[Finding]:
-        given, running = versions.wal_commands(self._settings.raw), self._facts.commands
-        old, new = {**running, **given}, {**running, **versions.wal_commands(self._section)}
+        given, running = version_placeholder.wal_commands(self._settings.raw), self._facts.commands
+        old, new = {**running, **given}, {**running, **version_placeholder.wal_commands(self._section)}
         shared = [name for name, text in old.items() if text == new.get(name)]
         foreign = [name for name in shared if running.get(name, old[name]) != given.get(name)]
-        prepared = versions.archive_hook(self._section)
+        prepared = version_placeholder.archive_hook(self._section)
         if self._has_backups():  # pgBackRest keeps clusters apart, and the leader upgrades the stanza.
             return
         if shared and not prepared and all("pgbackrest" in old[name] for name in shared):
@@ -435,9 +435,9 @@ class Checker:
 
     def _check_pgbackrest(self, server: EmptyServer) -> Iterator[Finding]:
         managed, version = self._has_backups(), format_major(self._target.major)
-        commands = list({**self._facts.commands, **versions.wal_commands(self._section)}.values())
+        commands = list({**self._facts.commands, **version_placeholder.wal_commands(self._section)}.values())
         if managed:
-            commands = [versions.wal_commands(self._settings.raw)["restore_command"]]
+            commands = [version_placeholder.wal_commands(self._settings.raw)["restore_command"]]
         for program in sorted(archiving.pgbackrest_programs(commands, managed=managed)):
             for finding in archiving.check_pgbackrest(program, server.data_dir, version, self._commands):
                 yield replace(finding, member=self._settings.name)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ....domain.model import PgState
-from ....postgresql.directory import _replaced_version
+from ....domain.server import PgState
+from ....postgresql.directory import replaced_version
 from ....postgresql.server.runtime import ServerRuntime
 from . import seed
 from .conversion import FORMER
@@ -18,7 +18,7 @@ def remove_expired(runtime: ServerRuntime) -> None:
 
 def remove_former(runtime: ServerRuntime) -> None:
     """Remove the data that an upgrade or a rollback has released, and record their deletion."""
-    removed, size = _replaced_version.remove(runtime.settings.data_dir, FORMER)
+    removed, size = replaced_version.remove(runtime.settings.data_dir, FORMER)
     if removed:
         why = "Another major version has replaced these data, and no rollback can use them any more."
         runtime.inventory.record_deletion(removed, size, why)

@@ -27,18 +27,18 @@ from msgspec.structs import replace
 from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings
 from ....domain.values import format_major
-from ....postgresql.directory import _replaced_version, directories, note_names
+from ....postgresql.directory import note_names, removal, replaced_version
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.protection import ProtectedError
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
-from ....postgresql.server._scratch import scratch_options
-from ....postgresql.server.commands import Commands, Completed, child_environment, kill_tree
+from ....postgresql.server.child_programs import Commands, Completed, child_environment, kill_tree
 from ....postgresql.server.controldata import major_version
-from ....postgresql.server.durable import make_durable
+from ....postgresql.server.fsync import make_durable
 from ....postgresql.server.orphans import marker_environment, workers
 from ....postgresql.server.postmaster import await_ends
-from ....system._polling import polls_before
+from ....postgresql.server.temporary_server import scratch_options
 from ....system.files import fsync_directory, memory_file
+from ....system.polling import polls_before
 from . import failure
 from .carry_over import of_others
 from .target import Target
@@ -138,10 +138,10 @@ class Conversion(Struct, frozen=True):
         if not found and of_others(self.config_dir):
             raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
         former = self.replaced_dir  # left by an earlier upgrade
-        with _replaced_version.lock:
+        with replaced_version.lock:
             if former != self.data_dir and os.path.lexists(former):
-                obsolete = _replaced_version.is_obsolete(former)
-                if not (obsolete and directories.remove_data_directory(former, [self.data_dir])):
+                obsolete = replaced_version.is_obsolete(former)
+                if not (obsolete and removal.remove_data_directory(former, [self.data_dir])):
                     raise ConversionError(f"{former} exists. Remove it if it is not needed")
         self.write_note()
         self._clean()
@@ -220,7 +220,7 @@ class Conversion(Struct, frozen=True):
         """Abandon the conversion, so that only the old data remain and can be started. Raises OSError."""
         self.end_processes()
         if not os.path.lexists(self.data_dir) and os.path.isdir(self.replaced_dir):
-            directories.rename(self.replaced_dir, self.data_dir)
+            removal.rename(self.replaced_dir, self.data_dir)
         try:
             self._clean()
         except ProtectedError as error:  # That must not keep the old server from starting.
@@ -228,9 +228,9 @@ class Conversion(Struct, frozen=True):
         directory = noted_place(self.data_dir, KEPT)
         if self.back and directory and os.path.isdir(self.new_dir) and not os.path.lexists(directory):
             Note(self.target_dir, FORMER).remove()  # It may name the path to which the kept data return.
-            directories.disable(self.new_dir)
-            directories.rename(self.new_dir, directory)
-        directories.enable(self.data_dir)
+            removal.disable(self.new_dir)
+            removal.rename(self.new_dir, directory)
+        removal.enable(self.data_dir)
         Note(self.data_dir, note_names.UPGRADE).remove()
 
     def end_processes(self) -> None:
@@ -268,14 +268,14 @@ class Conversion(Struct, frozen=True):
     def _clean(self) -> None:
         for directory in self._directories():
             if directory == self.wal_dir:
-                directories.remove_unlinked(directory, self.data_dir, directory=True)
+                removal.remove_unlinked(directory, self.data_dir, directory=True)
             else:
-                directories.remove_tree(directory, self.data_dir)
+                removal.remove_tree(directory, self.data_dir)
         self._empty_config_dir()
 
     def _empty_config_dir(self) -> None:
         if self.config_dir:
-            directories.empty_directory(self.config_dir)  # It stays, because root may have created it.
+            removal.empty_directory(self.config_dir)  # It stays, because root may have created it.
 
     # -- completing
 
@@ -325,21 +325,21 @@ class Conversion(Struct, frozen=True):
         """Move the new data to their final path, and disable the old data. This may be repeated. Raises OSError."""
         moves = self.replaced_dir != self.data_dir
         if not moves or os.path.isdir(self.new_dir):
-            directories.disable(self.data_dir)
+            removal.disable(self.data_dir)
         if os.path.isdir(self.new_dir):
             if moves and os.path.isdir(self.data_dir):
-                directories.rename(self.data_dir, self.replaced_dir)
+                removal.rename(self.data_dir, self.replaced_dir)
             elif os.path.isdir(self.target_dir):
                 self.free_name()  # the check has found it empty
             for note in (note_names.UNFINISHED, note_names.REWINDING, FORMER):  # They would refer to earlier data here.
                 Note(self.target_dir, note).remove()
             if not self.aside:
                 Note(self.target_dir, KEPT if self.keep else FORMER).write(self.replaced_dir)
-            directories.rename(self.new_dir, self.target_dir)
+            removal.rename(self.new_dir, self.target_dir)
         fsync_directory(os.path.dirname(self.target_dir))
         move_kept_copies(self.data_dir, self.target_dir)
         with contextlib.suppress(OSError):
-            directories.remove_tree(self.work_dir, self.target_dir)
+            removal.remove_tree(self.work_dir, self.target_dir)
 
 
 def _kill_unless_server(pid: int) -> psutil.Process | None:

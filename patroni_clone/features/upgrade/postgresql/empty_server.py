@@ -8,10 +8,10 @@ from typing import Any
 
 from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings, quoted
-from ....postgresql.server._scratch import ISOLATED, REPORTING, SMALL
-from ....postgresql.server.commands import Completed
+from ....postgresql.server.child_programs import Completed
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.orphans import marker_environment
+from ....postgresql.server.temporary_server import ISOLATED, REPORTING, SMALL
 from .scratch_server import START_SECONDS, EmptyServerError, ScratchServer
 from .target import Target
 
@@ -91,7 +91,7 @@ class EmptyServer(ScratchServer):
             "statement_timeout": "0",
         }
         kept = {name: value for name, value in parameters.items() if name.lower() not in {*fixed, *_OWN_FILES}}
-        path = os.path.join(self._directory, "postgresql.conf")  # initdb's file stays unchanged for `trial`
+        path = os.path.join(self._directory, "postgresql.conf")  # initdb's file stays unchanged for `first_start`
         with open(path, "w", encoding="utf-8", errors="surrogateescape") as file:
             if include:
                 file.write(f"include {quoted(os.path.expanduser(include))}\n")

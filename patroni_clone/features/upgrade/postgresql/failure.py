@@ -9,7 +9,7 @@ import re
 import shutil
 from pathlib import Path
 
-from ....postgresql.server.commands import Completed
+from ....postgresql.server.child_programs import Completed
 
 logger = logging.getLogger(__name__)
 

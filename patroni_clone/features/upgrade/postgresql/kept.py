@@ -15,13 +15,13 @@ import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
-from ....postgresql.directory import _replaced_version, note_names
-from ....postgresql.directory._replaced_version import replaced
-from ....postgresql.directory.directories import disable, enable, rename, rename_aside, reused_links
+from ....postgresql.directory import note_names, replaced_version
 from ....postgresql.directory.kept_copies import move_kept_copies, write_label
+from ....postgresql.directory.removal import disable, enable, rename, rename_aside, reused_links
+from ....postgresql.directory.replaced_version import replaced
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
 from ....postgresql.server.controldata import read_head
-from ....postgresql.server.durable import flush_disks
+from ....postgresql.server.fsync import flush_disks
 from ....system.free_space import disk_space
 from .conversion import KEPT, REPLACED, Conversion, ConversionError
 
@@ -118,7 +118,7 @@ def restore_old_data(
     This is recorded as a conversion whose result already exists, so that the next daemon can complete it. With `keep`,
     the replaced data are moved aside instead of being removed. `report` is as for `Conversion.finish`.
     """
-    with _replaced_version.lock:
+    with replaced_version.lock:
         directory = location(data_dir)
         if not directory or not os.path.isdir(directory):
             what = directory or "the directory"

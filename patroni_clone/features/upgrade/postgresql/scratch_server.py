@@ -9,11 +9,11 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
-from ....postgresql.server._scratch import ScratchProcess, lines_in_log, stop_server
-from ....postgresql.server.commands import child_environment
+from ....postgresql.server.child_programs import child_environment
 from ....postgresql.server.orphans import marker_environment, stop_orphans
 from ....postgresql.server.postmaster import Postmaster, await_ends
-from ....system._polling import wait_until
+from ....postgresql.server.temporary_server import ScratchProcess, lines_in_log, stop_server
+from ....system.polling import wait_until
 
 START_SECONDS, STOP_SECONDS = 60.0, 20.0
 

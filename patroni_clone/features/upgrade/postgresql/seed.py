@@ -25,9 +25,9 @@ from msgspec import Struct, convert, to_builtins
 from ....domain.upgrading import Upgrade
 from ....domain.values import format_major
 from ....domain.wal_names import is_history, is_segment, without_timeline
-from ....postgresql.directory.directories import UPGRADE_WAL
-from ....postgresql.server.durable import flush_disks
-from ....postgresql.server.permissions import directory_mode
+from ....postgresql.directory.removal import UPGRADE_WAL
+from ....postgresql.permissions import directory_mode
+from ....postgresql.server.fsync import flush_disks
 from ....system.files import fsync_directory
 
 PLACE = "pgsql_tmp.upgrade"

@@ -16,17 +16,17 @@ from typing import Any
 from msgspec.structs import replace
 
 from ....domain import pg_versions as pg
-from ....domain.model import Upstream
+from ....domain.server import Upstream
 from ....domain.upgrading import Examination, Finding, Upgrade
 from ....domain.values import format_major, mapping_at, parse_int, parse_lsn
 from ....postgresql.configuration.conninfo import source_conn
 from ....postgresql.configuration.pgpass import secret_environment
-from ....postgresql.directory._replaced_version import replaced
-from ....postgresql.directory.directories import remove_data_directory
 from ....postgresql.directory.kept_copies import move_kept_copies
+from ....postgresql.directory.removal import remove_data_directory
+from ....postgresql.directory.replaced_version import replaced
 from ....postgresql.directory.sidecar_notes import noted_place
 from ....postgresql.server import controldata
-from ....postgresql.server.commands import Commands
+from ....postgresql.server.child_programs import Commands
 from ....postgresql.server.connection import LONG_ROLE_OPTIONS, QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
 from .. import port
@@ -36,9 +36,9 @@ from .checks import QUERY_SECONDS, Checker
 from .cleanup import remove_former
 from .conversion import FORMER, KEPT, Conversion, ConversionError
 from .empty_server import initdb_options
+from .first_start import Trial
 from .scratch_server import EmptyServerError
 from .target import TO_SERVE, Target, version_in
-from .trial import Trial
 
 logger = logging.getLogger(__name__)
 

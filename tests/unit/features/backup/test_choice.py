@@ -8,7 +8,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import HistoryLine
+from patroni_clone.domain.server import HistoryLine
 from patroni_clone.features.backup.archives import build_archive, effective_history
 from patroni_clone.features.backup.choice import choose
 from patroni_clone.features.backup.repository import BackupError, Database

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover
-from patroni_clone.domain.model import ServerSnapshot
 from patroni_clone.domain.restoring import CommittedRestore, Restore, RestorePhase, RestorePlan
+from patroni_clone.domain.server import ServerSnapshot
 from patroni_clone.features.backup.restore import facts, rules
 from patroni_clone.features.backup.target import Target, TargetError
 from patroni_clone.rules.steps import ClearFailover, ReleaseLock

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.features.backup._repositories import with_reachable_repository
 from patroni_clone.features.backup.pgbackrest import PgBackRest
+from patroni_clone.features.backup.repositories import with_reachable_repository
 from patroni_clone.features.backup.settings import Settings
 from patroni_clone.features.setup.installing import pgbackrest_file
 

@@ -10,15 +10,15 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.status import as_text
 from patroni_clone.domain.cluster import Cluster, ClusterConfig
-from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.python310 import UTC
+from patroni_clone.domain.reporting.diagnosis import MemberFacts
 from patroni_clone.domain.restoring import CommittedRestore, Reached, Restore, RestorePlan
 from patroni_clone.features.backup import readiness, standbys
 from patroni_clone.features.backup.cli.attachments import BACKUP
 from patroni_clone.features.backup.findings import shared_settings
 from patroni_clone.features.backup.report import Archiving, Failure, Gap, LastBackup, Report, Running
-from patroni_clone.reports._findings.findings import is_accepted
-from patroni_clone.reports._state.overview import Evidence, Overview, overview
+from patroni_clone.reports.findings.root_causes import is_accepted
+from patroni_clone.reports.state.overview import Evidence, Overview, overview
 from tests.support.api import node_status
 from tests.support.backup_views import served_metrics, with_report
 from tests.support.overview import troubleshooting_section

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 import pytest
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member
-from patroni_clone.features.backup import _from_standby, findings, pgbackrest
+from patroni_clone.features.backup import findings, from_standby, pgbackrest
 from patroni_clone.features.backup.repository import BackupError
 from patroni_clone.features.backup.settings import Settings
-from patroni_clone.postgresql.server.commands import Completed
+from patroni_clone.postgresql.server.child_programs import Completed
 
 CHOSEN = Settings(stanza="main", server=("127.0.0.1", 8432))
 
@@ -34,7 +34,7 @@ def attempts(states: dict[str, str], settings: Settings = CHOSEN, abort: str = "
             data = {"backup_server": {"host": "127.0.0.1", "port": port, "data_dir": f"/{name}"}}
             replication = "in archive recovery" if state == "behind" else "streaming"
             members.append(Member(name=name, data={**data, "replication_state": replication}))
-        return asked, *_from_standby.back_up(settings, Cluster(members=tuple(members)), run, lambda: abort)
+        return asked, *from_standby.back_up(settings, Cluster(members=tuple(members)), run, lambda: abort)
 
 
 @pytest.mark.parametrize(

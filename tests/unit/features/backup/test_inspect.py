@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from patroni_clone import Config
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader
-from patroni_clone.domain.model import PgState
+from patroni_clone.domain.server import PgState
 from patroni_clone.features.backup.cli.open_copy import _standbys
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.report import LastBackup, Report

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from patroni_clone import Config
 from patroni_clone.domain.cluster import ClusterConfig
-from patroni_clone.domain.model import PgState
 from patroni_clone.domain.restoring import RestoredData, RestorePlan, Stage
+from patroni_clone.domain.server import PgState
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore import restorer
 from patroni_clone.features.backup.restore.inspection import backup_warnings
@@ -26,7 +26,7 @@ from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.postgresql import PgSettings, Postgresql
-from patroni_clone.postgresql.directory import directories, links, own_files
+from patroni_clone.postgresql.directory import links, own_files, removal
 from patroni_clone.postgresql.server.orphans import marker_environment
 from tests.support.data_files import SEGMENT, write, write_program
 from tests.support.rules import cluster, memory_with, observation
@@ -131,7 +131,7 @@ def test_data_that_may_have_passed_the_target_are_copied_again(machine: Machine,
 def test_a_tablespace_that_the_backup_lacks_loses_only_this_version(machine: Machine, others: list[str]) -> None:
     for name in others:
         (machine.space / name).mkdir()
-    directories.empty_tablespace(str(machine.data), str(machine.space))
+    removal.empty_tablespace(str(machine.data), str(machine.space))
     assert [path.name for path in machine.space.iterdir()] == others
 
 

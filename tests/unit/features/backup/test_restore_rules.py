@@ -10,17 +10,17 @@ from msgspec.structs import replace
 from patroni_clone.config import schema
 from patroni_clone.domain.cluster import Cluster, Failover, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.model import ControlData, DataDir, PeerAnswer, PgState, Role, ServerSnapshot
 from patroni_clone.domain.restoring import CommittedRestore, Reached, Restore, RestoredData, RestorePlan, Stage
+from patroni_clone.domain.server import ControlData, DataDir, PeerAnswer, PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase, Upgrade
 from patroni_clone.features.backup.restore import facts, rules
 from patroni_clone.features.backup.restore import steps as s
 from patroni_clone.features.backup.restore.attachments import RECORDED_TYPES, RULES
-from patroni_clone.loop.wire import decode, encode
+from patroni_clone.loop.recording_codec import decode, encode
 from patroni_clone.rules import cycle
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.model import Observation, RunningAction, upstream_of
+from patroni_clone.rules.observation import Observation, RunningAction, upstream_of
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import (
     Acquire,

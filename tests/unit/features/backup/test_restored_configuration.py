@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import ControlData
+from patroni_clone.domain.server import ControlData
 from patroni_clone.domain.values import patched
 from patroni_clone.features.backup.restore.configuration import Inheritance, in_wal, inherit, parameters_of, preview
 

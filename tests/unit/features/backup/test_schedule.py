@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import HistoryLine
 from patroni_clone.domain.restoring import CommittedRestore, Restore, RestorePhase, RestorePlan
+from patroni_clone.domain.server import HistoryLine
 from patroni_clone.domain.upgrading import Phase, Upgrade
 from patroni_clone.features.backup.repository import Backup, BackupType, Database, Repository
 from patroni_clone.features.backup.schedule import (

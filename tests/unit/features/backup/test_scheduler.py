@@ -11,8 +11,8 @@ import pytest
 
 from patroni_clone import Config
 from patroni_clone.domain.cluster import Cluster
-from patroni_clone.domain.model import ServerSnapshot
 from patroni_clone.domain.restoring import CommittedRestore, Restore, RestorePlan
+from patroni_clone.domain.server import ServerSnapshot
 from patroni_clone.features.backup import scheduler
 from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.report import Archiving, Report

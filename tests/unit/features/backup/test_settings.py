@@ -21,11 +21,11 @@ from patroni_clone.features.backup.repository import BackupError
 from patroni_clone.features.backup.requirements import require_version
 from patroni_clone.features.backup.server import with_archiving, with_restore_command
 from patroni_clone.features.backup.settings import Settings, read_settings
+from patroni_clone.postgresql.archiving.remaining_wal import run_command
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
-from patroni_clone.postgresql.lifecycle.archive import run_command
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.settings import PgSettings
-from patroni_clone.rest.commands import new_commands
+from patroni_clone.rest.privileged_settings import new_commands
 
 ENABLED = Settings(stanza="main")
 CHECK = Check(time=0, stanza="main", version="2.45", state="missing", marked=True)

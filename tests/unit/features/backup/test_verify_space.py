@@ -16,9 +16,9 @@ from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.features.upgrade.postgresql import kept
 from patroni_clone.postgresql import PgSettings
+from patroni_clone.postgresql.archiving.archive_gap import ArchiveGap
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.housekeeping import Housekeeper
-from patroni_clone.postgresql.lifecycle.archive_gap import ArchiveGap
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from tests.support.postgres import eventually
 

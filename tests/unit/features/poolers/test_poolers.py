@@ -21,7 +21,7 @@ from patroni_clone.features.poolers.events import Occasion, run_event
 from patroni_clone.features.poolers.inspection import inspect
 from patroni_clone.features.poolers.probe import Address, Servers
 from patroni_clone.features.poolers.settings import Pooler, Target, read_settings
-from patroni_clone.rest.commands import new_commands
+from patroni_clone.rest.privileged_settings import new_commands
 from tests.support.book import TOP
 from tests.support.ports import free_ports
 

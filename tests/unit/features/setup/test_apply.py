@@ -11,11 +11,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.features.setup._output import NextStep
 from patroni_clone.features.setup.apply import order
 from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report
 from patroni_clone.features.setup.plan import Follow, OtherSite, Plan
 from patroni_clone.features.setup.planning.directory import publish
+from patroni_clone.features.setup.printing import NextStep
 from tests.support.patronictl import COMMAND
 from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, files, read, run
 

@@ -12,7 +12,7 @@ import yaml
 from msgspec.structs import replace
 
 from patroni_clone.features.setup import configuration
-from patroni_clone.features.setup.installing import _company
+from patroni_clone.features.setup.installing import company_certificate
 from patroni_clone.features.setup.installing import settings as member
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.installing.services.daemon import Daemon
@@ -43,14 +43,14 @@ def share(content: Any, code: int = 0) -> str:
     return run("continue", code=code).output
 
 
-def job(before: Record | None, step: _company.Step) -> Job:
+def job(before: Record | None, step: company_certificate.Step) -> Job:
     own = read("db1")
     empty = configuration.Layout(os.path.abspath("etc"), os.path.abspath("data"), "/bin", "/run", USER.pw_name)
-    layout = _company.after_step(own, before.layout if before else empty, step)
+    layout = company_certificate.after_step(own, before.layout if before else empty, step)
     return Job(own, before, Record("db1", "", own.plan, layout, tuple(own.secrets)), USER)
 
 
-def install(before: Record | None = None, step: _company.Step = "forget") -> Record:
+def install(before: Record | None = None, step: company_certificate.Step = "forget") -> Record:
     write_files(installation := job(before, step))
     return installation.record
 
@@ -75,7 +75,7 @@ def test_a_member_trusts_a_ca_before_and_after_any_member_presents_its_certifica
     for content in (settings(PKI.absolute()), settings(Path("other").absolute()), {}):
         share(content)
         for _ in range(3):
-            step = _company.next_step(read("db1"), record.layout)
+            step = company_certificate.next_step(read("db1"), record.layout)
             record = install(record, step)
             history.append((step, *installed()))
             if step == "forget":
@@ -94,8 +94,8 @@ def test_a_member_trusts_a_ca_before_and_after_any_member_presents_its_certifica
 
 
 def test_apply_takes_the_earliest_step_that_a_member_lacks() -> None:
-    assert _company.earliest("forget", "trust", "switch") == "trust"
-    assert _company.earliest("forget", "switch") == "switch"
+    assert company_certificate.earliest("forget", "trust", "switch") == "trust"
+    assert company_certificate.earliest("forget", "switch") == "switch"
 
 
 def test_a_new_member_presents_the_certificate_at_once_and_its_pooler_follows_a_reload() -> None:
@@ -105,15 +105,15 @@ def test_a_new_member_presents_the_certificate_at_once_and_its_pooler_follows_a_
     record = install(step="switch")
     assert installed() == ("pki", {"tls", "pki"})
     assert "\nReloadPropagatedFrom=patroni.service\n" in pooler.unit(record.layout, "pgbouncer")
-    _company.check(read("db1"), USER)
+    company_certificate.check(read("db1"), USER)
 
 
 def test_with_a_second_site_a_previous_ca_stays_trusted() -> None:
     own = read("db1")
     site = OtherSite(cluster="west", directory="../west", members=(), port=5432, ca="west\n")
     linked = replace(own, plan=replace(own.plan, other_site=site))
-    layout = _company.after_step(linked, replace(LAYOUT, company_cas=("previous\n",)), "forget")
-    assert _company.server_cas(linked, layout) == f"{own.ca}west\nprevious\n"
+    layout = company_certificate.after_step(linked, replace(LAYOUT, company_cas=("previous\n",)), "forget")
+    assert company_certificate.server_cas(linked, layout) == f"{own.ca}west\nprevious\n"
 
 
 @pytest.mark.parametrize(("server", "client"), [(DIRECTORY, Path("west")), (Path("west"), DIRECTORY)])
@@ -167,7 +167,7 @@ def test_an_unreadable_file_is_refused() -> None:
     share(settings(PKI.absolute()))
     (PKI / "db.key").chmod(0)
     with pytest.raises(SetupError, match=r"cannot read .*db\.key"):
-        _company.check(read("db1"), USER)
+        company_certificate.check(read("db1"), USER)
 
 
 @pytest.mark.parametrize(

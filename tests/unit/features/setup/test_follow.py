@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import Upstream
+from patroni_clone.domain.server import Upstream
 from patroni_clone.features.setup import configuration
 from patroni_clone.features.setup.follow import access, parameters
 from patroni_clone.features.setup.host.packaged_servers import check_servers

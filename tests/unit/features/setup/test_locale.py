@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report
 from patroni_clone.features.setup.bundle import Bundle
-from patroni_clone.features.setup.host import _locales
+from patroni_clone.features.setup.host import installed_locales
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
 from patroni_clone.features.setup.planning import directory, sites
@@ -45,8 +45,8 @@ def _machine_with_one_locale(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setenv("LOCPATH", f"{tmp_path}/locales")
     monkeypatch.setenv("LC_ALL", INSTALLED)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(_locales, "_SYSTEMD", tmp_path / "systemd")
-    monkeypatch.setattr(_locales, "_UNIT_ENVIRONMENT", tmp_path / "patroni_env.conf")
+    monkeypatch.setattr(installed_locales, "_SYSTEMD", tmp_path / "systemd")
+    monkeypatch.setattr(installed_locales, "_UNIT_ENVIRONMENT", tmp_path / "patroni_env.conf")
 
 
 def write_program(name: str, script: str) -> None:
@@ -115,11 +115,11 @@ def test_the_default_comes_from_systemd_and_not_from_the_session(variables: str,
     write_program("systemctl", f"echo '{variables}'")
     assert directory._choose_locale(Plan("batman", (HERE,)), other_machine=False) == expected
     Path("patroni_env.conf").write_text(f'LC_ALL="{INSTALLED}"\n')
-    assert _locales.default() == INSTALLED
+    assert installed_locales.default() == INSTALLED
 
 
 def test_the_locale_of_a_laptop_is_not_used() -> None:
-    assert _locales.default() == INSTALLED
+    assert installed_locales.default() == INSTALLED
     run(*CREATE)
     assert locale_options() == [{"locale": "C.UTF-8"}]
 

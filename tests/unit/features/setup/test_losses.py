@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.features.setup.installing.job import Job
-from patroni_clone.features.setup.installing.services import _losses
+from patroni_clone.features.setup.installing.services import losses
 from tests.support.setup_directory import CREATE, DIRECTORY, USER, install_files, read, run
 
 FILES = {
@@ -30,7 +30,7 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Job:
 
 def named(installed: Job) -> str:
     job = Job(read("db1"), installed.before, installed.record, USER)
-    return "\n".join((*_losses.of_settings(job, lambda _: {}), *_losses.of_retention(job)))
+    return "\n".join((*losses.of_settings(job, lambda _: {}), *losses.of_retention(job)))
 
 
 @pytest.mark.parametrize(

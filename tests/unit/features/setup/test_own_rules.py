@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import OtherSite, Plan, Pooler, Roles, SetupError
-from patroni_clone.features.setup.settings import _own_rules, merging
+from patroni_clone.features.setup.settings import merging, own_rules
 from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
 
 LDAP = "hostssl all +staff 192.0.2.0/24 ldap ldapserver=ldap.test ldapprefix=uid="
@@ -93,7 +93,7 @@ def test_an_existing_cluster_changes_its_order_only_on_request(edited: bool) -> 
     ("rule", "first", "expected"), [(LDAP, False, True), (LDAP, True, False), (SHOP, False, False)]
 )
 def test_only_a_rule_that_is_bypassed_needs_a_warning(rule: str, first: bool, expected: bool) -> None:
-    assert _own_rules.are_bypassed({"postgresql": {"pg_hba": [rule]}}, replace(PLAN, own_rules_first=first)) == expected
+    assert own_rules.are_bypassed({"postgresql": {"pg_hba": [rule]}}, replace(PLAN, own_rules_first=first)) == expected
 
 
 @pytest.mark.usefixtures("directory")
@@ -254,13 +254,13 @@ def test_setup_names_the_rule_that_locks_the_pooler_out(own: list[str], refusal:
     ],
 )
 def test_rules_that_admit_the_pooler_get_no_warning(own: list[str]) -> None:
-    assert _own_rules.pooler_warnings({"postgresql": {"pg_hba": own}}, replace(PLAN, pooler=Pooler())) == []
+    assert own_rules.pooler_warnings({"postgresql": {"pg_hba": own}}, replace(PLAN, pooler=Pooler())) == []
 
 
 @pytest.mark.parametrize(("own", "count"), [([], 1), ([SHOP], 0)])
 def test_a_client_network_gets_a_warning_until_it_has_a_password_rule(own: list[str], count: int) -> None:
     settings = {"postgresql": {"pg_hba": [*own, "hostssl all all 192.0.2.0/24 cert"]}}
-    assert len(_own_rules.pooler_warnings(settings, replace(PLAN, pooler=Pooler(), clients=("10.1.0.0/16",)))) == count
+    assert len(own_rules.pooler_warnings(settings, replace(PLAN, pooler=Pooler(), clients=("10.1.0.0/16",)))) == count
 
 
 @pytest.mark.usefixtures("directory")

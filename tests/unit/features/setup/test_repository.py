@@ -12,7 +12,7 @@ import click
 import pytest
 import yaml
 
-from patroni_clone.features.setup import _output
+from patroni_clone.features.setup import printing
 from patroni_clone.features.setup.apply import command as apply_command
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import SetupError
@@ -277,7 +277,7 @@ def test_a_further_repository_is_a_next_step_because_wal_accumulates_until_it_is
     run("continue")
     with click.Context(click.Command("apply")) as context:
         install_files(before=before)
-        assert [step.lines for step in _output.take_steps(context)] == [(f"{before.layout.ctl} backup enable",)]
+        assert [step.lines for step in printing.take_steps(context)] == [(f"{before.layout.ctl} backup enable",)]
 
 
 @pytest.mark.parametrize("line", [PASSPHRASE, "[robin]", "repo2-s3-key="])

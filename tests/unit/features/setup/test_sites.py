@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from patroni_clone.cli import settings
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.server import Role
 from patroni_clone.features.setup import bundle, certificates
 from patroni_clone.features.setup.installing import sites as member
 from patroni_clone.features.setup.plan import OtherSite, Plan, SetupError, parse_member

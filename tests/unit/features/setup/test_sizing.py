@@ -10,12 +10,12 @@ from patroni_clone.config.sources import Source
 from patroni_clone.configtool import explain
 from patroni_clone.configtool.content import findings
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.diagnosis import MemberFacts, ServerFacts
+from patroni_clone.domain.reporting.diagnosis import MemberFacts, ServerFacts
 from patroni_clone.domain.timing import Timing
 from patroni_clone.features.setup import configuration
 from patroni_clone.features.setup.host import sizing
 from patroni_clone.features.setup.plan import Plan
-from patroni_clone.reports._probes import machine
+from patroni_clone.reports.probes import machine
 from patroni_clone.system import capacity
 from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, read, run
 

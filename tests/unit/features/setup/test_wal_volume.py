@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from patroni_clone.features.setup.changes import Changes
 from patroni_clone.features.setup.host import service, sizing
-from patroni_clone.features.setup.installing import _wal_volume, settings
+from patroni_clone.features.setup.installing import settings, wal_volume
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
-from patroni_clone.postgresql.server.commands import user_options
+from patroni_clone.postgresql.server.child_programs import user_options
 from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, USER, install_files, read, run
 
 CONFIG = Path("etc/patroni.yml")
@@ -78,7 +78,7 @@ def test_the_unit_waits_for_the_present_and_the_previous_volume(
     monkeypatch.setattr(service, "UNITS", tmp_path)
     for path in ("/a/wal", "/a/wal", "/b c/wal"):
         record, changes = install({"waldir": path}), Changes()
-        _wal_volume.add_drop_in(changes, Job(read("db1"), None, record, USER, systemd=True))
+        wal_volume.add_drop_in(changes, Job(read("db1"), None, record, USER, systemd=True))
         changes.make()
     text = (tmp_path / "patroni.service.d/setup-wal.conf").read_text()
     assert text == "[Unit]\nRequiresMountsFor=/a/wal\nRequiresMountsFor='/b c/wal'\n"
@@ -88,15 +88,15 @@ def test_the_unit_waits_for_the_present_and_the_previous_volume(
 def test_a_new_member_is_refused_an_unusable_directory(tmp_path: Path, path: str, problem: str) -> None:
     record = install({"waldir": path.format(tmp_path)})
     with pytest.raises(SetupError, match=problem):
-        _wal_volume.check(Job(read("db1"), None, record, USER))
+        wal_volume.check(Job(read("db1"), None, record, USER))
 
 
 def test_a_member_is_told_how_to_move_its_wal(tmp_path: Path) -> None:
     record, warnings = install({"waldir": str(tmp_path / "wal")}), []
     job = Job(read("db1"), record, record, USER, warn=warnings.append)
     os.makedirs("data/17/data/pg_wal")
-    _wal_volume.check(job)
+    wal_volume.check(job)
     os.rename("data/17/data/pg_wal", "wal")
     os.symlink(tmp_path / "wal", "data/17/data/pg_wal")
-    _wal_volume.check(job)
+    wal_volume.check(job)
     assert ["patronictl reinit batman db1" in each for each in warnings] == [True]

@@ -12,7 +12,7 @@ from patroni_clone.features.backup.pgbackrest import limited_restore_command
 from patroni_clone.features.backup.settings import Settings
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import archiving
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 
 SEGMENT = "000000010000000000000007"
 

@@ -20,12 +20,12 @@ from patroni_clone.domain.timing import Deadline
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.cli import run
 from patroni_clone.features.upgrade.postgresql import Upgrader, kept, remove_expired, seed
-from patroni_clone.postgresql.directory import _replaced_version
+from patroni_clone.postgresql.archiving.archive_gap import ArchiveGap
+from patroni_clone.postgresql.directory import replaced_version
 from patroni_clone.postgresql.directory.kept_copies import Keeper, write_label
 from patroni_clone.postgresql.directory.kept_listing import KeptListing
 from patroni_clone.postgresql.directory.sidecar_notes import Note, stamp
 from patroni_clone.postgresql.housekeeping import Housekeeper
-from patroni_clone.postgresql.lifecycle.archive_gap import ArchiveGap
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from tests.support.postgres import eventually, member_config, settings_of
 
@@ -125,7 +125,7 @@ def test_old_data_that_may_be_the_only_good_ones_stay(member: Upgraded, situatio
 
 def test_a_deletion_yields_to_a_rollback_that_has_just_taken_the_data(member: Upgraded) -> None:
     member.old.rename(f"{member.data}.new")
-    _replaced_version.remove(str(member.data), "before")
+    replaced_version.remove(str(member.data), "before")
     assert kept.identifier(str(member.data)) == "15"
 
 

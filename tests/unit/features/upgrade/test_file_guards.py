@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.model import PgState, Upstream
+from patroni_clone.domain.server import PgState, Upstream
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, cleanup, kept, layout, seed
@@ -31,9 +31,9 @@ from patroni_clone.features.upgrade.postgresql.conversion import (
     ConversionError,
 )
 from patroni_clone.features.upgrade.postgresql.target import PROGRAMS, Target, sibling
-from patroni_clone.postgresql.directory import _replaced_version, directories
+from patroni_clone.postgresql.directory import removal, replaced_version
 from patroni_clone.postgresql.directory.sidecar_notes import Note
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
 from tests.support.postgres import Member, bin_dir, member_config, settings_of
 from tests.support.simulation.faults import raising
@@ -142,7 +142,7 @@ def test_the_removal_of_released_data_spares_those_for_a_rollback(standby: Stand
     standby.configure(**standby.sections["18"])
     standby.upgrader.remove_old_data()
     assert rows_of(standby.old) == "rows"
-    _replaced_version.release(str(standby.new))
+    replaced_version.release(str(standby.new))
     standby.upgrader.remove_old_data()
     assert not standby.old.exists()
 
@@ -154,14 +154,14 @@ def test_a_rollback_drops_only_the_logical_slots(standby: Standby) -> None:
     standby.configure(**standby.sections["18"])
     standby.upgrader.restore_old_data(Upgrade("a", "18", "15", "n1", "back", old="18", new="15"), aside=True)
     assert (rows_of(standby.old), os.listdir(standby.old / "pg_replslot")) == ("rows", ["physical"])
-    (label,) = standby.top.glob(f"15/data.kept-*/{directories.KEPT_LABEL}")
+    (label,) = standby.top.glob(f"15/data.kept-*/{removal.KEPT_LABEL}")
     assert "between a major upgrade and its rollback" in label.read_text()
 
 
 def test_a_note_does_not_cause_the_removal_of_usable_data(tmp_path: Path) -> None:
     data, former = create_cluster(tmp_path / "18", "new", 18), create_cluster(tmp_path / "15", "old")
     Note(str(data), FORMER).write(str(former))
-    assert (_replaced_version.remove(str(data), FORMER)[0], rows_of(former)) == ("", "old")
+    assert (replaced_version.remove(str(data), FORMER)[0], rows_of(former)) == ("", "old")
 
 
 def test_a_standby_fetches_nothing_without_its_own_directory_and_programs(standby: Standby) -> None:
@@ -353,6 +353,6 @@ def test_the_statistics_that_version_18_has_carried_over_are_not_replaced_by_coa
 
 
 def test_no_clone_goes_into_the_remains_of_an_earlier_upgrade(standby: Standby) -> None:
-    directories.disable(str(standby.old))
+    removal.disable(str(standby.old))
     standby.upgrader.switch_binaries(KEY)
     assert not standby.old.exists()

@@ -19,7 +19,7 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.config.versions import present
+from patroni_clone.config.version_placeholder import present
 from patroni_clone.domain.cluster import UPGRADE, encode_upgrade
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
@@ -31,7 +31,7 @@ from patroni_clone.features.upgrade.postgresql.conversion import (
     ConversionError,
 )
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, StartUpgrade
-from patroni_clone.postgresql.directory import _replaced_version
+from patroni_clone.postgresql.directory import replaced_version
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.controldata import read_head
@@ -90,8 +90,8 @@ def test_a_resumed_rollback_keeps_the_data_written_since_the_upgrade(tmp_path: P
     for new, old in interrupted_rollbacks(tmp_path, paths, keep=True):
         assert settle(new, ROLLBACK) == "15"
         assert not list(tmp_path.rglob("*.upgrade"))
-        _replaced_version.release(old)
-        _replaced_version.remove(old, FORMER)
+        replaced_version.release(old)
+        replaced_version.remove(old, FORMER)
         assert [read_head(path).system_identifier for path in (old, *kept_directories(old))] == ["15", "18"]
 
 
@@ -104,7 +104,7 @@ def test_a_cancelled_rollback_keeps_the_old_data(tmp_path: Path, paths: tuple[st
         (current / "pg_tblspc" / "16384").symlink_to(tables.parent)
         assert settle(new, UPGRADED) == ""
         assert tables.is_dir()
-        _replaced_version.remove(new, FORMER)
+        replaced_version.remove(new, FORMER)
         assert (read_head(new).system_identifier, kept.identifier(new)) == ("18", "15")
 
 
@@ -299,8 +299,8 @@ def test_a_rollback_keeps_newer_data_that_cannot_be_moved_aside(
     template = str(tmp_path / paths[0].replace("18", "{version}"))
     assert template.replace("{version}", present({"data_dir": template})) == restored
     assert read_head(restored).system_identifier == "15"
-    _replaced_version.release(restored)
-    _replaced_version.remove(restored, FORMER)
+    replaced_version.release(restored)
+    replaced_version.remove(restored, FORMER)
     with suppress(ConversionError):
         Conversion(restored, f"{new}.new", f"{new}.new.work", version="18").begin()
     assert Path(left, "PG_VERSION").read_text() == "18\n"
@@ -409,9 +409,9 @@ def test_old_data_are_removed_without_the_directories_that_a_clone_has_reused(
         Path(directory, "pg_tblspc", "16384").symlink_to(tmp_path / "space")
     Note(data, KEPT).write(old)
     for_rollback = kept.identifier(data)
-    _replaced_version.release(data)
+    replaced_version.release(data)
     if removal == "finish":
-        _replaced_version.remove(data, FORMER)
+        replaced_version.remove(data, FORMER)
     else:
         Conversion(data, f"{data}.new", f"{data}.new.work", version="19").begin()
     assert [os.listdir(tmp_path / name) for name in ("wal", "space")] == [["archive_status"], [f"PG_{version}_1"]]
@@ -423,7 +423,7 @@ def test_the_note_of_an_earlier_upgrade_does_not_remove_the_data_for_a_rollback(
     old, new = cluster(tmp_path / "15", 15), str(tmp_path / "18")
     Note(new, FORMER).write(old)
     Conversion(old, cluster(tmp_path / "18.new", 18), str(tmp_path / "work"), keep=True).complete()
-    _replaced_version.remove(new, FORMER)
+    replaced_version.remove(new, FORMER)
     assert kept.identifier(new) == "15"
 
 

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.upgrading import Examination, Finding, Upgrade, read_examination, unexamined
 from patroni_clone.features.upgrade.cli import plan, rolling
-from patroni_clone.features.upgrade.cli.look import View
 from patroni_clone.features.upgrade.cli.major import Wish, combined, reached
 from patroni_clone.features.upgrade.cli.run import _ended, _expect_no_pause, _holders, _news
+from patroni_clone.features.upgrade.cli.snapshot import View
 from patroni_clone.features.upgrade.postgresql.target import sibling
 from tests.support.rules import member
 from tests.support.upgrade_plans import server, view

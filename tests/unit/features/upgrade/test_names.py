@@ -13,9 +13,9 @@ from patroni_clone.features.upgrade.postgresql.conversion import FORMER, KEPT, C
 from patroni_clone.features.upgrade.postgresql.empty_server import EmptyServer
 from patroni_clone.features.upgrade.postgresql.scratch_server import EmptyServerError
 from patroni_clone.features.upgrade.postgresql.target import Target
-from patroni_clone.postgresql.directory import _replaced_version
+from patroni_clone.postgresql.directory import replaced_version
 from patroni_clone.postgresql.directory.sidecar_notes import Note, upgrading
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 
 
 def made(data_dir: Path, version: int, control: str = "pg_control") -> Path:
@@ -32,8 +32,8 @@ def test_files_that_are_called_like_notes_stay(tmp_path: Path, what: str) -> Non
     data_dir = made(tmp_path / "main", 15)
     dump = Path(f"{data_dir}.{what}")
     dump.write_text("-- PostgreSQL database cluster dump\n")
-    _replaced_version.release(str(data_dir))
-    _replaced_version.remove(str(data_dir), FORMER)
+    replaced_version.release(str(data_dir))
+    replaced_version.remove(str(data_dir), FORMER)
     assert dump.exists()
     assert str(dump) in Conversion.name_taken(str(data_dir), str(data_dir)), "it would be overwritten"
 
@@ -72,7 +72,7 @@ def test_what_was_written_since_the_upgrade_stays_if_it_cannot_be_moved_aside(tm
     elsewhere.chmod(0o500)
     try:
         kept.restore_old_data(str(new), "15", keep=True)
-        _replaced_version.remove(str(old), FORMER)
+        replaced_version.remove(str(old), FORMER)
     finally:
         elsewhere.chmod(0o700)
     assert (old / "PG_VERSION").read_text() == "15\n"

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover, Member
 from patroni_clone.features.upgrade.cli import plan, rolling
-from patroni_clone.features.upgrade.cli.look import View, read_server
 from patroni_clone.features.upgrade.cli.plan import Wanted
+from patroni_clone.features.upgrade.cli.snapshot import View, read_server
 from tests.support.upgrade_plans import NEW, NOON, OLD, server, stranded, view
 
 

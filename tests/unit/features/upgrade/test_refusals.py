@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import FAILOVER, LEADER, UPGRADE, encode_upgrade
-from patroni_clone.domain.model import Upstream
 from patroni_clone.domain.node import ChangeConfig
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import Upstream
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade import standby
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, StartUpgrade

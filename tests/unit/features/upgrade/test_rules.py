@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import (
+from patroni_clone.domain.server import (
     ControlData,
     DataDir,
     PeerAnswer,
@@ -31,7 +31,7 @@ from patroni_clone.features.upgrade.steps import (
     UpgradeReplica,
 )
 from patroni_clone.rules import data_version
-from patroni_clone.rules.model import Answers, Observation, RunningAction
+from patroni_clone.rules.observation import Answers, Observation, RunningAction
 from patroni_clone.rules.replication import following, slots
 from patroni_clone.rules.startup import bootstrap
 from patroni_clone.rules.steps import Acquire, Begin, Clone, Demote, Log, ReleaseLock, ReloadView, UpdateMemory

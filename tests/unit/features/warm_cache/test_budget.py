@@ -2,8 +2,8 @@
 
 import pytest
 
-from patroni_clone.features.warm_cache._budget import Budget, choose
-from patroni_clone.system._memory import cache_memory
+from patroni_clone.features.warm_cache.budget import Budget, choose
+from patroni_clone.system.cache_memory import cache_memory
 
 MEMORY = 1_000_000
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from patroni_clone.features.warm_cache._publisher import Activity, is_due
+from patroni_clone.features.warm_cache.publisher import Activity, is_due
 
 MB = 1 << 20
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import psutil
 import pytest
 
-from patroni_clone.features.warm_cache import _budget, _reader
-from patroni_clone.features.warm_cache._child import Child, ChildError
-from patroni_clone.features.warm_cache._list_messages import ListRequest
+from patroni_clone.features.warm_cache import _reader, budget
 from patroni_clone.features.warm_cache._lister import list_cache
-from patroni_clone.features.warm_cache._messages import Progress, ReadRequest
-from patroni_clone.features.warm_cache._ranges import Segment, decode, encode
 from patroni_clone.features.warm_cache._reader import Reader
+from patroni_clone.features.warm_cache.child import Child, ChildError
+from patroni_clone.features.warm_cache.list_messages import ListRequest
+from patroni_clone.features.warm_cache.messages import Progress, ReadRequest
+from patroni_clone.features.warm_cache.ranges import Segment, decode, encode
 from tests.support.page_cache import ON_DISK, cached_blocks, evict
 
 TABLE, FAST = Segment(1663, 5, 16384, 0, 0), 1 << 30
@@ -100,7 +100,7 @@ def test_a_round_is_skipped_only_while_nothing_has_changed(data, table, monkeypa
     if change == "eviction":
         evict(table)
     elif change == "full memory":
-        monkeypatch.setattr(_budget, "_KERNEL_RESERVE", 1 << 60)
+        monkeypatch.setattr(budget, "_KERNEL_RESERVE", 1 << 60)
     progress = reader.step(ReadRequest(data, FAST, WHOLE if change == "list" else ""))
     assert bool(progress.problem) is (change != "nothing")
 

@@ -5,14 +5,14 @@ from msgspec.structs import replace
 
 from patroni_clone.config.checks.dynamic import keys_and_values
 from patroni_clone.domain.cluster import Cluster, Member
-from patroni_clone.domain.diagnosis import MemberFacts, Severity
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.model import PgState, ServerSnapshot
+from patroni_clone.domain.reporting.diagnosis import MemberFacts, Severity
+from patroni_clone.domain.server import PgState, ServerSnapshot
 from patroni_clone.domain.tags import Tags
-from patroni_clone.features.warm_cache._attachments import _worker_for
-from patroni_clone.features.warm_cache._doctor import WARM_CACHE
-from patroni_clone.features.warm_cache._rest import describe_cold_cache
-from patroni_clone.features.warm_cache._subscriber import Subscriber
+from patroni_clone.features.warm_cache.attachments import _worker_for
+from patroni_clone.features.warm_cache.doctor import WARM_CACHE
+from patroni_clone.features.warm_cache.rest import describe_cold_cache
+from patroni_clone.features.warm_cache.subscriber import Subscriber
 from tests.support.rules import observation
 
 

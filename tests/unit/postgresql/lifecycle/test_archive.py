@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from patroni_clone.domain.model import ControlData
-from patroni_clone.postgresql.lifecycle import archive
-from patroni_clone.postgresql.lifecycle._saved_segments import gap_note
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.domain.server import ControlData
+from patroni_clone.postgresql.archiving import remaining_wal
+from patroni_clone.postgresql.archiving.saved_segments import gap_note
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, segment
 
@@ -20,7 +20,7 @@ def test_a_refused_segment_stays_ready_and_the_later_ones_are_archived(server: I
     for number in (1, 2):
         server.add_segment(number, "ready")
     server.set_parameters(archive_command=f"test %f != {segment(1)} && cp %p ../archive/%f")
-    archive.archive_ready_segments(server.settings, Commands())
+    remaining_wal.archive_ready_segments(server.settings, Commands())
     assert server.marked("ready") == [segment(1)]
     assert server.marked("done") == server.wal_files(server.archive) == [segment(2)]
 
@@ -31,9 +31,9 @@ def test_a_refused_segment_stays_ready_and_the_later_ones_are_archived(server: I
 def test_segments_stay_ready_without_an_archive(server: ImitatedServer, parameters: dict[str, str]) -> None:
     server.add_segment(1, "ready")
     server.set_parameters(**parameters)
-    archive.archive_ready_segments(server.settings, Commands())
+    remaining_wal.archive_ready_segments(server.settings, Commands())
     assert server.marked("ready") == [segment(1)]
-    assert not archive.archives_wal(server.settings)
+    assert not remaining_wal.archives_wal(server.settings)
 
 
 def test_no_further_segment_is_tried_after_a_timeout(server: ImitatedServer, caplog: pytest.LogCaptureFixture) -> None:
@@ -41,7 +41,7 @@ def test_no_further_segment_is_tried_after_a_timeout(server: ImitatedServer, cap
         server.add_segment(number, "ready")
     server.set_parameters(archive_command="exec sleep 60")
     server.set_limits(archive_command=0.01)
-    archive.archive_ready_segments(server.settings, Commands())
+    remaining_wal.archive_ready_segments(server.settings, Commands())
     assert caplog.text.count("archive_command failed") == 1
     assert server.marked("ready") == [segment(1), segment(2)]
 
@@ -54,7 +54,7 @@ def test_no_command_starts_if_the_check_of_the_archive_has_used_up_the_time(
     server.configure(recovery_conf={"restore_command": "touch ../asked; false"})
     server.set_limits(saving_wal=0)
     server.runtime.wal_budget.commits_wait = (server.top / "asked").exists
-    archive.archive_ready_segments(server.settings, Commands(), server.runtime.wal_budget)
+    remaining_wal.archive_ready_segments(server.settings, Commands(), server.runtime.wal_budget)
     assert (server.top / "asked").exists()
     assert "archive_command failed" not in caplog.text
     assert server.marked("ready") == [segment(1)]
@@ -77,16 +77,16 @@ def test_a_segment_counts_as_archived_if_the_archive_has_the_same_content(
     if successor:
         server.add_history(2, 0x200000, server.archive)
     server.set_parameters(archive_command=command)
-    archive.archive_ready_segments(server.settings, Commands())
+    remaining_wal.archive_ready_segments(server.settings, Commands())
     assert server.lines("tried") == [segment(1)] * tried
     assert server.marked(status) == server.wal_files() == [segment(1)]
 
 
 def test_nothing_can_be_restored_without_a_restore_command(server: ImitatedServer) -> None:
     server.add_segment(1, directory=server.archive)
-    assert archive.can_restore(server.settings, segment(1), Commands())
+    assert remaining_wal.can_restore(server.settings, segment(1), Commands())
     server.configure(recovery_conf={})
-    assert not archive.can_restore(server.settings, segment(1), Commands())
+    assert not remaining_wal.can_restore(server.settings, segment(1), Commands())
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_a_noted_gap_shrinks_as_its_segments_are_archived(
     gap_note(server.settings).write(noted)
     server.configure(recovery_conf={})
     server.set_parameters(archive_command=f"case %f in {accepted}) ;; *) false ;; esac")
-    archive.archive_ready_segments(server.settings, Commands())
+    remaining_wal.archive_ready_segments(server.settings, Commands())
     assert gap_note(server.settings).read() == expected
 
 
@@ -129,14 +129,14 @@ def test_only_a_primary_marks_the_complete_segments_that_have_lost_their_status(
     server.set_parameters(archive_mode=mode)
     if restored:
         write(server.data_dir / "backup_label")
-    archive.mark_finished(server.settings)
+    remaining_wal.mark_finished(server.settings)
     assert server.marked("ready") == ready
 
 
 def test_a_segment_is_not_complete_if_the_next_one_is_empty(server: ImitatedServer) -> None:
     server.add_segment(1)
     os.truncate(server.add_segment(2), 0)
-    archive.mark_finished(server.settings)
+    remaining_wal.mark_finished(server.settings)
     assert server.marked("ready") == []
 
 
@@ -147,7 +147,7 @@ def test_copied_wal_is_left_to_its_source_unless_standbys_archive(
     for number, status in enumerate(("ready", "", ""), 1):
         server.add_segment(number, status)
     server.set_parameters(archive_mode=mode)
-    archive.mark_copied_wal_archived(server.settings)
+    remaining_wal.mark_copied_wal_archived(server.settings)
     assert server.marked("done") == done
 
 
@@ -159,7 +159,7 @@ def test_the_unmarked_end_of_an_ended_timeline_is_not_archived(
     for number, timeline in ((2, 1), (2, 2), (3, 2)):
         server.add_segment(number, timeline=timeline)
     server.set_parameters(archive_mode=mode)
-    archive.skip_incomplete_segments(server.settings)
+    remaining_wal.skip_incomplete_segments(server.settings)
     assert server.marked("done") == done
 
 
@@ -173,5 +173,5 @@ def test_the_last_checkpoint_is_archived_only_after_a_clean_shutdown(
     name = server.add_segment(1).name
     server.set_parameters(archive_command=f"{command} && cp %p ../archive/%f")
     control = ControlData({"Database cluster state": state, "Latest checkpoint's REDO WAL file": name})
-    assert archive.archive_shutdown_checkpoint(server.settings, Commands(), control) is archived
+    assert remaining_wal.archive_shutdown_checkpoint(server.settings, Commands(), control) is archived
     assert server.wal_files(server.archive) == [name] * archived

@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
-from patroni_clone.domain.model import HistoryLine, Role
-from patroni_clone.postgresql.lifecycle.archive_gap import ArchiveGap, close
-from patroni_clone.postgresql.server import timelines
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.domain.server import HistoryLine, Role
+from patroni_clone.postgresql.archiving.archive_gap import ArchiveGap, close
+from patroni_clone.postgresql.server.child_programs import Commands
+from patroni_clone.postgresql.wal import timelines
 from tests.support.data_files import write
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, awaiting_threads, segment
 from tests.support.postgres import eventually

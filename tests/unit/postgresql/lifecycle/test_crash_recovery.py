@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.postgresql.directory import rewind_marker
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery, has_unfinished_backup
-from patroni_clone.postgresql.server.commands import Commands
+from patroni_clone.postgresql.server.child_programs import Commands
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, segment
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.domain.model import ClusterWal, ControlData
+from patroni_clone.domain.server import ClusterWal, ControlData
 from patroni_clone.postgresql.lifecycle.foreign_history import TOPIC, report_refused, timeline_to_keep
 from tests.support.imitated_server import ImitatedServer
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import psutil
 import pytest
 
-from patroni_clone.domain._waiver import Waiver
-from patroni_clone.domain.model import Role
+from patroni_clone.domain.server import Role
+from patroni_clone.domain.waiver import Waiver
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
-from patroni_clone.postgresql.lifecycle._restore_commands import give_up_archive, running_commands
 from patroni_clone.postgresql.lifecycle.hung_restore import RestoreWatch, enforce_waiver, unblock_promotion
+from patroni_clone.postgresql.lifecycle.restore_commands import give_up_archive, running_commands
 from tests.support.imitated_server import ImitatedServer, awaiting_threads, segment, was_terminated
 from tests.support.postgres import eventually
 

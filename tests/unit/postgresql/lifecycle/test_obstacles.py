@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.postgresql.lifecycle.obstacles import awaited_segment, fatal_error
+from patroni_clone.postgresql.lifecycle.start_diagnosis import awaited_segment, fatal_error
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, segment
 from tests.support.postgres import eventually

@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from patroni_clone.domain._waiver import Waiver
-from patroni_clone.domain.model import ServerSnapshot
+from patroni_clone.domain.server import ServerSnapshot
+from patroni_clone.domain.waiver import Waiver
 from patroni_clone.postgresql.configuration import Configuration
-from patroni_clone.postgresql.lifecycle._promotion_attempt import PromotionAttempt, withdraw_remark
+from patroni_clone.postgresql.lifecycle.promotion_attempt import PromotionAttempt, withdraw_remark
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, segment
 
 BEFORE = ServerSnapshot(in_recovery=True, timeline=1, replay_lsn=3 * SEGMENT_BYTES + 40)

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.postgresql.directory.disk_usage import CloneSpace
-from patroni_clone.postgresql.lifecycle._saved_segments import (
+from patroni_clone.postgresql.archiving.saved_segments import (
     free_for_clone,
     gap_note,
     gap_remark,
@@ -18,6 +17,7 @@ from patroni_clone.postgresql.lifecycle._saved_segments import (
     save_unarchived,
     undo_moves,
 )
+from patroni_clone.postgresql.directory.disk_usage import CloneSpace
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, segment
 
 

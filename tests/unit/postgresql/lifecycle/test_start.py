@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role, StartResult
 from patroni_clone.domain.ports import CriticalTask
+from patroni_clone.domain.server import PgState, Role, StartResult
 from patroni_clone.postgresql.configuration import Configuration
 from patroni_clone.postgresql.directory import note_names, primary_slots, rewind_marker
 from patroni_clone.postgresql.directory.sidecar_notes import Note

@@ -9,7 +9,7 @@ from typing import Any
 import psutil
 import pytest
 
-from patroni_clone.domain.model import PgState, ShutdownLsns, StopMode
+from patroni_clone.domain.server import PgState, ShutdownLsns, StopMode
 from patroni_clone.postgresql.directory import ballast
 from patroni_clone.postgresql.lifecycle.stop import Stopping, abort_start, client_backends, stop
 from patroni_clone.postgresql.server import processes

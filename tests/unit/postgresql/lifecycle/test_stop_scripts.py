@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from patroni_clone.domain.model import StopMode
+from patroni_clone.domain.server import StopMode
 from patroni_clone.postgresql.lifecycle.stop import stop
 from patroni_clone.postgresql.lifecycle.stop_scripts import run_before_stop
 from tests.support.data_files import write, write_program

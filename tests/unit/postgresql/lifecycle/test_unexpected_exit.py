@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.domain.model import ControlData, PgState, Role
-from patroni_clone.postgresql.lifecycle._unexpected_exit import note_exit
+from patroni_clone.domain.server import ControlData, PgState, Role
+from patroni_clone.postgresql.lifecycle.unexpected_exit import note_exit
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, was_terminated
 

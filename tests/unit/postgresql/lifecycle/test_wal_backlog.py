@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from patroni_clone.domain.model import PgState, Role
-from patroni_clone.postgresql.lifecycle._saved_segments import gap_note
-from patroni_clone.postgresql.lifecycle._wal_backlog import WalBacklog, keep_before_following
+from patroni_clone.domain.server import PgState, Role
+from patroni_clone.postgresql.archiving.saved_segments import gap_note
+from patroni_clone.postgresql.archiving.wal_backlog import WalBacklog, keep_before_following
 from tests.support.data_files import write
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, awaiting_threads, segment
 from tests.support.postgres import eventually

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import click
 
-from ... import _output, clients, configuration, fence, hba, probes
+from ... import clients, configuration, fence, hba, printing, probes
 from ...bundle import Bundle
 from ...changes import UNCHANGED, Action, Changes, Owner, read_text
 from ...configuration import Layout
@@ -17,8 +17,7 @@ from ...host.running import is_primary
 from ...plan import DAEMON, Plan, SetupError
 from ...record import Record, parse_config
 from .. import (
-    _company,
-    _wal_volume,
+    company_certificate,
     etcd_move,
     founding,
     joining,
@@ -26,13 +25,14 @@ from .. import (
     requirements,
     roles,
     settings,
+    settings_check,
     sites,
     supersede,
-    trial,
+    wal_volume,
 )
 from ..checks import HOMES
 from ..etcd_servers import EtcdServers
-from . import _losses, witness
+from . import losses, witness
 from .base import Service
 
 
@@ -60,7 +60,7 @@ class Daemon(Service):
         if bundle.plan.other_site:
             changes.file(layout.sites_ca, bundle.ca + bundle.plan.other_site.ca, 0o644, job.shared)
         if layout.company_cas is not None:
-            changes.file(layout.server_cas, _company.server_cas(bundle, layout), 0o644, job.shared)
+            changes.file(layout.server_cas, company_certificate.server_cas(bundle, layout), 0o644, job.shared)
         pgbackrest_file.write(changes, bundle, before, layout, job.own)
         _write_config(changes, bundle, before, job.record, job.shared)
         if "settings" in bundle.secrets:
@@ -75,12 +75,12 @@ class Daemon(Service):
             drop_in = service.UNITS / f"{layout.unit}.d" / "setup.conf"  # An unmounted volume would seem empty.
             changes.directory(drop_in.parent, 0o755)
             changes.file(drop_in, f"[Unit]\nRequiresMountsFor={layout.data_dir}\n", 0o644)
-        _wal_volume.add_drop_in(changes, job)
+        wal_volume.add_drop_in(changes, job)
 
     def check(self) -> None:
         job, layout = self._job, self._job.record.layout
-        _wal_volume.check(job)
-        _company.check(job.bundle, job.user)
+        wal_volume.check(job)
+        company_certificate.check(job.bundle, job.user)
         if job.before is None:
             witness.check_voter_restart(layout, job.warn, force=job.force)
             if job.check_source:
@@ -91,9 +91,9 @@ class Daemon(Service):
         for warning in settings.check(job.bundle, job.before, job.record):
             job.warn(warning)
         if job.check_source:
-            trial.check(job)
+            settings_check.check(job)
         pgbackrest_file.check(job.bundle, job.before, job.user)
-        for loss in (*_losses.of_settings(job, trial.dynamic_config), *_losses.of_retention(job)):
+        for loss in (*losses.of_settings(job, settings_check.dynamic_config), *losses.of_retention(job)):
             job.warn(loss)
             job.on_loss()
 
@@ -209,7 +209,7 @@ def _show_manual_start(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, 
     service.validate(layout, user, *(("--other-machine",) if etcd else () if new else ("--ignore-listen-port",)))
     commands = [*([f"etcd --config-file {layout.etcd_file}"] if etcd else []), f"patroni {layout.config_file}"]
     note = "If this etcd server joins a running cluster, then repeat this command to give the server a vote."
-    _output.add_step("install", f"Start the member as {user.pw_name}:", *commands, note=note if etcd else "")
+    printing.add_step("install", f"Start the member as {user.pw_name}:", *commands, note=note if etcd else "")
 
 
 def _settle(record: Record, etcd: EtcdServers, timeout: float, *, started: bool, new_cluster: bool) -> None:
@@ -218,10 +218,10 @@ def _settle(record: Record, etcd: EtcdServers, timeout: float, *, started: bool,
     if new_cluster:
         founding.create_cluster(plan, member, layout, timeout)
     elif started and (reason := service.reason_to_wait(plan, member, layout)):
-        _output.add_step("install", f"{reason}.")
+        printing.add_step("install", f"{reason}.")
         return
     if (started or new_cluster) and (reason := pgbackrest_file.reason_to_wait(record, machine.os_user())):
-        _output.add_step("afterwards", reason)
+        printing.add_step("afterwards", reason)
         return
     if started:
         service.await_member(plan, member, layout, timeout)
@@ -240,5 +240,5 @@ def update_dcs(record: Record, etcd: EtcdServers, timeout: float) -> None:
 
 def _show_usage(plan: Plan, layout: Layout) -> None:
     if layout.instance:
-        _output.add_step("connect", "This machine has several clusters. To check this one, run:", f"{layout.ctl} list")
+        printing.add_step("connect", "This machine has several clusters. To check this one, run:", f"{layout.ctl} list")
     clients.show_member_connection(plan, layout)

@@ -18,10 +18,10 @@ from pathlib import Path
 import click
 import psutil
 
-from .....config.versions import CACHE
+from .....config.version_placeholder import CACHE
 from .....domain.values import join_host_port
 from .....system.addresses import is_local
-from ... import _output, probes
+from ... import printing, probes
 from ...bundle import Bundle
 from ...changes import GENERATED, Action, Changes, is_generated, read_text
 from ...configuration import Layout
@@ -263,14 +263,14 @@ def activate(bundle: Bundle, layout: Layout, seconds: float, *, systemd: bool, s
         if systemd:
             _restart_postgresql(plan, member, layout, seconds)
         else:
-            _output.add_step(
+            printing.add_step(
                 "afterwards", f"For the virtual IP address, run: {layout.ctl} restart {plan.cluster} {member.name}"
             )
     if plan.virtual_ip is None or not plan.virtual_ip.keepalived:
         _remove(layout, systemd=systemd)
         return
     if not systemd:
-        _output.add_step(
+        printing.add_step(
             "afterwards", f"Start or reload Keepalived as root, with the configuration {layout.keepalived_file}."
         )
         return
@@ -333,7 +333,7 @@ def _remove(layout: Layout, *, systemd: bool) -> None:
     if files in ([], [_check_file(layout)]):  # The operator's own configuration may use the script.
         return
     if not systemd:
-        _output.add_step(
+        printing.add_step(
             "afterwards", f"Stop the Keepalived of this cluster, and delete {' and '.join(map(str, files))}."
         )
         return

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from .....domain.values import lookup
-from ... import _output
+from ... import printing
 from ...bundle import Bundle
 from ...changes import GENERATED, Action, Changes, Owner, is_generated, read_text
 from ...configuration import POOLER, Layout
@@ -123,7 +123,7 @@ def activate(record: Record, seconds: float, *, systemd: bool) -> None:
         _remove(layout, systemd=systemd)
         return
     if not (systemd and (service.UNITS / unit).exists()):
-        _output.add_step(
+        printing.add_step(
             "afterwards",
             f"When the daemon runs, start or reload as {layout.os_user}:",
             f"pgbouncer {layout.pooler_file}",
@@ -151,7 +151,7 @@ def _remove(layout: Layout, *, systemd: bool) -> None:
     for path in (*filter(is_generated, (unit, layout.pooler_file, layout.pooler_template)), users):
         changes.remove(path)
     if not systemd:
-        _output.add_step("afterwards", "Stop the PgBouncer of this cluster.")
+        printing.add_step("afterwards", "Stop the PgBouncer of this cluster.")
     elif unit.exists():
         service.systemctl("disable", "--now", layout.pooler_unit)
         click.echo(f"Stopped and disabled {layout.pooler_unit}.")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import click
 
-from ... import _output, configuration, fence, probes
+from ... import configuration, fence, printing, probes
 from ...changes import Action, Changes, read_text
 from ...configuration import Layout
 from ...host import machine, running, service
@@ -75,7 +75,7 @@ class Witness(Service):
 
 def _settle(record: Record, seconds: float) -> None:
     if missing := service.missing_for_majority(record.plan, record.member):
-        _output.add_step(
+        printing.add_step(
             "install", f"{record.name} is waiting for the members. Install the bundles of {', '.join(missing)} next."
         )
     else:
@@ -143,9 +143,9 @@ def _show_manual_start(record: Record, *, was_running: bool) -> None:
     if not was_running:
         command = f"patroni_raft_controller {layout.config_file}" if raft else f"etcd --config-file {layout.etcd_file}"
         note = "" if raft else "If the server joins a running cluster, then repeat this command to give it a vote."
-        _output.add_step("install", f"Start the witness as {layout.os_user}:", command, note=note)
+        printing.add_step("install", f"Start the witness as {layout.os_user}:", command, note=note)
     elif raft:
-        _output.add_step("afterwards", "Send SIGHUP to patroni_raft_controller, so that it reads its passwords again.")
+        printing.add_step("afterwards", "Send SIGHUP to patroni_raft_controller, so that it reads its passwords again.")
 
 
 def _leave_former_dcs(layout: Layout) -> Iterator[Action]:

@@ -1,0 +1,72 @@
+"""The checks of a dynamic configuration that need the members: their parameter catalogue, and their state."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+from msgspec import ValidationError, convert
+
+from ..domain.cluster import Cluster
+from ..domain.parameter import Catalogue, Parameter
+from ..rules import config_changes
+from .session import ApiError, Session, Store, with_group
+
+
+def server_catalogue(session: Session, cluster: Cluster) -> Catalogue:
+    """Return the parameters that the leader's server supports, or an empty catalogue if it cannot be queried."""
+    try:
+        answer = session.request(cluster.leader_member, "GET", "parameters") if cluster.leader_member else None
+        rows: Any = answer.json() if answer is not None and answer.status == 200 else []
+        return {parameter.name: parameter for parameter in convert(rows, list[Parameter])}
+    except (ApiError, ValidationError, ValueError):
+        return {}  # The member runs Patroni or an older version.
+
+
+def refuse_unsafe_change(
+    store: Store,
+    cluster: Cluster,
+    before: Mapping[str, Any],
+    after: Mapping[str, Any],
+    *,
+    replaced: bool = False,
+    force: bool = False,
+    skip_checks: bool = False,
+) -> None:
+    """Raise ClickException if a change would cost the cluster its primary or its data, or create a second primary.
+
+    Set `replaced` if `after` is a whole new configuration rather than an edit of `before`. With `force`, such a
+    replacement may promote a standby cluster, which is how the operators of Crunchy Data and Percona do that. With
+    `skip_checks`, every reason is only printed as a warning.
+    """
+    refusal = config_changes.own_source(cluster, before, after)
+    if replaced:
+        if not force:
+            refusal = refusal or config_changes.lost_standby(before, after)
+        elif promotion := config_changes.lost_standby(before, after):
+            click.echo(f"Warning: --force overrides this check: {with_group(promotion, store.group)}", err=True)
+        if remark := config_changes.lost_pause(before, after):
+            click.echo(f"Warning: {remark}", err=True)
+    if config_changes.ends_pause(before, after):
+        leader, suspects = (
+            config_changes.remaining_primary(cluster, after),
+            config_changes.primaries_without_lock(cluster),
+        )
+        found: dict[str, str] = {}
+        for member in (*suspects, *([leader] if leader else [])):
+            try:
+                status = store.session.status_of(member)
+            except ApiError:
+                continue
+            if not status:
+                continue
+            if member is not leader:
+                found[member.name] = status.system_identifier
+            elif status.watchdog_failed:
+                refusal = refusal or config_changes.without_watchdog(member.name)
+        refusal = refusal or config_changes.refusal(store.name, cluster, found)
+    if refusal and skip_checks:
+        click.echo(f"Warning: --skip-checks overrides this check: {with_group(refusal, store.group)}", err=True)
+    elif refusal:
+        raise click.ClickException(with_group(refusal, store.group))

@@ -1,0 +1,73 @@
+"""What `apply` has changed on each machine, as a document for other programs."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, redirect_stdout
+from dataclasses import asdict, dataclass, field
+
+import click
+import msgspec
+
+from ....cli.table import dump_document
+from .. import printing
+from ..plan import Member
+
+_FILE = re.compile(r"Would (create|update|protect|remove) (/.*?)(?: \(mode \d+\))?")
+
+
+@dataclass
+class _Machine:
+    name: str
+    host: str
+    changed: bool = False
+    action: str = "none"
+    files: dict[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+
+
+class Outcome:
+    """Collects the changes of all rounds. In a dry run, these are the changes that the command would make."""
+
+    def __init__(self) -> None:
+        self.cluster = ""
+        self.warnings: list[str] = []
+        self._machines: dict[Member, _Machine] = {}
+
+    def of(self, member: Member) -> _Machine:
+        key = Member(member.name, member.host, member.ip)
+        return self._machines.setdefault(key, _Machine(member.name, member.host))
+
+    def add_change(self, member: Member, action: str, dry_run_output: Iterable[str] = ()) -> None:
+        entry = self.of(member)
+        if not entry.changed:
+            entry.changed, entry.action = True, action
+        for found in filter(None, map(_FILE.fullmatch, dry_run_output)):
+            entry.files.setdefault(found[2], found[1])
+
+    @contextmanager
+    def printed(self, output: str, *, dry_run: bool) -> Iterator[None]:
+        """Send the usual text to standard error, and print the document afterwards, also if the command fails."""
+        if output == "pretty":
+            yield
+            return
+        failure = None
+        try:
+            with redirect_stdout(sys.stderr):
+                yield
+        except click.ClickException as error:
+            failure = error
+        document = {
+            "cluster": self.cluster or None,
+            "dry_run": dry_run,
+            "changed": any(each.changed for each in self._machines.values()),
+            "members": [asdict(each) for each in self._machines.values()],
+            "warnings": self.warnings,
+            "next_steps": msgspec.to_builtins(printing.take_steps(click.get_current_context(silent=True))),
+            "error": failure and failure.message,
+        }
+        click.echo(dump_document(document, as_yaml=output == "yaml", indent=2))
+        if failure:
+            raise failure

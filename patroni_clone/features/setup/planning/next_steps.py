@@ -1,0 +1,53 @@
+"""The messages and next steps that several commands share."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from .. import printing
+from ..plan import KEEPALIVED, Member, Plan
+
+
+def report_written(directory: Path, stored: Plan | None, plan: Plan, *, changed: bool) -> None:
+    """Report that the setup directory is written, and add the steps that follow from the change of the plan."""
+    if stored is None:
+        printing.say(f"Created the setup directory {directory}.")
+        printing.add_step(
+            "afterwards",
+            "Back up the setup directory, and keep it private. It has the only copy of the CA's key. A bundle contains "
+            "passwords and a private key too.",
+        )
+    else:
+        printing.say(f"Updated the setup directory {directory}." if changed else f"{directory} is already up to date.")
+    if stored is not None or not plan.former_cas:  # A rebuilt directory describes machines that are installed.
+        _install_programs(stored, plan)
+
+
+def _install_programs(stored: Plan | None, plan: Plan) -> None:
+    needed: dict[str, list[str]] = {}
+    for member in plan.machines:
+        former = stored and next((each for each in stored.machines if each.ip == member.ip), None)
+        present = _programs(stored, former) if stored and former else []
+        if programs := ", ".join(name for name in _programs(plan, member) if name not in present):
+            needed.setdefault(programs, []).append(member.name)
+    for programs, names in needed.items():
+        printing.add_step("prepare", f"Install {programs} on {', '.join(names)}, unless you already have.")
+
+
+def _programs(plan: Plan, member: Member) -> list[str]:
+    has_data, keepalived = not plan.is_witness(member), KEEPALIVED.runs_on(plan, member)
+    needs = {
+        "patroni_clone": True,
+        "PostgreSQL": has_data,
+        "etcd": plan.runs_etcd(member),
+        "pgBackRest": has_data and (plan.repository or plan.source),
+        "PgBouncer": has_data and plan.pooler,
+        "Keepalived": keepalived,
+        "curl": keepalived,
+    }
+    return [name for name, needed in needs.items() if needed]
+
+
+def update_clients(directory: Path, change: str) -> None:
+    """Add the step that tells the clients about other members. `change` ends with a preposition."""
+    printing.add_step("afterwards", f"{change} your connection strings, or install {directory / 'haproxy.cfg'} again.")

@@ -1,0 +1,29 @@
+"""The lister's part of `messages`, which does without msgspec. Each message is sent as a JSON object."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple, TypeVar
+
+
+class ListRequest(NamedTuple):
+    """The input of the lister. `login` may contain a password."""
+
+    data_dir: str
+    login: dict[str, Any]
+
+
+class ListResult(NamedTuple):
+    """The output of the lister. `problem` is why the list is incomplete."""
+
+    document: str = ""
+    cpu_seconds: float = 0.0
+    problem: str = ""
+    lacks_extension: bool = False
+
+
+_Message = TypeVar("_Message", ListRequest, ListResult)
+
+
+def from_fields(kind: type[_Message], fields: dict[str, Any]) -> _Message:
+    """Return the message with these fields, ignoring those that only another release knows."""
+    return kind(**{name: fields[name] for name in kind._fields if name in fields})

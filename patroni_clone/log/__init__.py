@@ -1,0 +1,1 @@
+"""The daemon's log, and the lasting problems that it publishes."""

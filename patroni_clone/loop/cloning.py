@@ -1,0 +1,20 @@
+"""Runs a clone, and records its result for the pause between the attempts of an automatic rebuild."""
+
+from __future__ import annotations
+
+from ..domain.server import Upstream
+from ..rules.memory import bootstrap_memory
+from .state import LoopState
+
+
+def clone(state: LoopState, source: Upstream | None, *, basebackup_only: bool, creating: bool = False) -> bool:
+    """Return True on success. A source that has failed itself causes no pause, because commits may wait for this
+    member as soon as the source is back."""
+    server = state.parts.server
+    if server.clone(source, creating=creating, basebackup_only=basebackup_only):
+        state.apply(bootstrap_memory.CLONE_SUCCEEDED)
+        return True
+    seconds = state.memory.bootstrap.next_clone_pause
+    if seconds and source is not None and server.remote_position(source) is not None:
+        state.apply(bootstrap_memory.clone_paused(state.view.leader_name, state.parts.runtime.monotonic(), seconds))
+    return False

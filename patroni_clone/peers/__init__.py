@@ -1,0 +1,1 @@
+"""Requests to the REST APIs of the members, from a daemon or from `patronictl`."""

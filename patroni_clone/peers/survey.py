@@ -1,0 +1,226 @@
+"""Asks all members how they are, within a fixed time. The daemon and `patronictl status` both use it.
+
+It has its own threads and connections, so a member that does not respond delays neither an election nor failsafe mode.
+"""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from urllib.parse import urlencode
+
+from msgspec.structs import replace
+from urllib3.exceptions import SSLError
+
+from ..domain.cluster import Member
+from ..domain.member_status import MemberStatus
+from ..domain.reporting.diagnosis import MemberFacts, wrong_member_message
+from ..domain.reporting.inspection import ProbeResult, read_inspection
+from ..domain.timing import Deadline
+from ..system.worker_pool import WorkerPool
+from .httpclient import (
+    REPORT_IDLE_SECONDS,
+    WRONG_PASSWORD,
+    ApiClient,
+    ApiUnreachable,
+    Response,
+    among_members,
+    endpoint_url,
+    password_header,
+)
+
+REQUEST_SECONDS = 2.0
+"""The timeout of one request. A member that takes longer for the first one counts as unreachable."""
+ROUND_SECONDS = 5.0
+"""The limit for all requests together. It also covers a name server that does not respond."""
+_THREADS = 32
+_CHECK_SECONDS = 1.0
+"""A member waits this long for a check that it has just started, and then answers with the results that it has."""
+_PROBES, _STATUS, _REMARKS, _ACCESS = "the probes", "the current status", "the configuration", "REST API access"
+_TLS_ERRORS = (SSLError, FileNotFoundError, PermissionError)
+"""With a certificate that does not verify, or without the CA file, the password can never be tested."""
+
+
+class _Clients:
+    """The client for requests without the password, and the one that may have to verify a member before it sends it."""
+
+    def __init__(self, config: Mapping[str, Any], idle_seconds: float | None = None) -> None:
+        relaxed, client = among_members(config), partial(ApiClient, connections=1, idle_seconds=idle_seconds)
+        self.anonymous = client(relaxed, authenticated=False)
+        self.with_password = self.anonymous if relaxed is config else client(config)
+
+    def close(self) -> None:
+        self.anonymous.close()
+        self.with_password.close()
+
+
+class Survey:
+    """The client for the members of the cluster `scope`, with the TLS settings and the password of `config`."""
+
+    def __init__(self, config: Mapping[str, Any], scope: str) -> None:
+        self._scope = scope
+        self._pool = WorkerPool("survey", _THREADS, rare=True)
+        self._reconnect = Deadline(0.0)
+        self.reload(config)
+
+    def reload(self, config: Mapping[str, Any]) -> None:
+        """Use new credentials and TLS settings for the following requests."""
+        self._clients, self._kept = _Clients(config), _Clients(config, REPORT_IDLE_SECONDS)
+        self._password = password_header(config)
+        self._has_own_password = self._password != password_header({**config, "ctl": {}})
+
+    def close(self) -> None:
+        self._pool.close()
+        self._clients.close()
+        self._kept.close()
+
+    def _for_metrics(self) -> _Clients:
+        """Return the clients whose connections serve several scrapes, because a TLS handshake costs more than a survey.
+
+        They connect again each minute, so that the metrics show a port that accepts no new connections."""
+        if self._reconnect.passed:
+            self._reconnect = Deadline(REPORT_IDLE_SECONDS)
+            self._kept.close()
+        return self._kept
+
+    def ask(self, members: Sequence[Member], *, monitoring: bool = False, waited: float = 0.0) -> list[MemberFacts]:
+        """Query the members in parallel, and return what each has answered within `ROUND_SECONDS`.
+
+        `InspectionRequest` describes `monitoring` and `waited`."""
+        wanted = f"?complete=true&timeout={_CHECK_SECONDS}&waited={waited:.1f}" + "&monitoring=true" * monitoring
+        deadline, clients = Deadline(ROUND_SECONDS), self._for_metrics() if monitoring else self._clients
+        found = {member.name: MemberFacts(member, problem="timed out") for member in members}
+
+        def query(member: Member) -> None:
+            for facts in self._query(clients, member, deadline, wanted):
+                found[member.name] = facts
+
+        self._for_each(members, query, deadline)
+        return list(found.values())
+
+    def ask_leader(self, leader: Member, max_age: int) -> object:
+        """Return the leader's response to GET /summary, or None. The leader may have to wait for a silent member.
+
+        Its survey tests the password that each member demands. A member that sends another must test that itself."""
+        if self._has_own_password:
+            return None
+        found: list[object] = [None]
+        deadline, client = Deadline(REQUEST_SECONDS + _CHECK_SECONDS), self._for_metrics().anonymous
+
+        def query(member: Member) -> None:
+            with suppress(ApiUnreachable):
+                url = f"{endpoint_url(member.api_url or '', 'summary')}?max_age={max_age}"
+                found[0] = client.request("GET", url, timeout=REQUEST_SECONDS + _CHECK_SECONDS).json()
+
+        self._for_each([leader], query, deadline)
+        return found[0]
+
+    def probe_successor(
+        self, members: Sequence[Member], successor: str, seconds: float
+    ) -> dict[str, tuple[ProbeResult, ...]]:
+        """Have the members probe `successor` and their own ability to start, and return the results within `seconds`.
+
+        A member has no results if it does not respond, or if it runs Patroni.
+        """
+        deadline = Deadline(seconds)
+        found: dict[str, tuple[ProbeResult, ...]] = {member.name: () for member in members}
+        parameters = urlencode({"successor": successor, "timeout": round(seconds * 0.9, 2)})
+
+        def query(member: Member) -> None:
+            with suppress(ApiUnreachable):
+                url = f"{endpoint_url(member.api_url or '', 'inspection')}?{parameters}"
+                answer = self._clients.anonymous.request("GET", url, timeout=seconds)
+                found[member.name] = read_inspection(answer.json()).probes
+
+        self._for_each([member for member in members if member.api_url], query, deadline)
+        return dict(found)
+
+    def _for_each(self, members: Sequence[Member], query: Callable[[Member], None], deadline: Deadline) -> None:
+        """Call `query` for the members in parallel, and wait for the calls until the deadline."""
+        finished: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+        def run(member: Member) -> None:
+            try:
+                query(member)
+            finally:
+                finished.put(None)
+
+        started = sum(self._pool.submit(partial(run, member)) for member in members)
+        with suppress(queue.Empty):
+            for _ in range(started):
+                finished.get(timeout=max(0.0, deadline.remaining()))
+
+    def _query(self, clients: _Clients, member: Member, deadline: Deadline, wanted: str) -> Iterator[MemberFacts]:
+        """Yield the facts again after each response. Their inspection lists what has not arrived as unchecked."""
+
+        def get(path: str, headers: Mapping[str, str] | None = None, query: str = "") -> Response:
+            seconds = min(REQUEST_SECONDS + (_CHECK_SECONDS if query else 0), deadline.remaining())
+            if seconds <= 0:
+                raise ApiUnreachable("timed out")
+            return (clients.with_password if headers else clients.anonymous).request(
+                "GET", endpoint_url(member.api_url or "", path) + query, timeout=seconds, headers=headers
+            )
+
+        if not member.api_url:
+            yield MemberFacts(member, problem="it has not published the address of its REST API")
+            return
+        try:
+            facts = self._read(member, get("health"))  # The daemon answers this even if PostgreSQL hangs.
+        except ApiUnreachable as error:
+            facts = MemberFacts(member, problem=f"{member.api_url}: {error}")
+        if facts.status is None:
+            yield facts
+            return
+        ours = bool(facts.reported.release)  # Patroni has no inspection, and cannot test a password.
+        missing = [*[_PROBES] * ours, _STATUS, _REMARKS, *[_ACCESS] * (ours and bool(self._password))]
+        document: Any = {}
+
+        def so_far() -> MemberFacts:
+            unchecked = (*facts.inspection.unchecked, *missing)
+            return replace(facts, inspection=replace(facts.inspection, unchecked=unchecked))
+
+        def part(key: str, path: str) -> object:
+            """Return a part of the inspection. It needs its own request if it was late, or under Patroni."""
+            with suppress(ApiUnreachable):
+                return document[key] if key in document else get(path).json()
+            return None
+
+        yield so_far()
+        with suppress(ApiUnreachable):
+            if ours and isinstance(found := get("inspection", query=wanted).json(), dict):
+                document, facts = found, replace(facts, inspection=read_inspection(found))
+                missing.remove(_PROBES)
+                yield so_far()
+        status = MemberStatus(part("status", "patroni"))  # This has the current WAL position.
+        if status.state and status.recognized and not wrong_member_message(member, self._scope, status):
+            facts = replace(facts, status=status)
+            missing.remove(_STATUS)
+            yield so_far()
+            # Patroni returns its status for a path that it does not know.
+            if status.state != "unknown" and (remarks := part("remarks", "remarks")) is not None:
+                facts = replace(facts, remarks=[str(text) for text in remarks] if isinstance(remarks, list) else ())
+                missing.remove(_REMARKS)
+                yield so_far()
+        if _ACCESS in missing:
+            # The password is sent only now, because the address of a stopped member may belong to another program.
+            try:
+                answer = get("access", self._password)
+                facts = replace(facts, password_refused=(answer.status, answer.text) == (401, WRONG_PASSWORD))
+            except ApiUnreachable as error:
+                if not isinstance(error.__cause__, _TLS_ERRORS):
+                    return
+            missing.remove(_ACCESS)
+            yield so_far()
+
+    def _read(self, member: Member, answer: Response) -> MemberFacts:
+        status = MemberStatus(answer.json())
+        problem = wrong_member_message(member, self._scope, status)
+        if status.waiting:
+            return MemberFacts(member, problem=problem, waiting=not problem)
+        if not (status.state and status.recognized):
+            return MemberFacts(member, problem=f"{member.api_url}: HTTP status {answer.status} without a member status")
+        other_scope = status.scope if problem and status.name == member.name else ""
+        return MemberFacts(member, None if problem else status, problem, other_scope=other_scope)

@@ -1,0 +1,373 @@
+"""Archives the remaining WAL of a stopped server, before a rewind or recovery removes it."""
+
+from __future__ import annotations
+
+import contextlib
+import filecmp
+import logging
+import os
+import re
+import struct
+import time
+from collections.abc import Callable
+from itertools import pairwise, takewhile
+
+from ...domain import pg_versions as pg
+from ...domain.server import ControlData
+from ...domain.wal_names import (
+    ABSENT_HISTORY,
+    HISTORY,
+    SEGMENT,
+    history_name,
+    is_segment,
+    segment_name,
+    status_directory,
+    status_path,
+    timeline_of,
+)
+from ..configuration.parameters import value_after_restart
+from ..directory.note_names import ARCHIVE_GAP
+from ..directory.sidecar_notes import Note
+from ..permissions import script_umask
+from ..server.child_programs import Commands, Completed, Supervisor
+from ..server.controldata import major_version, read_head, wal_dir
+from ..server.settings import PgSettings
+from ..server.wal_budget import Share, WalBudget
+
+logger = logging.getLogger(__name__)
+
+_READY = re.compile(rf"({SEGMENT}(?:\.partial)?|{HISTORY})\.ready")
+_QUICK_SECONDS = 5.0  # a reachable archive refuses or returns a file within this time
+_OLDEST_SEGMENT = "000000010000000000000001"
+_PRIMARY = ("in production", "shutting down", "shut down", "in crash recovery")  # states in pg_control
+_PAGE = struct.Struct("=HHIQ")  # XLogPageHeaderData since 9.3: magic number, flags, timeline, position
+
+
+def run_command(
+    command: str,
+    data_dir: str,
+    segment: str,
+    commands: Commands,
+    timeout: float | None = None,
+    name: str = "",
+    supervisor: Supervisor | None = None,
+) -> Completed:
+    """Run an archive_command or restore_command for one file. `name` is its local name, if not that in the archive.
+
+    Like the server, this runs the command in the data directory with a relative path. Commands with relative paths
+    therefore work, and so does a data directory whose name contains a space.
+    """
+    path = os.path.join(os.path.basename(wal_dir(data_dir, major_version(data_dir))), name or segment)
+    values = {"p": path, "f": segment, "r": _OLDEST_SEGMENT, "%": "%"}
+    text = re.sub(r"%(.)", lambda m: values.get(m[1], m[0]), command)
+    # In asynchronous mode, pgBackRest pushes only the files that PostgreSQL has marked. Here it must push exactly the
+    # given one.
+    at_once = {"PGBACKREST_ARCHIVE_ASYNC": "n"}
+    return commands.run(
+        text,
+        shell=True,
+        cwd=data_dir,
+        script=True,
+        timeout=timeout,
+        env=at_once,
+        umask=script_umask(data_dir),
+        supervisor=supervisor,
+    )
+
+
+def request_absent_file(settings: PgSettings, restore_command: str, timeout: float) -> bool:
+    """Ask the archive for the history of a timeline that does not exist. Return True if the command ends in time."""
+    name = f"{ABSENT_HISTORY}.patroni"
+    done = run_command(restore_command, settings.data_dir, ABSENT_HISTORY, Commands(), timeout, name)
+    with contextlib.suppress(OSError):
+        os.unlink(os.path.join(settings.wal_dir, name))
+    return done.code is not None
+
+
+def _ready_segments(directory: str) -> list[str]:
+    try:
+        found = sorted(match[1] for match in map(_READY.fullmatch, os.listdir(status_directory(directory))) if match)
+    except OSError:
+        return []
+    return [segment for segment in found if os.path.exists(os.path.join(directory, segment))]
+
+
+def archive_ready_segments(settings: PgSettings, commands: Commands, budget: WalBudget | None = None) -> None:
+    """Run archive_command for each segment that is marked as ready. A failure is logged, and the segment stays ready.
+
+    The remaining segments also stay ready when the time of the `budget` is used up, or after a slow failure, which
+    means that the archive is unreachable."""
+    mark_finished(settings)
+    segments = _ready_segments(settings.wal_dir)
+    if not segments or not _archive_mode(settings):
+        return
+    command = _command(settings)
+    if not command:
+        logger.warning(
+            "%d WAL segments are waiting to be archived, but there is no archive_command to run", len(segments)
+        )
+        return
+    budget, timeout = budget or WalBudget(), settings.limits.archive_command
+
+    def overdue(*_: int) -> str:
+        return "" if budget.allows(Share.RUNNING_COMMAND) else "commits may be waiting for this member"
+
+    with budget.spending():
+        for segment in takewhile(lambda _: budget.allows(Share.NEW_COMMAND), segments):
+            path = os.path.join(settings.wal_dir, segment)
+            archived = _archived_by_successor(settings, path, commands, command)
+            if not archived and not budget.allows(Share.NEW_COMMAND):
+                return
+            end = time.monotonic() + min(_QUICK_SECONDS, timeout)
+            if not archived and not _archive(command, settings, segment, commands, timeout, overdue):
+                may_check = time.monotonic() < end and budget.allows(Share.NEW_COMMAND)
+                if not (may_check and _is_archived(settings, path, commands, refused=True)):
+                    if time.monotonic() >= end:
+                        return
+                    continue
+            try:
+                _mark_archived(settings, segment)
+            except OSError as error:
+                logger.error("WAL segment %s is archived, but its status file could not be renamed: %s", segment, error)
+
+
+def _mark_archived(settings: PgSettings, name: str) -> None:
+    """Mark a ready file as done, and move the beginning of a reported gap past it. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):  # The archiver was faster.
+        os.rename(status_path(settings.wal_dir, name, "ready"), status_path(settings.wal_dir, name, "done"))
+    note = Note(settings.data_dir, ARCHIVE_GAP)
+    # A restartpoint that has removed this file meanwhile may have removed the following ones too.
+    if note.read() == name and os.path.exists(os.path.join(settings.wal_dir, name)):
+        rest = _ready_segments(settings.wal_dir)
+        note.write_or_leave_empty(min(rest)) if rest else note.remove()
+
+
+def _would_overwrite(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
+    """Return True if the archive has the file already, because a `command` such as `cp` could truncate that copy.
+
+    pgBackRest never overwrites a file, and another of its repositories may still lack it."""
+    return "pgbackrest" not in command and _is_archived(settings, path, commands)
+
+
+def _archived_by_successor(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
+    """Return True if `command` would overwrite a file that a later primary may have archived.
+
+    That primary archives its history first. Without it, the file comes from a failed run on this member, which may
+    have missed a second archive."""
+    next_history = history_name(timeline_of(os.path.basename(path)) + 1)
+    return _would_overwrite(settings, path, commands, command) and can_restore(settings, next_history, commands)
+
+
+def _is_archived(settings: PgSettings, path: str, commands: Commands, *, refused: bool = False) -> bool:
+    """Return True if restore_command finds the same file. `refused` means that archive_command has just failed."""
+    name, partial = os.path.basename(path), path.endswith(".partial")  # Recovery never reads it, and members differ.
+    same = can_restore(settings, name, commands, lambda found: partial or filecmp.cmp(path, found, shallow=False))
+    if same and refused:
+        logger.warning("%s counts as archived, because restore_command finds it. A second archive may have a gap", name)
+    elif same:
+        logger.info("WAL segment %s is in the archive already", name)
+    return same
+
+
+def mark_already_archived(
+    settings: PgSettings, commands: Commands, timeline: int, go_on: Callable[[], bool] = lambda: True
+) -> None:
+    """Mark ready files of timelines before `timeline` as done if another primary has archived them. Raises OSError.
+
+    A command that never overwrites would refuse them forever, and so block all later files.
+    """
+    directory = settings.wal_dir
+    for name in _ready_segments(directory):
+        if timeline_of(name) < timeline and go_on() and _is_archived(settings, os.path.join(directory, name), commands):
+            _mark_archived(settings, name)
+
+
+def has_restore_command(settings: PgSettings) -> bool:
+    """Return True if the content of the archive can be checked."""
+    return bool(settings.recovery_conf.get("restore_command"))
+
+
+def can_restore(
+    settings: PgSettings, name: str, commands: Commands, fits: Callable[[str], bool] = os.path.exists
+) -> bool:
+    """Return True if restore_command fetches a file of this name, and `fits` accepts its path."""
+    if not has_restore_command(settings):
+        return False
+    command = str(settings.recovery_conf["restore_command"])
+    found = f"{name}.patroni"
+    path = os.path.join(settings.wal_dir, found)
+    try:
+        done = run_command(command, settings.data_dir, name, commands, _QUICK_SECONDS, found)
+        return done.ok and fits(path)
+    except OSError:
+        return False
+    finally:
+        with contextlib.suppress(OSError):
+            os.unlink(path)
+
+
+def archive_file(settings: PgSettings, name: str, commands: Commands) -> bool:
+    """Run archive_command for one file of the WAL directory. A failure is logged."""
+    command = _command(settings)
+    return bool(command) and _archive(command, settings, name, commands, settings.limits.archive_command)
+
+
+def all_segments(directory: str) -> list[str]:
+    """Return the sorted names of the segments in a WAL directory. Raises OSError."""
+    return sorted(filter(is_segment, os.listdir(directory)))
+
+
+def mark_copied_wal_archived(settings: PgSettings) -> None:
+    """After a clone or rewind, mark the copied WAL as archived, because the source archives it. Errors are logged.
+
+    A standby treats all received WAL in this way. Otherwise this member would archive the files again after a
+    promotion, and a command that never overwrites would refuse them forever.
+    """
+    if value_after_restart(settings, "archive_mode") == "always":
+        return
+    status = status_directory(settings.wal_dir)
+    try:
+        for name in os.listdir(status):
+            if name.endswith(".ready"):
+                path = os.path.join(status, name)
+                os.rename(path, f"{path.removesuffix('.ready')}.done")
+    except FileNotFoundError:
+        return  # PostgreSQL creates the directory
+    except OSError as error:
+        logger.error("WAL files that the leader archives may be archived again by this member: %s", error)
+    skip_incomplete_segments(settings, copied=True)
+
+
+def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> None:
+    """Mark the last, incomplete segments of ended timelines as archived. Errors are logged.
+
+    The segment that a standby was receiving when its timeline ended stays in pg_wal without a status file, and clones
+    inherit it. The former primary has usually archived the complete segment. A new primary would archive the incomplete
+    one a few checkpoints later, and a command that never overwrites would refuse it forever.
+
+    Segments that this server has written itself have a status; see `mark_finished`. `copied` means that it has written
+    none.
+    """
+    directory = settings.wal_dir
+    try:
+        segments, unmarked = _without_status(directory)
+        left = [name for name in sorted(unmarked) if timeline_of(name) < timeline_of(segments[-1])]
+        left += _complete_segments(directory, segments, unmarked) if copied else []
+        if left and value_after_restart(settings, "archive_mode") in ("on", "off"):
+            for name in left:
+                _set_status(directory, name, "done")
+                logger.info(
+                    "%s is not archived, because it is left over from an ended timeline or belongs to the leader", name
+                )
+    except OSError as error:
+        logger.error("A WAL segment that is left over from an ended timeline may be archived by mistake: %s", error)
+
+
+def mark_finished(settings: PgSettings) -> None:
+    """Mark the complete segments of a stopped primary as ready if a power failure has lost their status.
+
+    A primary would do so a few checkpoints later, but a standby never does, which would leave a gap for PITR. Errors
+    are logged.
+    """
+    restored = os.path.exists(os.path.join(settings.data_dir, "backup_label"))
+    if restored or read_head(settings.data_dir).state not in _PRIMARY:
+        return
+    directory = settings.wal_dir
+    try:
+        finished = _complete_segments(directory, *_without_status(directory))
+        if finished and _archive_mode(settings):
+            for name in finished:
+                _set_status(directory, name, "ready")
+                logger.info("WAL segment %s was not marked for archive_command, and has been marked now", name)
+    except OSError as error:
+        logger.error("WAL segments that are not marked for archive_command may be missing from the archive: %s", error)
+
+
+def _complete_segments(directory: str, segments: list[str], unmarked: set[str]) -> list[str]:
+    """Return the complete segments of the newest timeline that have no status. Raises OSError."""
+    found = []
+    for name, following in pairwise(segments):
+        if name in unmarked and timeline_of(name) == timeline_of(segments[-1]):
+            if not _was_written(os.path.join(directory, following)):
+                break
+            found.append(name)
+    return found
+
+
+def _without_status(directory: str) -> tuple[list[str], set[str]]:
+    """Return all segments, and the set of those that are marked neither ready nor done. Raises OSError."""
+    found = all_segments(directory)
+    try:
+        marked = {os.path.splitext(name)[0] for name in os.listdir(status_directory(directory))}
+    except FileNotFoundError:
+        return found, set()  # PostgreSQL creates the directory
+    return found, set(found) - marked
+
+
+def _set_status(directory: str, name: str, status: str) -> None:
+    with open(status_path(directory, name, status), "a"):
+        pass
+
+
+def _was_written(path: str) -> bool:
+    """Return True if the server has written to this segment. A recycled one still has the content of an older
+    segment."""
+    with open(path, "rb") as stream:
+        head, size = stream.read(_PAGE.size), os.fstat(stream.fileno()).st_size
+    if len(head) < _PAGE.size:
+        return False
+    _, _, timeline, position = _PAGE.unpack(head)
+    return segment_name(timeline, position, size) == os.path.basename(path)
+
+
+def archives_wal(settings: PgSettings) -> bool:
+    """Return True if the server archives its WAL with an archive_command."""
+    return _archive_mode(settings) and bool(_command(settings))
+
+
+def archive_shutdown_checkpoint(settings: PgSettings, commands: Commands, control: ControlData) -> bool:
+    """Archive the segment with the checkpoint of a clean shutdown, which the server itself never does."""
+    segment = control.labels.get("Latest checkpoint's REDO WAL file", "")
+    if control.state != "shut down" or not segment:
+        logger.error(
+            "The WAL file of the latest checkpoint is not archived, because PostgreSQL was not shut down cleanly "
+            "(state '%s')",
+            control.state,
+        )
+        return False
+    if not _archive(_command(settings), settings, segment, commands):
+        return False
+    logger.info("Archived WAL segment %s, which holds the shutdown checkpoint", segment)
+    return True
+
+
+def _archive_mode(settings: PgSettings) -> bool:
+    return value_after_restart(settings, "archive_mode") in ("on", "always")
+
+
+def _has_archive(settings: PgSettings) -> bool:
+    """Return True if archiving is on, and has a command or a library. One that cannot be read counts as set."""
+    major = major_version(settings.data_dir)
+    names = ["archive_command", *(["archive_library"] if major >= pg.ARCHIVE_LIBRARY else [])]
+    return _archive_mode(settings) and any(value_after_restart(settings, name) for name in names)
+
+
+def _command(settings: PgSettings) -> str:
+    value = value_after_restart(settings, "archive_command")
+    return "" if value in ("?", "(disabled)") else value
+
+
+def _archive(
+    command: str,
+    settings: PgSettings,
+    segment: str,
+    commands: Commands,
+    timeout: float | None = None,
+    supervisor: Supervisor | None = None,
+) -> bool:
+    """Run the command for one file of the WAL directory. A failure is logged."""
+    done = run_command(command, settings.data_dir, segment, commands, timeout, supervisor=supervisor)
+    if not done.ok:
+        text = f"archive_command failed for WAL segment {segment}: code {done.code}"
+        logger.error("%s, %s", text, done.tail(), extra={"remark": text})
+    return done.ok

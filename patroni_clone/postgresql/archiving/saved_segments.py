@@ -1,0 +1,143 @@
+"""The segments in `<data_dir>.unarchived`, where they are safe from a standby, which removes WAL without archiving it.
+
+They are copied there as far as `server.wal_budget` allows, and the others are given up.
+Release 1.8.0 has also moved segments there, and has left symbolic links to them in the WAL directory.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from ...domain.wal_names import position_digits, status_path, without_timeline
+from ..configuration.parameters import value_after_restart
+from ..directory import note_names, removal
+from ..directory.disk_usage import CloneSpace, size_of
+from ..directory.kept_copies import kept_directories
+from ..directory.protection import WAL_LINKS
+from ..directory.sidecar_notes import Note
+from ..server.controldata import read_head
+from ..server.kept_inventory import Inventory
+from ..server.settings import PgSettings
+from ..server.wal_budget import Share, WalBudget, usable_space
+from . import remaining_wal
+
+logger = logging.getLogger(__name__)
+
+_HEADER = struct.Struct("=8xQ8xQI")  # XLogLongPageHeaderData: position, system identifier and segment size
+_CLONE_WAL_BYTES = 128 << 20  # the WAL that a new standby receives before it can remove any
+
+
+def location(settings: PgSettings) -> Path:
+    return Path(f"{os.path.abspath(settings.data_dir)}.unarchived")
+
+
+def status_file(settings: PgSettings, name: str, status: str) -> Path:
+    return Path(status_path(settings.wal_dir, name, status))
+
+
+def own_files(settings: PgSettings) -> Iterator[Path]:
+    """Yield the saved files that belong to this cluster, and not to an earlier one in the same directory."""
+    for path in sorted(location(settings).glob("[0-9A-F]*")):
+        with suppress(OSError, struct.error):
+            if path.suffix in ("", ".partial", ".history") and _is_own(settings, path):
+                yield path
+
+
+def _is_own(settings: PgSettings, path: Path) -> bool:
+    if path.suffix == ".history":
+        return path.read_bytes() == Path(settings.wal_dir, path.name).read_bytes()
+    history = path.with_name(f"{path.name[:8]}.history")
+    if history.exists() and not _is_own(settings, history):
+        return False  # The archive never learned of this timeline, so a restore may have used its number again.
+    with path.open("rb") as file:
+        position, identifier, size = _HEADER.unpack(file.read(_HEADER.size))
+    whole = str(identifier) == read_head(settings.data_dir).system_identifier and 0 < size == path.stat().st_size
+    return whole and position_digits(position, size) == without_timeline(path.stem)
+
+
+def is_linked(settings: PgSettings, name: str) -> bool:
+    """Return True if the WAL directory has a link to the saved file of this name."""
+    link = Path(settings.wal_dir, name)
+    return link.is_symlink() and os.path.realpath(link) == os.path.realpath(location(settings) / name)
+
+
+def unsaved(settings: PgSettings) -> list[str]:
+    return [
+        name for name in remaining_wal._ready_segments(settings.wal_dir) if not (location(settings) / name).exists()
+    ]
+
+
+def save_unarchived(settings: PgSettings, budget: WalBudget, planned: int = 0) -> None:
+    """Copy the unarchived segments of a stopped server, the oldest first, and report a gap for those that do not fit.
+
+    `planned` is the number of bytes that pg_rewind is about to write."""
+    segments = [Path(settings.wal_dir, name) for name in remaining_wal._ready_segments(settings.wal_dir)]
+    if not segments or not remaining_wal._has_archive(settings):
+        return
+    directory = location(settings)
+    space = usable_space(settings, directory, value_after_restart(settings, "max_wal_size"), planned)
+    left, reason = budget.copy(segments, directory, Share.UNARCHIVED, space)
+    if saved := sorted(set(segments).difference(left)):
+        logger.warning(
+            "archive_command has not archived %d WAL segments (%s ...), which a standby does not keep. They were saved "
+            "in %s. The daemon archives them as soon as archive_command works. With an archive_library, copy them "
+            "yourself",
+            *(len(saved), saved[0].name, directory),
+        )
+    if left:
+        what = f"archive_command has not archived {len(left)} WAL segments ({left[0].name} ...)"
+        report_gap(settings, f"{what}, and they cannot be saved in {directory}: {reason}", [each.name for each in left])
+
+
+def report_gap(settings: PgSettings, cause: str, remaining: list[str]) -> None:
+    """The note names the first of the `remaining` files, because the daemon may still archive them in time."""
+    logger.error("%s. The archive may have a gap. Fix archive_command, and then take a new base backup", cause)
+    note = gap_note(settings)
+    if settings.dynamic.data.get("backup") or (remaining and note.exists()):
+        return  # With built-in backups, the primary finds the gap in the repository.
+    try:
+        note.write_or_leave_empty(min(remaining, default=""))
+    except OSError as error:
+        logger.error("patronictl status will not report this gap, because %s cannot be written: %s", note, error)
+
+
+def gap_note(settings: PgSettings) -> Note:
+    return Note(settings.data_dir, note_names.ARCHIVE_GAP)
+
+
+def gap_remark(settings: PgSettings) -> str:
+    note = gap_note(settings)
+    if not note.exists():
+        return ""
+    return f"The archive may have a gap, because unarchived WAL was given up. Take a new backup, and then delete {note}"
+
+
+def free_for_clone(settings: PgSettings, space: CloneSpace, inventory: Inventory) -> None:
+    """Delete the saved segments if the clone needs their disk space, except those to which kept data have links."""
+    directory, kept = str(location(settings)), kept_directories(settings.data_dir)
+    with suppress(OSError):
+        if space.uses(directory) and not space.leaves(_CLONE_WAL_BYTES, directory):
+            before = size_of(directory)
+            for path in location(settings).glob("[0-9A-F]*"):
+                if not any(Path(each, wal, path.name).is_symlink() for each in kept for wal in WAL_LINKS):
+                    removal.remove_segment(str(path))
+            if freed := before - size_of(directory):
+                inventory.record_deletion(directory, freed, "A clone needed the disk space of this unarchived WAL.")
+                report_gap(settings, "Unarchived WAL has been deleted", [])
+
+
+def undo_moves(settings: PgSettings) -> None:
+    """Put the moved segments back, because pg_rewind refuses a link where its source has a file. Errors are logged."""
+    try:
+        for path in own_files(settings):
+            if is_linked(settings, path.name):
+                with suppress(FileNotFoundError):
+                    status_file(settings, path.name, "done").rename(status_file(settings, path.name, "ready"))
+                removal.put_segment_back(str(path), settings.wal_dir)
+    except OSError as error:
+        logger.error("WAL segments in %s cannot be moved back for pg_rewind: %s", location(settings), error)

@@ -1,0 +1,217 @@
+"""Archives the WAL that a failing archive has left behind, and frees its disk space, once the archive works again.
+
+PostgreSQL does neither on a full disk. Only a primary archives, and only a checkpoint removes WAL, but both need disk
+space. A former primary also has the segments that it has saved in `<data_dir>.unarchived`.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shlex
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from ...domain.server import PRIMARY_ROLES, PgState
+from ...domain.timing import Deadline
+from ...log.log_once import LogOnce
+from ...system.free_space import disk_space
+from ...system.threads import Thread, try_start_thread
+from ..configuration.parameters import value_after_restart
+from ..directory import removal
+from ..server.child_programs import Commands
+from ..server.controldata import read_head
+from ..server.runtime import ServerRuntime
+from ..server.settings import PgSettings
+from . import remaining_wal
+from . import saved_segments as saved
+from .removable_wal import removable_segments
+
+logger = logging.getLogger(__name__)
+
+_FULL_SEGMENTS = 8  # A disk with space for fewer segments counts as full.
+_LARGEST_SEGMENT = 1 << 30
+_FULL_RETRY_SECONDS, _RETRY_SECONDS = 5.0, 60.0
+_BATCH = 8  # The disk space is freed after this many files, so that writes need not wait for all of them.
+_SAVED_LINK = "pgsql_tmp.unarchived"
+"""Through this link in the WAL directory, `%p` is a relative path without special characters, as from the server."""
+_SHUT_DOWN = ("shut down", "shut down in recovery")
+_STATES = (PgState.RUNNING, PgState.STARTING, PgState.START_FAILED)
+
+
+def _disk_is_full(settings: PgSettings) -> bool:
+    with suppress(OSError):
+        space = disk_space(settings.wal_dir)
+        if space.total > 0 and space.free < _FULL_SEGMENTS * _LARGEST_SEGMENT:
+            newest = max(remaining_wal.all_segments(settings.wal_dir), default="")
+            return space.free < _FULL_SEGMENTS * os.path.getsize(os.path.join(settings.wal_dir, newest))
+    return False
+
+
+def keep_before_following(runtime: ServerRuntime, *, may_copy: bool) -> None:
+    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver had no chance to finish.
+
+    The first restartpoint would remove it. Copies take too long for the HA loop, which must not set `may_copy`."""
+    settings = runtime.settings
+    if not (unsaved := saved.unsaved(settings)):
+        return
+    crashed = may_copy and read_head(settings.data_dir).state not in _SHUT_DOWN
+    at_risk = crashed or runtime.archiver_terminated or _disk_is_full(settings)
+    if at_risk and value_after_restart(settings, "archive_mode") == "on":
+        if may_copy:
+            saved.save_unarchived(settings, runtime.wal_budget)
+        elif remaining_wal._has_archive(settings):
+            saved.report_gap(settings, "The running standby may remove its unarchived WAL", unsaved)
+
+
+class WalBacklog:
+    """Works on its own thread, because the archive may hang."""
+
+    def __init__(self, runtime: ServerRuntime) -> None:
+        self._runtime = runtime
+        self._thread: Thread | None = None
+        self._next_attempt = Deadline(0)
+        self._closed = False
+        self._log_once = LogOnce(logger)
+
+    def close(self) -> None:
+        """Start no further command. A running one continues, because it would otherwise leave a partial file."""
+        self._closed = True
+
+    def check(self) -> None:
+        """Begin an attempt in the background if one is due."""
+        if not self._may_act():
+            return
+        settings = self._runtime.settings
+        full = _disk_is_full(settings)
+        due = self._next_attempt.passed or (full and self._next_attempt.remaining() > _FULL_RETRY_SECONDS)
+        if not due or (self._thread and self._thread.is_alive()):
+            return
+        # A full disk may have had no space for the directory.
+        if full or os.path.isdir(saved.location(settings)) or saved.gap_note(settings).exists():
+            self._thread = try_start_thread("WAL backlog", self.attempt)
+
+    def attempt(self) -> None:
+        """Archive what the archive accepts. If the disk is full, also remove the archived WAL that nothing needs."""
+        full = _disk_is_full(self._runtime.settings)
+        try:
+            for count, _ in enumerate(self._archive_files(), 1):
+                if full and count % _BATCH == 0:
+                    self._remove_archived()
+            if full:
+                self._remove_archived()
+        except (OSError, ValueError, struct.error) as error:
+            self._log_once.log(logging.ERROR, "Old WAL cannot be archived or removed: %s", error, topic="error")
+        self._next_attempt = Deadline(_FULL_RETRY_SECONDS if full else _RETRY_SECONDS)
+
+    def _may_act(self) -> bool:
+        """Return False while the operator, or a long action such as a rewind, may be working on the files."""
+        runtime = self._runtime
+        busy = self._closed or runtime.converting or runtime.settings.dynamic.pause
+        return runtime.state in _STATES and not busy and not runtime.disk_silent()
+
+    def _daemon_archives(self) -> bool:
+        """Return True if files are marked as ready, and the server runs no archiver for them."""
+        runtime = self._runtime
+        if runtime.role in PRIMARY_ROLES and runtime.state is not PgState.START_FAILED:
+            return False
+        waiting = remaining_wal._ready_segments(runtime.settings.wal_dir)
+        return bool(waiting) and value_after_restart(runtime.settings, "archive_mode") == "on"
+
+    # ------------------------------------------------------------------------------------ archiving
+
+    def _archive_files(self) -> Iterator[str]:
+        """Archive the waiting files, the oldest first, and yield the name of each one that the archive has accepted.
+
+        Like the server, this stops at a failure, because a command such as `cp` may leave a short file each time. A
+        short copy of the newest segment in the WAL directory would make promotions fail. Only the saved files are also
+        tried from the newest, because the operator may have copied the oldest ones to the archive."""
+        settings = self._runtime.settings
+        role, ready = self._runtime.role, remaining_wal._ready_segments(settings.wal_dir)
+        left_to_server = set[str]() if self._daemon_archives() else set(ready)
+        kept = {path.name: path for path in saved.own_files(settings) if path.name not in left_to_server}
+        waiting = {name: Path(settings.wal_dir, name) for name in set(ready) - left_to_server - set(kept)}
+        if not (kept or waiting) or not remaining_wal.archives_wal(settings):
+            return
+        for files, pick in ((kept, min), (kept, max), (waiting, min)):
+            while files and self._may_act() and self._runtime.role is role:
+                path = files.pop(pick(files))
+                if not (self._archive_saved(path) if files is kept else self._archive(path)):
+                    break
+                yield path.name
+
+    def _archive(self, path: Path) -> bool:
+        ready, done = (str(saved.status_file(self._runtime.settings, path.name, each)) for each in ("ready", "done"))
+        if not os.path.exists(ready) or not self._run(path, path.name, ["mv", "-f", ready, done]):
+            return False
+        remaining_wal._mark_archived(self._runtime.settings, path.name)
+        return True
+
+    def _archive_saved(self, path: Path) -> bool:
+        settings, receipt = self._runtime.settings, path.with_name(f"{path.name}.done")
+        with _linked(Path(settings.wal_dir, _SAVED_LINK), path.parent):
+            if not receipt.exists() and not self._run(path, f"{_SAVED_LINK}/{path.name}", ["touch", str(receipt)]):
+                return False
+        remaining_wal._mark_archived(settings, path.name)
+        if saved.is_linked(settings, path.name):
+            removal.put_segment_back(str(path), settings.wal_dir)
+        else:
+            removal.remove_segment(str(path))
+        receipt.unlink(missing_ok=True)
+        logger.info("Archived %s, which had been saved in %s", path.name, path.parent)
+        return True
+
+    def _run(self, path: Path, local_name: str, record: list[str]) -> bool:
+        """Run `archive_command` for a file, and return True if the archive has it.
+
+        The shell runs `record` after a success, because the daemon may have been stopped by then. A command that never
+        overwrites would otherwise refuse the file forever."""
+        settings, commands = self._runtime.settings, Commands()
+        if not (command := remaining_wal._command(settings)):
+            return False
+        if remaining_wal._would_overwrite(settings, str(path), commands, command):
+            return True
+        script = f"(\n{command}\n) && {{ {shlex.join(record).replace('%', '%%')} || true; }}"
+        done = remaining_wal.run_command(
+            script, settings.data_dir, path.name, commands, settings.limits.archive_command, local_name
+        )
+        if done.ok or remaining_wal._is_archived(settings, str(path), commands, refused=True):
+            return True
+        self._log_once.log(
+            logging.ERROR,
+            "archive_command failed for the WAL file %s with code %s, and will be repeated: %s",
+            *(path.name, done.code, done.tail()),
+            topic=path.name,
+            key=True,
+            again_after=10 * _RETRY_SECONDS,
+        )
+        return False
+
+    # ------------------------------------------------------------------------------------ removal
+
+    def _remove_archived(self) -> None:
+        settings = self._runtime.settings
+        names = removable_segments(self._runtime) if self._may_act() else []
+        names = [name for name in names if not saved.is_linked(settings, name)]
+        if not names or not remaining_wal._has_archive(settings) or not self._may_act():
+            return
+        for name in names:
+            removal.remove_segment(os.path.join(settings.wal_dir, name))
+            saved.status_file(settings, name, "done").unlink(missing_ok=True)
+        logger.info("Removed %d archived WAL segments (%s to %s) from the full disk", len(names), names[0], names[-1])
+
+
+@contextmanager
+def _linked(link: Path, target: Path) -> Iterator[None]:
+    link.unlink(missing_ok=True)
+    link.symlink_to(target)
+    with suppress(OSError):
+        (target / "archive_status").mkdir()  # pgBackRest lists it if archive-push-queue-max is set.
+    try:
+        yield
+    finally:
+        link.unlink(missing_ok=True)
+        with suppress(OSError):
+            (target / "archive_status").rmdir()

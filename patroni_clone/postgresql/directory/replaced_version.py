@@ -1,0 +1,75 @@
+"""Finds and removes the data of the major version that an upgrade or its rollback has replaced.
+
+The note `before` names these data while a rollback may use them, and the note `former` names them afterwards. Their
+removal needs neither disk space nor a running server.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import threading
+
+from . import removal
+from .disk_usage import size_of
+from .note_names import BEFORE, FORMER
+from .sidecar_notes import Note, noted_place, upgrading
+
+logger = logging.getLogger(__name__)
+
+lock = threading.Lock()
+"""It is held during a removal, so that a rollback never takes data that are partly removed."""
+
+
+def replaced(data_dir: str) -> bool:
+    """Return True if an upgrade has replaced these data. The new data may share their files."""
+    control = os.path.join(data_dir, "global", "pg_control")
+    return os.path.exists(f"{control}.old") and not os.path.exists(control)
+
+
+def is_obsolete(path: str) -> bool:
+    """Return True for replaced data, and for the empty directories that their interrupted removal leaves."""
+    with contextlib.suppress(OSError):
+        if all(name == "global" and not os.listdir(os.path.join(path, name)) for name in os.listdir(path)):
+            return True
+    return replaced(path)
+
+
+def removable(data_dir: str, note: str) -> str:
+    """Return the directory that a note names, or '' if an operator or an unfinished conversion may be using it."""
+    path = noted_place(data_dir, note)
+    unused = path and (is_obsolete(path) or not (os.path.lexists(path) or os.path.lexists(_in_rollback(path))))
+    return path if unused and not upgrading(data_dir) else ""
+
+
+def _in_rollback(path: str) -> str:
+    """Return the name that a rollback gives the old data before it has written its own note."""
+    return f"{path.removesuffix('.replaced')}.new"
+
+
+def release(data_dir: str) -> None:
+    """Record that no rollback may use the old data any more. Raises OSError."""
+    if noted_place(data_dir, BEFORE):
+        Note(data_dir, BEFORE).move_to(FORMER)
+
+
+def remove(data_dir: str, note: str) -> tuple[str, int]:
+    """Remove a note and the replaced data that it names. Return their path and size, or '' if they stay.
+
+    Raises OSError if the data stay available for a rollback."""
+    with lock:
+        path = noted_place(data_dir, note)
+        if not path or (note == BEFORE and not removable(data_dir, note)):
+            return "", 0
+        if note == BEFORE:
+            try:
+                release(data_dir)
+            except OSError:  # Some file systems need space even for a rename.
+                Note(data_dir, BEFORE).remove()
+        obsolete, size = is_obsolete(path), size_of(path)
+        removed = obsolete and removal.remove_data_directory(path, [data_dir])
+        if obsolete and not removed:
+            logger.warning("%s could not be removed. Remove it manually, because it occupies disk space", path)
+        Note(data_dir, FORMER).discard()
+    return path if removed else "", size

@@ -1,0 +1,1 @@
+"""Reads WAL files and timeline histories, without a running server."""

@@ -1,0 +1,111 @@
+"""Report each scheduled switchover or restart that does not run as an incident.
+
+The member that discards the operation reports it. The incidents have the kinds `switchover` and `restart`, which
+earlier releases know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import Failover
+from ...domain.reporting.incidents import CANCELLED, FAILED, Incident
+from ...domain.values import format_time
+from ...rules import steps as s
+from ...rules.failover.leader_on_request import unmet_restart_condition
+from ...rules.observation import Observation
+from ..forecast import candidacy
+from .failover_summary import commits_restore, describe_request
+
+
+class Watch(Struct, frozen=True):
+    """What a member remembers about the schedules."""
+
+    switchover: Failover | None = None
+    """The scheduled request. It is kept when it becomes an immediate one, until the leader has acted on it."""
+    paused_at: datetime | None = None
+    """When the cluster was last seen paused."""
+
+
+def advance(watch: Watch, obs: Observation, decision: s.Decision) -> tuple[Watch, list[Incident]]:
+    """Return the watch after this decision, and the incidents to record."""
+    watch = replace(watch, paused_at=obs.wall) if obs.pause else watch
+    found = list(_restart(watch, obs, decision))
+    if obs.dcs_error is not None:
+        return watch, found
+    known, request = watch.switchover, obs.cluster.failover
+    if known and not (request and _is_same(known, request)):
+        early = known.scheduled_at is not None and obs.wall < known.scheduled_at
+        if request and early and (obs.owner or obs.cluster.unlocked):
+            found.append(_switchover(known, CANCELLED, f"It was replaced when {describe_request(request)}."))
+        known = None
+    known = request if request and request.scheduled_at else known
+    clear = next((step for step in decision.steps if isinstance(step, s.ClearFailover)), None)
+    if known and clear and not clear.keep_leader:
+        found += _discarded(known, clear, watch, obs, decision)
+    begins = any(isinstance(step, s.Begin) and isinstance(step.procedure, s.GracefulDemote) for step in decision.steps)
+    return replace(watch, switchover=None if begins else known), found  # A begun switchover has its own incident.
+
+
+def _is_same(known: Failover, request: Failover) -> bool:
+    """Return True if the request is the known one, which may have become due."""
+    same_members = (known.leader, known.target) == (request.leader, request.target)
+    return same_members and request.scheduled_at in (None, known.scheduled_at)
+
+
+def _switchover(request: Failover, status: str, why: str) -> Incident:
+    assert request.scheduled_at is not None
+    target = f" to {request.target}" if request.target else ""
+    return _missed("switchover", f"from {request.leader}{target}", request.scheduled_at, status, why)
+
+
+def _missed(kind: str, members: str, at: datetime, status: str, why: str) -> Incident:
+    what = f"The {kind} {members} that was scheduled for {format_time(at)} did not run."
+    return Incident(kind, f"{kind} {members} {at.isoformat()}", what, status, why)
+
+
+def _discarded(
+    known: Failover, clear: s.ClearFailover, watch: Watch, obs: Observation, decision: s.Decision
+) -> Iterator[Incident]:
+    """Yield why this member removes the request, unless it has run."""
+    at = obs.cluster.failover.scheduled_at if obs.cluster.failover else None
+    if commits_restore(obs):
+        yield _switchover(known, CANCELLED, "A restore has replaced the primary.")
+    elif clear.after_acquire or not obs.owner:
+        # Patroni leaves the time in the request when it hands over, and stays registered.
+        if at is not None and (obs.wall < at or obs.cluster.member(known.leader) is None):
+            yield _switchover(known, CANCELLED, f"{known.leader} lost the leader lock before it could hand over.")
+    elif known.leader != obs.name:
+        yield _switchover(known, FAILED, f"The leader was {obs.name}, not {known.leader}.")
+    elif at is not None:
+        yield _switchover(known, FAILED, _why_late(at, watch, obs))
+    else:
+        reasons = [reason.text for reason in candidacy.in_plain_words(decision.reasons, obs)]
+        reasons = reasons or [step.text for step in decision.steps if isinstance(step, s.Log)][:1]
+        yield _switchover(known, FAILED, f"{obs.name} refused it: {'; '.join(reasons)}.")
+
+
+def _why_late(at: datetime, watch: Watch, obs: Observation) -> str:
+    if watch.paused_at is not None and watch.paused_at >= at:
+        return "The cluster was paused at that time."
+    return f"{obs.name} could not begin it in time, for example because it was busy or could not reach the DCS."
+
+
+def _restart(watch: Watch, obs: Observation, decision: s.Decision) -> Iterator[Incident]:
+    """Yield why this member discards its scheduled restart, if it does."""
+    restart, steps = obs.scheduled_restart, {type(step) for step in decision.steps}
+    if restart is None:
+        return
+    if s.RunScheduledRestart in steps and (unmet := unmet_restart_condition(restart.filters, obs.server)):
+        status, why = CANCELLED, f"Its condition was not met ({unmet})."
+    elif s.DropScheduledRestart not in steps:
+        return
+    elif obs.server.postmaster_start_time not in (None, restart.postmaster_start_time):
+        status, why = CANCELLED, "PostgreSQL had been restarted since the restart was scheduled."
+    else:
+        status, why = FAILED, _why_late(restart.at, watch, obs)
+    yield _missed("restart", f"of {obs.name}", restart.at, status, why)

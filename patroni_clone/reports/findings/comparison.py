@@ -1,0 +1,119 @@
+"""Compare the fingerprint of a possible successor with the primary's. `probes.fingerprint` omits what may differ."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic
+from ...domain.reporting.fingerprint import HBA, SETTINGS, AccessRule, Parameter
+from ...domain.reporting.hints import access_rules_of
+from ...domain.reporting.inspection import Inspection
+from .situation import Situation, listed
+
+_ROLLING_SECONDS = 10.0
+"""A changed setting is compared only after this time, so that the change can reach all members."""
+_SHOWN = 5
+_READ_ONLY = "default_transaction_read_only"
+_RULES, _PARAMETERS = Topic("pg_hba"), Topic("parameters")
+_SAME_RULES = (
+    f"Give all members the same pg_hba and pg_ident rules, beginning with {access_rules_of('{member}')}, and reload "
+    "them. In a cluster from patronictl setup, add your rules to settings.yml in the setup directory, and run: "
+    "patronictl setup apply"
+)
+_SAME_PARAMETERS = (
+    "Remove the member's own value with ALTER SYSTEM RESET or from its files, and reload it. If all members need that "
+    "value, first set it with patronictl edit-config"
+)
+_RULES_TEXT = "{difference}, so it may {treat} clients after a failover"
+_OTHER_RULES = _RULES.warning("access_rules", Effect.NONE, _RULES_TEXT, _SAME_RULES)
+_LOCKS_OUT = _RULES.warning(
+    "successor_locks_out", Effect.AFTER_FAILURE, _RULES_TEXT, _SAME_RULES, "access_rules", uncertain=True
+)
+_OTHER_PARAMETERS = _PARAMETERS.warning(
+    "parameters_differ", Effect.NONE, "would change parameters after a failover: {differences}", _SAME_PARAMETERS
+)
+_STOPS_WRITES = _PARAMETERS.warning(
+    "successor_refuses_writes", Effect.AFTER_FAILURE, "would {harm} as the primary ({difference})", _SAME_PARAMETERS
+)
+
+
+def differences(now: Situation, name: str) -> Iterator[CheckResult]:
+    """Report how this member would treat the clients differently if it replaced the leader."""
+    standby, leader = now.facts.get(name), now.facts.get(now.cluster.leader_name or "")
+    if standby is None or leader is None or standby.member.tags.nofailover:
+        return
+    own, primary = standby.inspection.fingerprint, leader.inspection.fingerprint
+    if own is None or primary is None or own.key_id != primary.key_id:
+        return
+    skipped = {*own.exempt, *primary.exempt, *_rolling(standby.inspection, leader.inspection)}
+    degrades = (own.from_setup or primary.from_setup) and not now.standby_cluster
+    for file in sorted(own.rules.keys() & primary.rules.keys() - skipped):
+        text, refuses = _compare_rules(file, own.rules[file], primary.rules[file])
+        if text:
+            finding = _LOCKS_OUT if refuses and degrades else _OTHER_RULES
+            yield finding(name, difference=text, treat="refuse" if refuses else "admit or refuse other")
+    others = []
+    for parameter in sorted({*own.parameters, *primary.parameters} - skipped):
+        here, there = (each.parameters.get(parameter, Parameter()) for each in (own, primary))
+        # Only a server that has loaded a library knows the types and defaults of its parameters.
+        if here.digest == there.digest or ("." in parameter and "shared_preload_libraries" in skipped):
+            continue
+        text = f"{parameter} {_describe(here, there, leader.name)}"
+        if degrades and parameter == _READ_ONLY and here.digest:
+            yield _STOPS_WRITES(name, harm="make sessions read-only", difference=text)
+        elif degrades and parameter == "ssl" and not here.digest:
+            yield _STOPS_WRITES(name, harm="refuse clients that use TLS", difference=text)
+        else:
+            others.append(text)
+    if others:
+        yield _OTHER_PARAMETERS(name, differences="; ".join(_abridged(others)))
+
+
+def _rolling(*sides: Inspection) -> Iterator[str]:
+    """Yield the parameters and files whose last change may not have reached both fingerprints yet."""
+    ages = [side.ages.get(SETTINGS, 0.0) for side in sides]
+    for side, age in zip(sides, ages, strict=True):
+        changes = side.fingerprint.unchanged_for if side.fingerprint else {}
+        yield from (name for name, seconds in changes.items() if age + seconds < max(ages) + _ROLLING_SECONDS)
+
+
+def _compare_rules(file: str, own: Sequence[AccessRule], primary: Sequence[AccessRule]) -> tuple[str, bool]:
+    """Describe the most serious difference, and return whether it takes away what a rule of the primary admits."""
+    general = {rule.digest: rule.for_members for rule in (*own, *primary) if rule.for_members}
+    here: dict[str, AccessRule] = {}
+    there: dict[str, AccessRule] = {}
+    for distinct, rules in ((here, own), (there, primary)):
+        for rule in rules:
+            distinct.setdefault(general.get(rule.digest, rule.digest), rule)
+    missing = [rule for key, rule in there.items() if key not in here]
+    if admitting := [rule.line for rule in missing if not rule.rejects]:
+        return f"lacks {_lines(admitting)} of the primary's {file}", True
+    order, wanted = list(here), list(there)
+    for position, (key, rule) in enumerate(here.items()):
+        if rule.rejects:
+            overtaken = set(wanted[: wanted.index(key)] if key in there else wanted).intersection(order[position:])
+            if any(not there[other].rejects for other in overtaken):
+                return f"has a reject rule in line {rule.line} of its {file}, where the primary has none", True
+    if missing:
+        return f"lacks {_lines([rule.line for rule in missing])} of the primary's {file}", False
+    if added := [rule.line for key, rule in here.items() if key not in there]:
+        return f"has {_lines(added)} in its {file}, which the primary lacks", False
+    return (f"has the rules of the primary's {file} in another order" if file == HBA and order != wanted else ""), False
+
+
+def _describe(here: Parameter, there: Parameter, leader: str) -> str:
+    if here.altered != there.altered:
+        return f"is set by ALTER SYSTEM {'there, but not' if here.altered else 'only'} on {leader}"
+    if here.altered:
+        return f"is set by ALTER SYSTEM to another value than on {leader}"
+    if here.digest and there.digest:
+        return f"is configured differently on {leader}"
+    return f"has its default value {'only' if here.digest else 'there, but not'} on {leader}"
+
+
+def _lines(numbers: Sequence[int]) -> str:
+    return f"line{'s' * (len(numbers) > 1)} {listed(_abridged([str(number) for number in numbers]))}"
+
+
+def _abridged(items: list[str]) -> list[str]:
+    return items if len(items) <= _SHOWN else [*items[:_SHOWN], f"{len(items) - _SHOWN} more"]

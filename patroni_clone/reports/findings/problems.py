@@ -1,0 +1,370 @@
+"""Collect the problems that the overall state reports. Each has a remedy, and is in docs/reference/messages.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster, Member
+from ...domain.python310 import UTC
+from ...domain.reporting.diagnosis import UNLESS_SETUP_IS_PENDING, CheckResult, Effect, MemberFacts, Severity, Topic
+from ...domain.values import format_size, slot_name
+from ...rules.replication import slot_copies, slot_limit
+from . import checks, comparison, failed_probes, lost_commits, quotes, root_causes, threats
+from .situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of
+
+_REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
+RESTORE_SECONDS = 10
+RETAINED_BYTES = 1 << 30
+_DAEMON_REMEDY = (
+    "Check its machine and its daemon (systemctl status patroni), start what is down, and read its log (journalctl -u "
+    "patroni)"
+)
+_POD_REMEDY = "Check its pod and its node (kubectl describe pod), and read its log (kubectl logs)"
+_RECOVERY = (
+    ". If the DCS of a cluster from patronictl setup is lost together with most members, run on the survivor: "
+    "patronictl setup recover"
+)
+_CLUSTER, _MEMBERS, _DCS, _REST_API = map(Topic, ("cluster", "members", "store", "REST API"))
+
+
+def all_findings(now: Situation) -> list[CheckResult]:
+    """Return every warning and error. Both the reports and the verdict begin with this list."""
+    if "findings" not in (known := vars(now)):  # One report asks several times.
+        found = (*find_problems(now), *now.added, *find_threats(now, datetime.fromtimestamp(now.unix_time, UTC)))
+        known["findings"] = [result for result in dict.fromkeys(found) if result.severity >= Severity.WARNING]
+    return list(known["findings"])
+
+
+def find_problems(now: Situation) -> Iterator[CheckResult]:
+    """Yield the results of all checks. Causes come before their effects."""
+    yield from _dcs(now)
+    if len(now.primaries) > 1:
+        yield _SPLIT_BRAIN(members=" and ".join(now.primaries))
+    yield from quotes.missing_data(now)
+    yield from threats.waiting_commits(now)
+    yield from checks.disk_space(list(now.facts.values()), now.cluster.leader_name)
+    members = (*now.cluster.members, *now.missing)
+    for member in sorted(members, key=lambda m: (m.name != now.cluster.leader_name, m.name)):
+        yield from _member(now, member)
+    if not now.dcs_error:
+        yield from slot_copies.problems(now.cluster, checks.settings_of(now.cluster))
+        yield from (result for result in checks.leadership(now.cluster) if result != checks.STRICT_WITHOUT_STANDBY)
+        yield from _synchronous_standbys(now)
+        yield from _slots(now)
+
+
+def find_threats(now: Situation, wall: datetime) -> Iterator[CheckResult]:
+    """Yield what the members' inspections show about the next failure."""
+    if now.leader_serves:
+        yield from threats.stalled_standbys(list(now.facts.values()))
+    hosts = {name: hosts_of(facts.member) for name, facts in now.facts.items()}
+    down = set().union(*hosts.values()).difference(*(hosts[name] for name in hosts if now.status(name)))
+    yield from threats.dcs_servers(list(now.facts.values()), down)
+    yield from failed_probes.expiring_passwords(now)
+    for facts in now.facts.values():
+        yield from failed_probes.failures(now, facts.name)
+        yield from threats.certificates(facts, wall.timestamp())
+        yield from threats.fencing(facts)
+        if facts.name not in now.out_of_service and not failed_probes.reported(facts):
+            yield from root_causes.not_among(threats.server_findings(facts), _slots(now))
+            yield from comparison.differences(now, facts.name)
+
+
+_DCS_OUTAGE = _DCS.error("dcs_outage", Effect.AFTER_FAILURE, "{outage}: {error}", checks.DCS_REMEDY, uncertain=True)
+_SPLIT_BRAIN = _CLUSTER.error(
+    "split_brain",
+    Effect.NONE,
+    "{members} are running as primaries (split brain)",
+    "On each of them that does not hold the leader lock, save the new rows, and then stop PostgreSQL (pg_ctl stop -D "
+    "DATA)",
+)
+
+
+def _dcs(now: Situation) -> Iterator[CheckResult]:
+    if now.dcs_error:
+        silent = [name for name, facts in now.facts.items() if facts.status is None and not facts.waiting]
+        lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
+        remedy = checks.DCS_REMEDY + (_RECOVERY if lost else "")
+        yield _DCS_OUTAGE(outage=now.dcs_outage, error=now.dcs_error, remedy=remedy)
+
+
+_LOOP_STOPPED = _MEMBERS.error(
+    "loop_stopped",
+    Effect.AFTER_FAILURE,
+    "has an HA loop that has not run for more than {ttl} s",
+    "Read the log of its daemon (journalctl -u patroni) and check its disk. Then restart the daemon",
+    uncertain=True,
+)
+_KEPT_FOR_ROLLBACK = _MEMBERS.warning(
+    "kept_for_rollback",
+    Effect.NONE,
+    "is stopped, because it keeps the data of PostgreSQL {version} for a rollback",
+    "When you need no rollback, run: patronictl upgrade CLUSTER --finish",
+    degrades=True,
+)
+_NO_WAL_SPACE = Topic("disk").error(
+    "no_wal_space",
+    Effect.AFTER_FAILURE,
+    f"{checks.NOT_STREAMING}, and has no space for another WAL segment",
+    "Free disk space there. If only old WAL fills the disk, run: patronictl reinit CLUSTER {argument}",
+)
+_API_PASSWORD = _REST_API.warning(
+    "rest_api_password",
+    Effect.NONE,
+    "rejects the REST API password of {observer}",
+    "{use} the same restapi.authentication on all members, and in ctl.authentication if that is set. Then "
+    "reload the changed members ({reload})",
+    degrades=True,
+)
+_RESTORE_WAITS = _MEMBERS.error(
+    "restore_command_waits",
+    Effect.AFTER_FAILURE,
+    "has been waiting for its restore_command for {seconds} s",
+    "Repair its access to the WAL archive. Give restore_command a timeout, so that it cannot block again",
+    uncertain=True,
+)
+
+
+def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
+    name, facts = member.name, now.facts.get(member.name) or MemberFacts(member)
+    cause = None
+    if now.dcs_error:  # `_dcs` has named this member.
+        facts = replace(facts, status=facts.status and {**facts.status, "dcs_error": None})
+    yield from checks.daemon_state(facts, checks.settings_of(now.cluster))
+    if now.status(name).stale:  # In Kubernetes and ZooKeeper, its member key outlives the loop.
+        yield _LOOP_STOPPED(name, ttl=checks.settings_of(now.cluster).timing.ttl)
+    upgrade = now.cluster.upgrade
+    if member.state in (UNREACHABLE, MISSING, WAITING):
+        yield _absence(now, member, facts)
+        return
+    if upgrade is not None and upgrade.kept_by == name and not member.running:
+        yield _KEPT_FOR_ROLLBACK(name, version=upgrade.from_version)
+    elif name in now.out_of_service:
+        pass
+    elif (fault := facts.reported.fault) and fault.unable:
+        pass  # `checks.disk_space` reports the fault, and the remedies for its effects would mislead.
+    elif cannot_store_wal(now, member):
+        yield _NO_WAL_SPACE(name)
+    else:
+        refused = list(failed_probes.refused_logins(member, facts, now))
+        yield from refused
+        if cause := quotes.lasting_cause(now, member):
+            yield cause
+        states = (result for result in _server(now, member) if not (refused and result.login_effect))
+        yield from (result if cause else quotes.quoted(now, result) for result in states)
+    if facts.password_refused:
+        use = "Use" if now.pods else f"{UNLESS_SETUP_IS_PENDING} use"
+        reload = "delete their pods, one at a time" if now.pods else "systemctl reload patroni"
+        yield _API_PASSWORD(name, observer=now.observer, use=use, reload=reload)
+    quoted = [
+        *(login.remark for login in failed_probes.reported(facts)),
+        *(facts.inspection.attempt_errors if cause else ()),
+    ]
+    if name not in now.out_of_service and not failed_probes.reported(facts):
+        quoted += [found.text for found in facts.inspection.findings]
+    yield from (remark for remark in checks.remarks(facts) if remark.text not in quoted)
+
+
+def cannot_store_wal(now: Situation, member: Member) -> bool:
+    """Return True if a standby's disk is too full to stream. It removes old WAL only after it has received more."""
+    detached = now.leader_serves and member.running and member.replication_state != "streaming"
+    free = now.status(member.name).free.get("wal", _REPLAY_BYTES)
+    return detached and member.name != now.cluster.leader_name and free < _REPLAY_BYTES
+
+
+def _server(now: Situation, member: Member) -> Iterator[CheckResult]:
+    # A standby does not connect without a leader or while its replay is held up, so that is not worth reporting.
+    status = now.status(member.name)
+    restoring = now.inspection(member.name).restore_command_seconds
+    if restoring >= RESTORE_SECONDS:
+        yield _RESTORE_WAITS(member.name, seconds=round(restoring))
+    excused = member.running and (not now.leader_serves or status.replay_paused or status.replay_blocked)
+    yield from checks.server_state(replace(now.cluster, leader=None) if excused else now.cluster, member, status=status)
+    if now.leader_serves:
+        yield from _source(now, member) if member.name == now.cluster.leader_name else _replay(now, member)
+
+
+_AWAITS_DCS = _DCS.error(
+    "dcs_not_reached",
+    Effect.NONE,
+    "has not reached the DCS since its daemon started",
+    f"The log of its daemon has the reason (journalctl -u patroni). {checks.DCS_REMEDY}",
+)
+MEMBER_UNREACHABLE = _REST_API.error(
+    "member_unreachable",
+    Effect.NONE,
+    "is unreachable ({error})",
+    "{check}. If they are running, check restapi.connect_address, the firewall and TLS settings",
+)
+_UNLISTED = _MEMBERS.error(
+    "member_unlisted",
+    Effect.NONE,
+    "is missing from the DCS, although its daemon responds",
+    "Read the log of its daemon (journalctl -u patroni), and compare its DCS section, `namespace` and `scope` with "
+    "the others'",
+)
+_UNMANAGED_PRIMARY = _MEMBERS.error(
+    "unmanaged_primary",
+    Effect.NONE,
+    "is running as a second primary without its daemon (split brain)",
+    "Keep clients away from it, save the rows that only it has, and stop its PostgreSQL (pg_ctl stop -D DATA). Start "
+    "its daemon only afterwards, because a rewind discards those rows",
+)
+_PRIMARY_IN_OTHER_SCOPE = _MEMBERS.error(
+    "primary_in_other_scope",
+    Effect.NONE,
+    "is running as a second primary in the cluster {scope} (split brain)",
+    "Keep clients away from it, and save the rows that only it has, because a rewind discards them. Then correct "
+    "`scope` in its configuration file, and restart its daemon",
+)
+_FORGET = "add {member} to postgresql.removed_members with patronictl edit-config CLUSTER"
+_MISSING = _MEMBERS.error(
+    "member_missing",
+    Effect.NONE,
+    "is missing from the DCS",
+    "Start its daemon (systemctl start patroni). If it is retired, or belongs to a cluster from which this one was "
+    f"copied, {_FORGET}",
+)
+_OTHER_SCOPE = _MEMBERS.error(
+    "member_in_other_scope",
+    Effect.NONE,
+    "belongs to the cluster {scope}, although this cluster expects it",
+    f"If this cluster is a copy of {{scope}}, it has inherited a replication slot, so {_FORGET}. Otherwise correct "
+    "`scope` in that member's configuration file, and restart its daemon",
+)
+
+
+def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
+    """Report a member whose state is unknown."""
+    name, check = member.name, _POD_REMEDY if now.pods else _DAEMON_REMEDY
+    if facts.status is None and name in now.inspection(now.cluster.leader_name or "").other_primaries:
+        return _PRIMARY_IN_OTHER_SCOPE(name, scope=facts.other_scope) if facts.other_scope else _UNMANAGED_PRIMARY(name)
+    if facts.waiting:
+        return _AWAITS_DCS(name)
+    if member.state == UNREACHABLE:
+        check = f"Check `scope` in its configuration file. {check}" if facts.other_scope else check
+        return _with_warning(now, member, MEMBER_UNREACHABLE(name, error=facts.problem, check=check))
+    if facts.status is not None:
+        return _UNLISTED(name)
+    if facts.other_scope:
+        return _OTHER_SCOPE(name, scope=facts.other_scope)
+    return _with_warning(now, member, _MISSING(name, remedy=_POD_REMEDY) if now.pods else _MISSING(name))
+
+
+def _with_warning(now: Situation, member: Member, result: CheckResult) -> CheckResult:
+    """Precede the advice to start a member with what that start may discard."""
+    if not lost_commits.may_have_lost_commits(now, member):
+        return result
+    return replace(result, remedy=f"{lost_commits.WARNING}. {result.remedy}")
+
+
+_NO_SOURCE = _MEMBERS.error(
+    "source_not_streaming",
+    Effect.NONE,
+    "does not stream from the primary cluster at {host}",
+    "Read its log (journalctl -u patroni). Check the primary cluster, standby_cluster.host and port, and the "
+    "replication password",
+    login_effect=True,
+)
+_REPLAY_PAUSED = _MEMBERS.warning(
+    "replay_paused", Effect.NONE, "has paused WAL replay, and lags by {lag}", "{advice}", degrades=True
+)
+_REPLAY_BLOCKED = _MEMBERS.warning(
+    "replay_blocked", Effect.NONE, "{state}, because a query blocks its WAL replay", "{advice}", degrades=True
+)
+_REPLAY_LAG = _MEMBERS.warning(
+    "replay_lag",
+    Effect.NONE,
+    "lags by {lag} in replaying WAL",
+    "Look for long queries that block replay (pg_stat_activity) and for a slow disk. If the delay is intended, "
+    "give it the tags nofailover, noloadbalance and nosync",
+    alike=True,
+    degrades=True,
+    symptom=True,
+)
+
+
+def _source(now: Situation, leader: Member) -> Iterator[CheckResult]:
+    """Check that a standby leader streams, unless it is configured to use only the WAL archive."""
+    source = checks.settings_of(now.cluster).standby_cluster or {}
+    if source.get("host") and leader.running and leader.replication_state != "streaming":
+        yield _NO_SOURCE(leader.name, host=source["host"])
+
+
+def _replay(now: Situation, member: Member) -> Iterator[CheckResult]:
+    """Check that a standby replays the WAL that it has received."""
+    lag = replay_lag(now.cluster, member) or 0
+    limit = max(_REPLAY_BYTES, checks.settings_of(now.cluster).maximum_lag_on_failover)
+    delayed = member.tags.nofailover and member.tags.noloadbalance  # A delayed replica has these tags.
+    remedy = checks.replay_remedy(now.status(member.name))
+    if now.status(member.name).replay_paused:
+        yield _REPLAY_PAUSED(member.name, lag=format_size(lag), advice=remedy)
+    elif now.status(member.name).replay_blocked:
+        follows = member.replication_state == "streaming" and member.timeline == (now.leader or member).timeline
+        detached = not follows and not member.tags.nostream
+        if detached or not delayed:
+            effect = "cannot follow the leader" if detached else f"lags by {format_size(lag)}"
+            yield replace(_REPLAY_BLOCKED(member.name, state=effect, advice=remedy), degrades=detached or lag > limit)
+    elif lag > limit and not delayed and not checks.excessive_lag(now.cluster, member):
+        yield _REPLAY_LAG(member.name, lag=format_size(lag))
+
+
+def replay_lag(cluster: Cluster, member: Member, current: int = 0) -> int | None:
+    """Return how far a standby's replay is behind the leader, or None if that is unknown.
+
+    The leader's position is the later of `current` and the one that it last published. Thresholds use only the latter,
+    because the members respond at slightly different times, in which a busy primary writes megabytes.
+    """
+    position, leader_position = member.replay_lsn or member.lsn, max(current, cluster.status.optime)
+    standby = member.running and member.name != cluster.leader_name and member.role != "primary"
+    return max(0, leader_position - position) if standby and position and leader_position else None
+
+
+_ASYNCHRONOUS = _CLUSTER.warning(
+    "no_synchronous_standby",
+    Effect.AFTER_FAILURE,
+    "synchronous mode has no synchronous standby, so commits are asynchronous and no standby can be promoted",
+    checks.NEEDS_SYNCHRONOUS_STANDBY,
+    symptom=True,
+)
+_NAME_CONFLICT = _MEMBERS.error(
+    "name_conflict",
+    Effect.NONE,
+    "is not a synchronous standby, because a server outside this cluster streams with its application_name "
+    "(connections from {addresses})",
+    "Give that server another application_name in primary_conninfo. If it leads a standby cluster, change `name` in "
+    "its configuration file, and restart its daemon",
+)
+RETAINED_WAL = Topic("slots").warning(
+    "retained_wal",
+    Effect.NONE,
+    "replication slot {subject} retains {size} of WAL",
+    "Start its consumer, or drop the slot before the disk is full. See also max_slot_wal_keep_size",
+    quiet=True,
+    alike=True,
+)
+
+
+def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:
+    settings = checks.settings_of(now.cluster)
+    for name, addresses in now.inspection(now.cluster.leader_name or "").name_conflicts.items():
+        yield _NAME_CONFLICT(name, addresses=addresses or "an unknown address")
+    wanted = settings.synchronous_mode != "off" and not settings.synchronous_mode_strict and not now.standby_cluster
+    if wanted and now.leader_serves and not now.cluster.sync.voters:
+        yield _ASYNCHRONOUS()
+
+
+def _slots(now: Situation) -> Iterator[CheckResult]:
+    """Report the slots of the leader that retain much WAL. The lag of a running member is reported by itself."""
+    status, running = now.cluster.status, {slot_name(m.name) for m in now.cluster.members if m.running}
+    free = now.status(now.cluster.leader_name or "").free.get("wal", RETAINED_BYTES)
+    limit = min(RETAINED_BYTES, max(free, _REPLAY_BYTES))  # A small disk is full before the usual limit is reached.
+    yield from slot_limit.invalidated(now.cluster)
+    yield from slot_limit.near_limit(now.cluster)
+    reported = {*running, *slot_limit.endangered(now.cluster.leader_member)}
+    for slot, position in sorted((status.slots or {}).items()):
+        if slot not in reported and position and (retained := status.optime - position) > limit:
+            yield RETAINED_WAL(subject=slot, size=format_size(retained))

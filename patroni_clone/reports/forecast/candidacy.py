@@ -1,0 +1,239 @@
+"""Evaluate the election for each member, and the leader's test of a request, for the verdict and for `explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Set
+
+from msgspec.structs import replace
+
+from ...domain.cluster import CleanStop, Cluster, Member
+from ...domain.health import Ability, Fault, Health, Probe, Vitals
+from ...domain.server import DataDir, HistoryLine, PeerAnswer, PgState, Role, ServerSnapshot
+from ...rules.asking import AnswersNeeded
+from ...rules.failover import candidates, election, handover_readiness
+from ...rules.memory import LoopMemory, election_memory, health_memory, observed_memory, rewind_memory
+from ...rules.memory.rewind_memory import Rewind
+from ...rules.observation import Answers, DivergenceFacts, Observation
+from ...rules.reason_codes import Code
+from ...rules.steps import Reason
+from . import vetoes
+from .explanation import NONE_AHEAD, Candidacy, Facts
+
+_COMPARISONS = (Code.POSITION, Code.TIMELINE, Code.PRIORITY, Code.ABLE, Code.SITE, Code.CANDIDATE)
+"""The tests that concern another member."""
+
+
+def _answers(facts: Facts, *, failed: str | None) -> dict[str, PeerAnswer]:
+    """Return an answer for every member, so that the rules need not ask. `failed` is assumed to be down."""
+    members = (*facts.cluster.by_name, *(facts.cluster.failsafe or {}))
+    known = {n: facts.answers.get(n) or PeerAnswer(n, "no answer") for n in members}
+    if failed is not None:
+        known[failed] = PeerAnswer(failed, "assumed to be down")
+    return known
+
+
+def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Cluster, failed: str | None) -> Observation:
+    """Return the observation that the member would have."""
+    server = ServerSnapshot(
+        state=PgState.RUNNING,
+        role=Role.REPLICA if answer.in_recovery else Role.PRIMARY,
+        postmaster_alive=True,
+        data_dir=DataDir.PRESENT,
+        system_identifier=cluster.initialize or "",
+        in_recovery=answer.in_recovery,
+        timeline=answer.timeline,
+        flush_lsn=0 if answer.in_recovery else answer.position,
+        receive_lsn=answer.position if answer.in_recovery else 0,
+        replay_lsn=answer.position if answer.in_recovery else 0,
+    )
+    rewind = Rewind.FAILED if member.diverged else Rewind.INITIAL
+    in_touch = not facts.cluster.unlocked  # The member will see how the present primary ends.
+    # While paused, the election asks the former primary's server. A leader whose daemon responds will have stopped it.
+    stops = failed is not None and facts.request is not None and not facts.answer_of(failed).error
+    answers = Answers(
+        peers=_answers(facts, failed=failed),
+        history=timeline_ends(cluster),
+        divergence=DivergenceFacts(None, None) if stops else None,
+    )
+    return Observation(
+        name=member.name,
+        now=0.0,
+        wall=facts.wall,
+        cluster=cluster,
+        server=server,
+        dynamic=facts.dynamic,
+        tags=member.tags,
+        memory=LoopMemory(
+            election=election_memory.ElectionMemory(last_led_view=facts.cluster, in_touch=in_touch),
+            observed=observed_memory.ObservedMemory(optime_since=-facts.age),
+            faults=health_memory.HealthMemory(health=_health(answer)),
+            divergence=rewind_memory.RewindMemory(rewind),
+        ),
+        answers=answers,
+        watchdog_healthy=not answer.watchdog_failed,
+        vitals=Vitals(rooms=answer.rooms),
+        site=member.site,
+        third_person=True,
+    )
+
+
+def _health(answer: PeerAnswer) -> Health:
+    """Return the health that the member reports. A member that cannot serve lets others go first."""
+    if answer.able is not False:
+        return Health()
+    return Health(Ability.UNABLE, Probe.SERVER, Fault.SILENT, error=answer.trouble)
+
+
+def _candidacy(facts: Facts, member: Member) -> Candidacy:
+    """Return whether one member would take the free leader lock."""
+    name, answer, upgrade = member.name, facts.answer_of(member.name), facts.cluster.upgrade
+    if answer.error:
+        reason = Reason(Code.MEMBER, f"{name} cannot take part in an election: {answer.error}", name)
+        return Candidacy(name, False, (reason,))
+    ineligible = Candidacy(name, False, (), answer.position, answer.timeline)
+    if upgrade is not None and member.upgrade:
+        text = f"{name} still has the data from before the upgrade to PostgreSQL {upgrade.version}"
+        return replace(ineligible, reasons=(Reason(Code.UPGRADE, text, name),))
+    try:
+        result = election.evaluate(_observation_at_election(facts, member))
+    except AnswersNeeded:
+        text = "the election depends on a member that was not asked"
+        return replace(ineligible, reasons=(Reason(Code.MEMBER, text, name),))
+    own_vetoes = _reported_vetoes(facts, answer)
+    if result.ok and own_vetoes:
+        result = candidates.Verdict(False, own_vetoes)
+    reasons = tuple(_for_report(reason, facts, elected=result.ok) for reason in result.reasons)
+    return _with_lag(Candidacy(name, result.ok, reasons, answer.position, answer.timeline), facts)
+
+
+def _observation_at_election(facts: Facts, member: Member) -> Observation:
+    """Return what the member would observe after the leader has failed, or has stepped down on request."""
+    leader, request = facts.cluster.leader_name, facts.request
+    pending = request or handover_readiness.request_after_failure(facts.cluster, facts.dynamic)
+    unlocked = replace(facts.cluster, leader=None, failover=pending)
+    if request and leader and not facts.answer_of(leader).error:
+        unlocked = replace(unlocked, failsafe=None)  # The leader lists every candidate there before it steps down.
+    if request and request.leader and request.site:
+        facts = _caught_up(facts)
+    answer = facts.answer_of(member.name)
+    if request and request.leader:  # The leader stops cleanly once the member has received all WAL.
+        stop = CleanStop(answer.position, answer.timeline, (request.leader, member.name))
+        unlocked = replace(unlocked, status=replace(unlocked.status, clean_stop=stop))
+    return _observation(facts, member, answer, unlocked, leader)
+
+
+def _for_report(reason: Reason, facts: Facts, *, elected: bool) -> Reason:
+    """Adapt a reason that was written for the log, where the winner lists the other members' positions."""
+    if elected and reason.test == Code.POSITION and not reason.about:
+        return replace(reason, text=NONE_AHEAD)
+    return replace(reason, age=round(facts.age, 1)) if reason.test == Code.TIMELINE else reason
+
+
+def _with_lag(candidacy: Candidacy, facts: Facts) -> Candidacy:
+    """Add how far the candidate is behind the primary, or behind the last one if that has stopped cleanly."""
+    name, leader = candidacy.name, facts.cluster.leader_name
+    answer, primary = facts.answer_of(name), facts.answer_of(leader or "")
+    if primary.error:
+        stop = facts.cluster.status.clean_stop
+        if leader is None and stop and stop.timeline == answer.timeline:
+            return replace(candidacy, lag_bytes=max(0, stop.needed - answer.position))
+        return candidacy
+    if not 0 < answer.timeline < primary.timeline:
+        return replace(candidacy, lag_bytes=max(0, primary.position - answer.position))
+    text = f"{name} is on timeline {answer.timeline}, but {leader} is on timeline {primary.timeline}"
+    reason = Reason(Code.TIMELINE, text, name, answer.timeline, primary.timeline)
+    shared = _shared(facts.cluster, answer)
+    lag = None if shared is None else max(0, primary.position - shared)
+    return replace(candidacy, reasons=(reason, *candidacy.reasons), lag_bytes=lag, stale=True)
+
+
+def _reported_vetoes(facts: Facts, answer: PeerAnswer) -> tuple[Reason, ...]:
+    """Return the member's own reasons for leaving the free lock alone, except those that the request overrides."""
+    found = answer.vetoes.items() if facts.cluster.unlocked else ()
+    known = {str(code): code for code in Code}  # A later release may report further codes.
+    reasons = (Reason(known.get(code, Code.MEMBER), text) for code, text in found)
+    return tuple(reason for reason in reasons if not facts.request or reason.test in vetoes.DESPITE_REQUEST)
+
+
+def _caught_up(facts: Facts) -> Facts:
+    """Return the facts after the leader has stopped, when the standbys that keep up with it all have the same WAL."""
+    streaming = (facts.answers.get(m.name) for m in facts.cluster.members if m.replication_state == "streaming")
+    standbys = [a for a in streaming if a is not None and a.in_recovery and not a.error]
+    end = max((a.position for a in standbys), default=0)
+    near = (a for a in standbys if end - a.position <= facts.dynamic.maximum_lag_on_failover)
+    return replace(facts, answers={**facts.answers, **{a.name: replace(a, position=end) for a in near}})
+
+
+def timeline_ends(cluster: Cluster) -> tuple[HistoryLine, ...]:
+    """Return where the cluster's timelines ended, skipping damaged rows of `/history`."""
+    heads = [row[:2] for row in (cluster.history.rows if cluster.history else ())]
+    return tuple(HistoryLine(*head) for head in heads if len(head) == 2 and all(isinstance(n, int) for n in head))
+
+
+def _shared(cluster: Cluster, answer: PeerAnswer) -> int | None:
+    """Return the last position that a member on an older timeline shares with the leader, or None if it is unknown."""
+    ended = next((line.lsn for line in timeline_ends(cluster) if line.timeline == answer.timeline), None)
+    return None if ended is None else min(answer.position, ended)
+
+
+def candidacies(facts: Facts) -> tuple[Candidacy, ...]:
+    """Return for each member except the leader whether it would take the free leader lock."""
+    standbys = [_candidacy(facts, m) for m in facts.cluster.members if m.name != facts.cluster.leader_name]
+    eligible = {standby.name for standby in standbys if standby.able}
+    return tuple(standby if standby.able else _yielding(standby, eligible) for standby in standbys)
+
+
+def _yielding(candidacy: Candidacy, eligible: Set[str]) -> Candidacy:
+    """Name the eligible member to which this candidate would yield. That it then lacks votes is only an effect."""
+    for reason in candidacy.reasons:
+        if reason.test in _COMPARISONS and reason.about in eligible:
+            causes = tuple(other for other in candidacy.reasons if not (other.test == Code.QUORUM and other.limit))
+            return replace(candidacy, yields_to=reason.about, reasons=causes)
+    return candidacy
+
+
+def refusal(facts: Facts) -> tuple[Reason, ...]:
+    """Return why the leader would reject the request, using the test that it makes before it steps down."""
+    cluster, request = facts.cluster, facts.request
+    leader = cluster.leader_member
+    if facts.silent:
+        return (Reason(Code.STORE, "the DCS is unreachable, so the request cannot be stored"),)
+    if request is not None and request.leader and leader is None:
+        return (Reason(Code.LEADER, "the cluster has no leader"),)
+    if request is None or leader is None:
+        return ()
+    if request.leader and request.leader != leader.name:
+        return (Reason(Code.LEADER, f"the leader is {leader.name}, not {request.leader}"),)
+    if request.candidate == leader.name:
+        return (Reason(Code.CANDIDATE, f"{leader.name} is already the leader", leader.name),)
+    # It would act on the request after the pause.
+    if facts.dynamic.pause and facts.dynamic.standby_cluster is not None:
+        return (Reason(Code.PAUSE, "a paused standby cluster keeps its leader, so run `patronictl resume` first"),)
+    if facts.dynamic.pause and not request.candidate:
+        return (Reason(Code.PAUSE, "the cluster is paused, so the request must name a candidate"),)
+    answer = facts.answer_of(leader.name)
+    now = replace(request, scheduled_at=None)
+    obs = _observation(facts, leader, replace(answer, in_recovery=False), replace(cluster, failover=now), None)
+    try:
+        verdict = candidates.check_candidates(obs, planned=request.leader is not None)
+    except AnswersNeeded:
+        return ()
+    if verdict.ok:
+        return ()
+    return in_plain_words(verdict.reasons, obs) or (Reason(Code.CANDIDATES, "no member can be promoted"),)
+
+
+def in_plain_words(reasons: Sequence[Reason], obs: Observation) -> tuple[Reason, ...]:
+    """Return the leader's reasons for a refusal. Its log has Patroni's message if the keys show no candidate at all."""
+    return tuple(replace(one, text=_why_no_candidate(obs)) if one.test == Code.CANDIDATES else one for one in reasons)
+
+
+def _why_no_candidate(obs: Observation) -> str:
+    request = obs.cluster.failover
+    name = request.candidate if request else None
+    if name is None:
+        return f"the cluster has no {'synchronous ' if obs.sync_active else ''}standby that may be promoted"
+    member = obs.cluster.member(name)
+    if member is None or not member.api_url:
+        return f"{name} is not registered in the DCS"
+    return f"{name} has the tag nofailover" if member.tags.nofailover else f"{name} is not a synchronous standby"

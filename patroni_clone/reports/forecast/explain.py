@@ -1,0 +1,173 @@
+"""Explain the state of the cluster and what would happen next, by evaluating the same rules that run the election.
+
+The explanation uses one view of the DCS and one round of answers from the members. Nothing is written.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster, Failover
+from ...domain.values import format_lsn, format_time
+from ...rules.reason_codes import Code
+from ...rules.steps import Reason
+from ..findings import gaps, threats
+from ..state import overview, verdict, waits
+from . import candidacy, replay_times, risks
+from .explanation import AwaitedLines, Explanation, Facts
+
+
+def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:
+    """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
+    refusal = candidacy.refusal(facts) if facts.request else ()
+    now = risks.situation(facts)
+    stop = () if refusal else _stops_commits(facts)
+    if facts.request and facts.request.leader:
+        refusal, stop = refusal or stop, ()
+    writes = verdict.writes_now(now)
+    faults = (*([writes.statement] if writes.results else ()), *(reason.text for reason in stop), *facts.trouble)
+    judged = replace(facts, request=None) if refusal else facts
+    candidates = candidacy.candidacies(judged)
+    named = facts.request and facts.request.candidate
+    faults += tuple(
+        overview.faults_of(now, [named] if named else [c.name for c in candidates if c.able or c.yields_to])
+    )
+    expected = risks.of_request(judged, candidates) or risks.of_failure(judged, candidates)
+    unchecked = gaps.unchecked(now, [each.name for each in facts.members])
+    if now.leader_serves and not (facts.silent or judged.request):
+        unchecked += verdict.after_loss_of_leader(now, candidates).unchecked
+    awaited = _awaited(facts, features)
+    advice = "" if facts.silent or facts.request else overview.failover_advice(now, facts.wall)
+    if not facts.silent and (archive := waits.for_archive(now, facts.cluster, shlex.quote(facts.scope))):
+        awaited, advice = (f"the WAL archive, because {archive.cause}", *awaited), "" if facts.request else archive.exit
+    return Explanation(
+        facts.scope,
+        facts.cluster.leader_name,
+        _why(facts),
+        candidates,
+        awaited,
+        risks.with_unlogged_tables(replay_times.added_to(expected, judged, candidates), judged),
+        round(facts.age, 3),
+        _requested(facts.request) if facts.request else None,
+        refusal,
+        facts.told_by,
+        facts.decided,
+        facts.silent,
+        faults,
+        unchecked=unchecked,
+        advice=advice,
+    )
+
+
+def _stops_commits(facts: Facts) -> tuple[Reason, ...]:
+    """Return the reason if commits would not return after the request. It refuses only a switchover."""
+    if facts.request is None or not facts.members:
+        return ()
+    successors = verdict.requested_successors(facts.cluster, facts.request, candidacy.candidacies(facts))
+    refusal = verdict.switchover_refusal(facts.cluster, facts.members, successors, facts.scope)
+    return (Reason(Code.CANDIDATE, refusal),) if refusal else ()
+
+
+def _requested(request: Failover) -> str:
+    to = f" to {request.target}" if request.target else ""
+    return f"switchover from {request.leader}{to}" if request.leader else f"failover{to}"
+
+
+def _why(facts: Facts) -> str:
+    """Describe the leader lock and the server of its holder."""
+    leader = facts.cluster.leader_name
+    if facts.silent:
+        others = [a.name for a in facts.answers.values() if not (a.error or a.in_recovery or a.name == leader)]
+        now = "".join(f"; {name} now reports that it is a primary" for name in others)
+        return f"the DCS has not answered for {facts.age:.0f} s; {_without_dcs(facts, leader)}{now}"
+    if leader is None:
+        return "no member holds the leader lock"
+    answer, holds = facts.answer_of(leader), f"{leader} holds the leader lock"
+    if answer.error:
+        return f"{holds}, but the state of its server is unknown ({answer.error})"
+    if answer.in_recovery and (source := risks.upstream(facts)):
+        verb = "has commits that are not in" if risks.only_copy_warning(facts) else "follows"
+        return f"{holds}, and its server {verb} {source}"
+    if answer.in_recovery:
+        return f"{holds}, but its server has not been promoted"
+    return f"{holds}, and its server is a primary at {format_lsn(answer.position)}"
+
+
+def _without_dcs(facts: Facts, leader: str | None) -> str:
+    """Describe the consequences of the DCS outage."""
+    if leader is None:
+        return "no member held the leader lock before the outage"
+    answer, was = facts.answer_of(leader), f"{leader} was the leader"
+    if answer.error:
+        return f"{was}, and the state of its server is unknown ({answer.error})"
+    if answer.in_recovery and (source := risks.upstream(facts)):
+        return f"{was}, and its server still follows {source}"
+    if answer.in_recovery:
+        return f"{was}, but could not renew the leader lock and no longer accepts writes"
+    allowed = "while all members agree (failsafe mode)" if facts.dynamic.failsafe_mode else "until its lock expires"
+    allowed = "because the cluster is paused" if facts.dynamic.pause else allowed
+    return f"{was}, and remains the primary {allowed}"
+
+
+# ------------------------------------------------------------------------------------------ what the cluster waits for
+
+
+def _all_old(cluster: Cluster) -> bool:
+    """Return True if all present members have data from before an upgrade."""
+    return all(member.upgrade for member in cluster.members)
+
+
+def _commits_wait(facts: Facts) -> bool:
+    """Return True if strict mode is on and no standby that could confirm a commit answers."""
+    dynamic, leader = facts.dynamic, facts.cluster.leader_name
+    strict = dynamic.strict and dynamic.standby_cluster is None
+    return strict and leader is not None and all(a.error for name, a in facts.answers.items() if name != leader)
+
+
+def _awaited_leader(facts: Facts) -> list[str]:
+    """Return what an initialized cluster without a leader waits for."""
+    cluster, key = facts.cluster, facts.cluster.upgrade
+    if key and key.committed and _all_old(cluster):
+        return [
+            f"{key.leader}, which alone has the data of PostgreSQL {key.version}. If it will not return, run "
+            "`patronictl upgrade --back`"
+        ]
+    stop = None if facts.dynamic.synchronous_mode != "off" else cluster.status.clean_stop
+    found = ["a leader to be elected"]
+    if stop is not None:
+        found = [
+            f"a leader that has every commit ({' or '.join(stop.members)}). After primary_return_timeout, a member "
+            "that lacks commits may be elected"
+        ]
+    if not cluster.status.optime:
+        ttl = facts.dynamic.timing.ttl
+        found.append(f"members with more WAL, because the DCS has lost its keys. Former standbys wait for {ttl} s")
+    return found
+
+
+def _awaited(facts: Facts, features: Iterable[AwaitedLines]) -> tuple[str, ...]:
+    cluster, found = facts.cluster, []
+    if facts.dynamic.pause:
+        found.append("an operator to run `patronictl resume`")
+    if not cluster.initialized:
+        found.append("the bootstrap of the cluster")
+    elif cluster.leader_name is None:
+        found += _awaited_leader(facts)
+    if _commits_wait(facts):
+        found.append("a synchronous standby. Until then commits wait, because synchronous_mode_strict is on")
+    elif wait := facts.inspection.commit_wait:
+        found.append(f"a synchronous standby. Until then {threats.describe_wait(cluster, wait)}")
+    found += [line for lines in features for line in lines(facts)]
+    request = cluster.failover
+    if request is not None:
+        when = f" at {format_time(request.scheduled_at)}" if request.scheduled_at else ""
+        found.append(f"the {_requested(request)}{when}")
+    for member in cluster.members:
+        if member.data.get("scheduled_restart"):
+            found.append(f"the scheduled restart of {member.name}")
+        if member.data.get("pending_restart"):
+            found.append(f"a restart of {member.name} to apply changed parameters")
+    return tuple(found)

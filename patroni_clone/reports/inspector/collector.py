@@ -1,0 +1,171 @@
+"""Runs this member's checks in parallel, and shares their results among all clients."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from math import inf
+
+from msgspec.structs import replace
+
+from ...config import Config
+from ...dcs import Dcs
+from ...domain.cluster import Member
+from ...domain.node import Node, NodeStatus
+from ...domain.reporting.inspection import Inspection, InspectionRequest, merged
+from ...domain.server import PgState, ServerSnapshot
+from ...postgresql.configuration.manager import Configuration
+from ...postgresql.lifecycle.restore_commands import command_seconds
+from ...postgresql.server.runtime import ServerRuntime
+from ...system.worker_pool import WorkerPool
+from ...watchdog import Watchdog
+from ..probes import locations, member
+from ..probes.dcs import last_write
+from ..probes.fingerprint import Fingerprinter
+from ..state import timers
+from . import lasting_errors
+from .plan import Plan
+from .schedule import Check, Intervals, Schedule
+
+_SETTLE_SECONDS = 10.0
+"""The periodic probes wait this long after a change, so that they do not slow down a failover or a restart."""
+_ROUND_SECONDS = 31.0
+"""How often the periodic probes that are due are started."""
+_THREADS = 24
+
+
+class Inspector:
+    """Answers `GET /inspection`, and runs the periodic probes. Thread-safe."""
+
+    def __init__(
+        self,
+        node: Node,
+        config: Config,
+        dcs: Dcs,
+        runtime: ServerRuntime,
+        watchdog: Watchdog,
+        configuration: Configuration | None = None,
+        more_checks: Sequence[Callable[[NodeStatus], Iterable[Check]]] = (),
+        leader_silent_seconds: Callable[[], float | None] = lambda: None,
+    ) -> None:
+        """Each function in `more_checks` returns the checks of a feature that apply to a status, without I/O."""
+        self._more_checks, self._leader_silent_seconds = more_checks, leader_silent_seconds
+        self._node, self._config, self._dcs, self._runtime, self._watchdog = node, config, dcs, runtime, watchdog
+        fingerprinter = Fingerprinter(runtime)  # It must notice what a reload changes.
+        self._new_plan: Callable[[], Plan] = lambda: Plan(
+            node, config.effective, dcs, runtime, configuration, fingerprinter
+        )
+        self._plan = self._new_plan()
+        self._pool = WorkerPool("inspector", _THREADS, rare=True, idle_seconds=2.0)
+        self._lock = threading.Lock()
+        self._schedules: dict[tuple[str, str, bool], Schedule] = {}
+        self._pod = "KUBERNETES_SERVICE_HOST" in os.environ or "kubernetes" in config.effective
+        self._last_keys: dict[str, Member] = {}
+        self._seen: object = None
+        self._leader: str | None = None
+        self._leader_since, self._next_round = -inf, inf
+
+    def reload(self) -> None:
+        """Use the current configuration, and discard all results and refused passwords."""
+        self._plan = self._new_plan()
+
+    def after_cycle(self, status: NodeStatus) -> None:
+        """Start a round of periodic probes if one is due. The HA loop calls this, so it waits for no check."""
+        now, basis = time.monotonic(), self._basis(status)
+        if status.cluster and not self._pod:  # A pod's server ends with its daemon, and its address is reused.
+            self._last_keys = {**self._last_keys, **status.cluster.by_name}
+        if status.timers.leader != self._leader:
+            self._leader, self._leader_since = status.timers.leader, now
+        if basis != self._seen:
+            self._seen, self._next_round = basis, now + _SETTLE_SECONDS
+        elif now >= self._next_round and status.dynamic.readiness_probes:
+            self._next_round = now + _ROUND_SECONDS
+            self._pool.submit(self._run_round)
+
+    def inspect(self, request: InspectionRequest | None = None) -> Inspection:
+        """Repeat the checks whose results are outdated, and wait a limited time for them."""
+        request, status = request or InspectionRequest(), self._node.status()
+        basis = self._basis(status)
+
+        def interval(check: Check) -> float:
+            if not request.monitoring or request.successor:
+                return check.intervals.requested + request.waited
+            return check.intervals.monitored if status.dynamic.readiness_probes or not check.needs else inf
+
+        if request.successor:
+            checks = list(self._plan.before_switchover(status, request.successor, request.timeout))
+        else:
+            checks = self._checks(status)
+        schedules, began = self._start(checks, basis, interval, switchover=bool(request.successor)), time.monotonic()
+        for schedule in schedules:
+            schedule.wait(request.timeout)
+        parts = [each.result(check, basis, interval(check)) for check, each in zip(checks, schedules, strict=True)]
+        if not request.successor:
+            return merged([self._from_memory(), *parts])
+        oldest = time.monotonic() - began + 1.1  # Not even an earlier failure may decide about a switchover.
+        probes = (p if p.age <= oldest else p.skip("not finished in time") for p in merged(parts).probes)
+        return Inspection(probes=tuple(probes))
+
+    def _checks(self, status: NodeStatus) -> list[Check]:
+        added = (check for checks_of in self._more_checks for check in checks_of(status))
+        locate = partial(locations.examine, self._config, self._runtime)
+        return [
+            Check("locations", locate, Intervals(1.0, 15.0, inf), optional=True),
+            *self._plan.checks(status, self._leader_since),
+            *self._plan.of_missing_members(status, self._last_keys),
+            *added,
+        ]
+
+    def _from_memory(self) -> Inspection:
+        """Return the evidence that needs no check."""
+        status = self._node.status()
+        restoring = status.server.starting or (status.server.in_recovery and not status.server.receiving)
+        cloning = status.server.state is PgState.CREATING_REPLICA
+        attempts = ("clone",) if cloning else ("rewind", "data directory", "clone")
+        standby = not status.server.primary
+        errors = lasting_errors.findings(self._runtime.remarks, self._dcs, self._config.place, standby=standby)
+        known = Inspection(
+            attempt_errors=tuple(text for topic in attempts for text in self._runtime.remarks.get(topic)),
+            start_error=" ".join(self._runtime.remarks.get("start")),
+            restore_command_seconds=round(command_seconds(self._runtime)) if restoring else 0.0,
+            unfenced=self._watchdog.fencing_failure(),
+            findings=(*member.site_faults(status), *errors),
+            pod=self._pod,
+            leader_silent_seconds=self._leader_silent_seconds(),
+            probes=(last_write(self._dcs),),
+            slots_without_member=member.slots_without_member(status, self._last_keys),
+        )
+        return merged([replace(timers.inspection(status, ServerSnapshot(), time.monotonic()), commit_wait=None), known])
+
+    def _basis(self, status: NodeStatus) -> object:
+        """Return the facts whose change outdates all results."""
+        server = status.server
+        return self._plan, server.state, server.role, status.action, status.timers.leader
+
+    def _run_round(self) -> None:
+        status = self._node.status()
+        checks = self._checks(status)
+        factor = 1.5 + status.dynamic.timing.loop_wait / 2  # Unread results may cost a fifth of the loop's CPU time.
+        self._start(checks, self._basis(status), lambda c: c.intervals.periodic * (1 if c.expensive else factor))
+
+    def _start(
+        self, checks: Sequence[Check], basis: object, interval: Callable[[Check], float], *, switchover: bool = False
+    ) -> list[Schedule]:
+        """Start the checks that are due, and return the schedule of each. Members that have stopped are forgotten."""
+        cluster = self._node.status().cluster
+        targets = {
+            "",
+            *(check.target for check in checks),
+            *(m.name for m in (cluster.members if cluster else ()) if m.running),
+        }
+        with self._lock:
+            self._schedules = {key: each for key, each in self._schedules.items() if key[1] in targets}
+            keys = [(check.topic, check.target, switchover) for check in checks]
+            self._schedules |= {key: Schedule() for key in keys if key not in self._schedules}
+            schedules = [self._schedules[key] for key in keys]
+            for check, schedule in zip(checks, schedules, strict=True):
+                schedule.start_if_due(check, basis, interval(check), self._pool.submit)
+        return schedules

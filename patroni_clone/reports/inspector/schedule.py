@@ -1,0 +1,158 @@
+"""Decides when a check runs, repeats a failure before it counts, and keeps the last result."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from math import inf
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.reporting.inspection import UNFINISHED, Inspection, Need, Outcome, ProbeResult
+from ...postgresql.server.connection import QueryError
+
+logger = logging.getLogger(__name__)
+
+_REPEAT_SECONDS = 0.1
+_RETRY_SECONDS = 60.0
+_GRACE_SECONDS = 30.0
+"""A result stays valid for this long beyond its interval for the metrics, so that a repetition can finish."""
+_LONG_SECONDS = 5.0
+_IDLE_FACTOR = 20
+"""A report reuses an expensive check for this multiple of its duration, but not beyond its periodic interval."""
+
+
+class Intervals(NamedTuple):
+    """The seconds for which a result is reused: for an operator's command, for the metrics, and without a request."""
+
+    requested: float
+    monitored: float
+    periodic: float
+
+
+class Check(Struct, frozen=True):
+    """One unit of work, which returns a part of the inspection."""
+
+    topic: str
+    run: Callable[[], Inspection]
+    intervals: Intervals
+    needs: tuple[Need, ...] = ()
+    """The probes that count as not checked while there is no result."""
+    target: str = ""
+    expensive: bool = False
+    """The check may take long. It then runs less often, and its last result stays valid meanwhile."""
+    optional: bool = False
+    """The check cannot find a fault, so a missing result is not reported."""
+
+    def skipped(self, reason: str, *, permanent: bool = False) -> Inspection:
+        probes = tuple(ProbeResult(need, target=self.target).skip(reason, permanent=permanent) for need in self.needs)
+        return Inspection(probes=probes, unchecked=() if probes or self.optional else (self.topic,))
+
+
+class _Run(NamedTuple):
+    result: Inspection = Inspection()
+    basis: object = None
+    ended: float = -inf
+    seconds: float = 0.0
+
+
+class Schedule:
+    """The runs of one check. If the check hangs, it occupies only one thread.
+
+    A `basis` describes the configuration and the roles. A result is valid only for the basis with which it began."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock, self._last = clock, _Run()
+        self._idle = threading.Event()
+        self._idle.set()
+        self._began = -inf
+
+    def start_if_due(
+        self, check: Check, basis: object, interval: float, submit: Callable[[Callable[[], None]], bool]
+    ) -> None:
+        """Submit the check if its result is older than `interval`. Only one thread at a time may call this."""
+        last = self._last
+        if interval == inf or not self._idle.is_set():
+            return
+        if _incomplete(last.result):
+            interval = min(interval, check.intervals.requested)
+        elif _failures(last.result) or (check.expensive and last.result.findings):
+            interval = min(interval, _RETRY_SECONDS)
+        elif check.expensive:
+            interval = max(interval, min(check.intervals.periodic, last.seconds * _IDLE_FACTOR))
+        if basis != last.basis or self._clock() >= last.ended + interval:
+            self._idle.clear()
+            self._began = self._clock()
+            if not submit(lambda: self._run(check, basis)):
+                self._idle.set()
+
+    def wait(self, seconds: float) -> None:
+        """Wait until the check has finished, or has been running for `seconds`."""
+        self._idle.wait(max(0.0, self._began + seconds - self._clock()))
+
+    def result(self, check: Check, basis: object, interval: float) -> Inspection:
+        """Return the last result. If it is outdated, its failures still count, but its successes do not."""
+        running, last = not self._idle.is_set(), self._last
+        age = self._clock() - last.ended if basis == last.basis else inf
+        if interval == inf and age > _RETRY_SECONDS:
+            return check.skipped("readiness_probes is off", permanent=True)
+        soon = running and age >= interval and not (check.expensive and last.seconds > _LONG_SECONDS)
+        missing = replace(check.skipped(UNFINISHED), repeating=(check.topic,) if soon else ())
+        if age == inf:
+            return missing
+        probes = tuple(replace(probe, age=round(age, 1)) for probe in last.result.probes)
+        ages = {} if check.needs else {check.topic: round(age, 1)}
+        found = replace(last.result, probes=probes, ages=ages, repeating=missing.repeating)
+        limit = 2 * check.intervals.monitored if check.expensive else check.intervals.monitored + _GRACE_SECONDS
+        if age <= limit or interval == inf:
+            return found
+        probes = tuple(probe if probe.failed else probe.skip(UNFINISHED) for probe in probes)
+        return replace(found, probes=probes, unchecked=missing.unchecked)
+
+    def _run(self, check: Check, basis: object) -> None:
+        result, known = check.skipped("an internal error occurred"), _failures(self._last.result)
+        try:
+            first = _attempt(check)
+            if _failures(first) - (known if basis == self._last.basis else set()):
+                time.sleep(_REPEAT_SECONDS)
+                result = _confirmed(_attempt(check), _failures(first))
+            else:
+                result = first
+            for probe in result.probes:
+                if probe.failed and probe.need not in known:
+                    target = f" for {probe.target}" if probe.target else ""
+                    logger.warning('The readiness probe "%s" has failed%s: %s', probe.need, target, probe.detail)
+        finally:
+            self._last = _Run(result, basis, self._clock(), self._clock() - self._began)
+            self._idle.set()
+
+
+def _attempt(check: Check) -> Inspection:
+    try:
+        return check.run()
+    except (QueryError, OSError) as error:
+        return check.skipped(str(error))
+
+
+def _incomplete(result: Inspection) -> bool:
+    return bool(result.unchecked) or any(p.outcome == Outcome.NOT_CHECKED and not p.permanent for p in result.probes)
+
+
+def _failures(result: Inspection) -> set[str]:
+    servers = {server.address for server in result.dcs_servers if server.error}
+    return servers | {probe.need for probe in result.probes if probe.failed}
+
+
+def _confirmed(result: Inspection, earlier: set[str]) -> Inspection:
+    """Return the result of a second attempt, in which only the probes that have failed before count as failed."""
+    probes = (p.skip(p.detail) if p.failed and p.need not in earlier else p for p in result.probes)
+    return replace(result, probes=tuple(probes))
+
+
+def no_checks(_status: object) -> tuple[Check, ...]:
+    """The value of `checks` for a feature that has none."""
+    return ()

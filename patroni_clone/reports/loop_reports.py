@@ -1,0 +1,67 @@
+"""The observer that keeps a member's reports up to date while its loop runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from ..domain.node import NodeStatus
+from ..loop.log import logger
+from ..rules.observation import Observation
+from ..rules.replication import name_conflicts
+from ..rules.steps import Decision
+from .events import failover_summary, incident_reports, missed
+from .forecast import vetoes
+from .state import timers
+
+if TYPE_CHECKING:
+    from .probes.leader_watch import LeaderWatch
+
+
+class LoopReports:
+    """Follows the failovers, incidents, vetoes and timers of one loop. It implements `loop.report_port.Reports`."""
+
+    def __init__(self, watch: LeaderWatch | None = None) -> None:
+        self._watch = watch
+        self._story = failover_summary.Story()
+        self._incidents = incident_reports.Tracker()
+        self._schedules = missed.Watch()
+        self._vetoes: dict[str, str] = {}
+        self._name_conflicts: dict[str, str] = {}
+
+    def decided(self, obs: Observation, decision: Decision) -> Iterator[Decision]:
+        """Log and yield what the decision adds to the report of a failover or switchover, and yield the incidents."""
+        before, self._story = (
+            self._story,
+            failover_summary.Story(),
+        )  # a story that raises an exception is dropped, not retried
+        self._story, sentences = failover_summary.advance(
+            before, obs, decision, self._watch.contact if self._watch else None
+        )
+        for sentence in sentences:
+            (logger.warning if sentence.warning else logger.info)("%s", sentence.text)
+            yield Decision(message=sentence.text, kind=sentence.kind)
+        tracker, self._incidents = self._incidents, incident_reports.Tracker()
+        self._incidents, incidents = incident_reports.advance(tracker, obs, decision, before, self._story)
+        self._schedules, not_run = missed.advance(self._schedules, obs, decision)
+        for incident in (*not_run, *incidents):
+            yield Decision(message=incident.what or incident.outage, kind=incident.kind, incident=incident)
+
+    def cycle_ended(self, obs: Observation) -> None:
+        self._vetoes = vetoes.current(obs)
+        self._name_conflicts = name_conflicts.addresses(obs)
+        if self._watch is not None:
+            self._watch.cycle_ended(obs)
+
+    def annotate(self, status: NodeStatus) -> NodeStatus:
+        return replace(
+            status,
+            promotion_reason=self._story.history_reason,
+            failover_from=self._story.failover_from,
+            promotion_lossless=self._story.lossless,
+            vetoes=self._vetoes,
+            timers=timers.advance(status),
+            name_conflicts=self._name_conflicts,
+        )

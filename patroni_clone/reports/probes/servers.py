@@ -1,0 +1,491 @@
+"""The checks of the PostgreSQL servers: logins, pg_hba, the requirements of pg_rewind, slots, and the WAL archive."""
+
+from __future__ import annotations
+
+import posixpath
+import shlex
+from collections.abc import Iterator, Mapping, Sequence, Set
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...domain import pg_versions as pg
+from ...domain.dynamic import Dynamic
+from ...domain.reporting.diagnosis import (
+    UNLESS_SETUP_IS_PENDING,
+    WITHOUT_STANDBY,
+    CheckResult,
+    Effect,
+    MemberFacts,
+    ServerFacts,
+    Topic,
+    hint,
+    ok,
+)
+from ...domain.reporting.hints import access_rules_of
+from ...domain.reporting.inspection import Cause, Need
+from ...domain.values import format_size, identifier, is_true, lookup, slot_name, sockets_inside
+from ...postgresql.server.settings import Credentials
+from ...rules.replication.slot_copies import TABLE_COPY
+from ...rules.replication.slot_limit import INVALIDATED, NEAR_LIMIT
+from ..findings.failed_probes import FAILURES
+from ..findings.problems import RETAINED_BYTES, RETAINED_WAL
+from . import extensions, refusals
+
+_WAITING_SEGMENTS = 10
+_SPARE_SEGMENTS = 64
+_BUSY_FRACTION = 0.9  # The fraction of connections in use that causes a warning.
+_SERVER_REMEDY = (
+    "If the server is down, read its daemon's log (journalctl -u patroni). If it is running, check "
+    "postgresql.connect_address, the firewall and the login"
+)
+_CONNECTIONS_REMEDY = (
+    "Close idle sessions (see pg_stat_activity), and use a connection pooler. A failover would not help, because the "
+    "clients would move with the primary"
+)
+_OWN_LOGIN_REMEDY = (
+    f"{UNLESS_SETUP_IS_PENDING} correct postgresql.authentication.replication in the file that patronictl has read, "
+    "and reload that member. Do not use ALTER ROLE, because standbys are streaming with the current password"
+)
+_MEMBER_REMEDY = (
+    "Start that standby, and watch the primary's disk. A delayed standby streams again after it has replayed its WAL. "
+    "Keep the slot, because the standby may otherwise need a new base backup"
+)
+_ARCHIVE_REMEDY = (
+    "Read PostgreSQL's log (journalctl -u patroni), and try archive_command as its OS user. Until it works, WAL fills "
+    "the disk"
+)
+
+_FEW_CONNECTIONS = Topic("connections").warning(
+    "few_connections",
+    Effect.NONE,
+    "{used} of {limit} connections are in use",
+    _CONNECTIONS_REMEDY,
+    "connections",
+    quiet=True,
+)
+_REFUSED_LOGIN = Topic("passwords").error(
+    "refused_login", Effect.NONE, "the {who} login as {username} is refused: {reason}", ""
+)
+_INVALID_ACCESS_RULE = Topic("pg_hba").error(
+    "invalid_access_rule",
+    Effect.NONE,
+    "line {line}: {problem}",
+    f"Correct {access_rules_of('{member}')}. Otherwise the server's next start fails",
+    "pg_hba",
+    latent=True,
+)
+_UNQUERIED_SERVER = Topic("servers").error(
+    "unqueried_server", Effect.NONE, "cannot log in as the superuser: {problem}", ""
+)
+_NESTED_TABLESPACE = Topic("tablespaces").warning(
+    "nested_tablespace",
+    Effect.NONE,
+    "the tablespace {subject} is in the data directory, so pg_basebackup cannot create a standby",
+    "Create a tablespace elsewhere, and empty {subject} with ALTER TABLE ... SET TABLESPACE",
+    "tablespaces",
+)
+_REWIND_HINTS = Topic("pg_rewind").error(
+    "rewind_hints",
+    Effect.NONE,
+    "neither data checksums nor wal_log_hints are on, so pg_rewind would fail",
+    "Turn wal_log_hints on with patronictl edit-config and restart, or enable data checksums",
+    "pg_rewind",
+    latent=True,
+)
+_REWIND_FULL_PAGES = Topic("pg_rewind").error(
+    "rewind_full_pages",
+    Effect.NONE,
+    "full_page_writes is off, so pg_rewind would fail",
+    "Turn it on with patronictl edit-config",
+    "pg_rewind",
+    latent=True,
+)
+_REWIND_SOCKET = Topic("pg_rewind").error(
+    "rewind_socket",
+    Effect.NONE,
+    "unix_socket_directories is {sockets!r}, and pg_rewind cannot copy a socket",
+    "Set unix_socket_directories to an absolute path outside the data directory, and restart",
+    "pg_rewind",
+    latent=True,
+)
+_REWIND_ROLE = Topic("pg_rewind").error(
+    "rewind_role",
+    Effect.NONE,
+    "the role {username} does not exist",
+    "Create it on the primary, with the password in postgresql.authentication.rewind",
+    "pg_rewind",
+    latent=True,
+)
+_REWIND_PRIVILEGES = Topic("pg_rewind").error(
+    "rewind_privileges",
+    Effect.NONE,
+    "{username} has no EXECUTE privilege on {functions}",
+    f"On the primary, run: {WITHOUT_STANDBY} GRANT EXECUTE ON FUNCTION {{functions}} TO {{role}}",
+    "pg_rewind",
+    latent=True,
+)
+_DELAY_WITHOUT_TAGS = Topic("members").warning(
+    "delay_without_tags",
+    Effect.NONE,
+    "replays {delay} s late (recovery_min_apply_delay), but lacks the tags {missing}",
+    "Remove recovery_min_apply_delay if it is not intended, or if commits need this standby. Otherwise set the tags "
+    "in its file and reload it, so that it is not promoted and no client reads old data",
+    "members",
+    quiet=True,
+)
+_UNMANAGED_SLOT = Topic("slots").warning(
+    "unmanaged_slot",
+    Effect.NONE,
+    "{kind} slot {subject} belongs to no member, is inactive and retains {retained} MB of WAL",
+    "Add it to the setting slots or, if it is not needed, run: SELECT pg_drop_replication_slot('{subject}')",
+    "slots",
+    quiet=True,
+)
+_MISSING_SLOTS = Topic("slots").warning(
+    "missing_slots",
+    Effect.NONE,
+    "these slots of members are missing: {missing}",
+    "Read the leader's log (journalctl -u patroni), and check whether max_replication_slots is too low",
+    "slots",
+    quiet=True,
+)
+_NO_FREE_SLOT = Topic("slots").warning(
+    "no_free_slot",
+    Effect.NONE,
+    "{found} of {limit} slots are in use",
+    "Raise max_replication_slots with patronictl edit-config",
+    "slots",
+    quiet=True,
+)
+_AWAITED_SLOT = Topic("slots").warning(
+    "awaited_slot",
+    Effect.NONE,
+    "synchronized_standby_slots lists {subject}, which is {whose}, so logical slots with the failover option "
+    "deliver no changes",
+    "List only the slots of running standbys. In synchronous mode, set manage_synchronized_standby_slots instead, "
+    "which also follows a switchover",
+    "slots",
+)
+_NO_ARCHIVE_COMMAND = Topic("WAL archive").warning(
+    "no_archive_command",
+    Effect.BACKUPS,
+    "archive_mode is on, but no archive_command is set",
+    "Set archive_command with patronictl edit-config CLUSTER, because WAL accumulates until then",
+    "wal_archive",
+    quiet=True,
+)
+_ARCHIVE_QUEUE = Topic("WAL archive").warning(
+    "archive_queue",
+    Effect.BACKUPS,
+    "{waiting} segments are waiting to be archived",
+    "Look for errors of archive_command in PostgreSQL's log (journalctl -u patroni). If there are none, speed up that "
+    "command",
+    "wal_archive",
+    quiet=True,
+)
+_ARCHIVING_FAILS = Topic("WAL archive").error(
+    "archive_command_fails",
+    Effect.BACKUPS,
+    "archiving failed {failures} times, most recently for {wal} at {when}{queue}",
+    _ARCHIVE_REMEDY,
+    "WAL_archive",
+    latent=True,
+)
+_ARCHIVING_HANGS = Topic("WAL archive").error(
+    "archive_command_hangs",
+    Effect.BACKUPS,
+    "{wal} has not been archived for over 5 minutes{queue}",
+    _ARCHIVE_REMEDY,
+    "WAL_archive",
+    latent=True,
+)
+
+
+def examine(
+    facts: Sequence[MemberFacts],
+    leader: str | None,
+    known: Mapping[str, Credentials],
+    config: Mapping[str, Any],
+    settings: Dynamic,
+    kept: Set[str] = frozenset(),
+    stopped: Set[str] = frozenset(),
+) -> Iterator[CheckResult]:
+    """Run all checks of the servers.
+
+    `known` holds the configured logins by purpose. `kept` names the slots that the leader retains for members,
+    including absent ones. `stopped` names the members that are left out of `facts` because they are down on purpose.
+    """
+    if "superuser" not in known:
+        remedy = "Give -c a member's own configuration file, which has the logins in postgresql.authentication"
+        yield hint("servers", "they were not checked, because the configuration has no superuser login", remedy)
+        return
+    rewinds = any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
+    asked = {m.name: m for m in facts if m.server is not None}
+    versions = (m.server.settings.get("server_version_num") for m in asked.values() if m.server)
+    if any(version and int(version) < pg.REWIND_ROLE for version in versions):
+        known = {who: login for who, login in known.items() if who != "rewind"}  # pg_rewind 10 needs the superuser.
+    working = {str(row[0]) for m in asked.values() if m.server for row in m.server.rows.get("streaming", ())}
+    # If the members' own probes report a password, they also know whether it is wrong or has expired.
+    reported = {
+        probe.user for m in facts for probe in m.inspection.probes if probe.failed and probe.cause == Cause.PASSWORD
+    }
+    unreported = {who: login for who, login in known.items() if login.username not in reported}
+    for member in asked.values():
+        assert member.server is not None
+        if member.server.problem:
+            yield _unqueried(member.name, member.server, known["superuser"].username)
+            continue
+        yield from _logins(member.name, member.server, unreported, rewinds, working)
+        yield from _invalid_rules(member.name, member.server)
+        for topic, why in member.server.unchecked.items():
+            yield hint("servers", f"the check of {topic} could not run: {why}", "", member.name)
+        yield from _certificate(member.name, member.server)
+        yield from connections(member.name, member.server, primary=member.name == leader)
+        if member.name != leader:
+            yield from _delayed_standby_tags(member)
+            yield from _spare_wal(member.name, member.server)
+            if leader:  # Without a leader, the DCS may have lost the names of members.
+                wanted = _wanted_slots(member.name, facts, settings) | kept
+                yield from _unmanaged_slots(member.name, member.server, wanted)
+    servers = {name: m.server for name, m in asked.items() if m.server and not m.server.problem}
+    yield from extensions.examine({name: server.rows.get("extensions", ()) for name, server in servers.items()})
+    first = asked.get(leader or "")
+    if first is not None and first.server is not None and not first.server.problem:
+        if rewinds:
+            yield from _rewind(first.name, first.server, known)
+        yield from _slots(first.name, first.server, facts, settings, kept, stopped)
+        yield from _awaited_slots(first.name, first.server)
+        if "backup" not in first.member.data:  # Managed backups report the archive, and allow for a short interruption.
+            yield from _archive(first.name, first.server)
+        yield from _tablespaces(first.name, first.server)
+
+
+def connections(name: str, server: ServerFacts, *, primary: bool = True) -> Iterator[CheckResult]:
+    """Check that applications can still connect. The superuser's login succeeds anyway, on a reserved connection."""
+    for used, limit in server.rows.get("connections", ()):
+        if used >= limit and primary:
+            yield FAILURES[Need.CONNECTIONS](name, remedy=_CONNECTIONS_REMEDY)
+        elif used >= limit * _BUSY_FRACTION:
+            yield _FEW_CONNECTIONS(name, used=used, limit=limit)
+
+
+# ---------------------------------------------------------------- logins and pg_hba
+
+
+def _logins(
+    name: str, server: ServerFacts, known: Mapping[str, Credentials], rewinds: bool, working: Set[str]
+) -> Iterator[CheckResult]:
+    """Check the replication and rewind logins. `working` holds the roles with which standbys are streaming.
+
+    A rejection by pg_hba.conf is not an error, because this machine need not be a member.
+    """
+    for who in ("replication", "rewind"):
+        if who not in known or (who == "rewind" and not rewinds):
+            continue
+        reason = server.refused.get(who)
+        if reason is None:
+            yield ok("passwords", f"the {who} login as {known[who].username} works", name)
+        elif who in server.not_admitted:
+            yield hint(
+                "passwords", f"the {who} login as {known[who].username} cannot be tested from here: {reason}", "", name
+            )
+        else:
+            remedy = refusals.remedy(reason, known[who].username)
+            if remedy == refusals.PASSWORD_REMEDY and who == "replication" and known[who].username in working:
+                remedy = _OWN_LOGIN_REMEDY
+            yield _REFUSED_LOGIN(name, who=who, username=known[who].username, reason=reason, remedy=remedy)
+
+
+def _invalid_rules(name: str, server: ServerFacts) -> Iterator[CheckResult]:
+    """Report the lines that the server cannot parse. It also comments on valid ones, such as hostssl without TLS."""
+    invalid = [
+        (line, problem or "the rule is invalid") for line, kind, *_, problem in server.rows.get("hba", ()) if not kind
+    ]
+    for line, problem in invalid:
+        yield _INVALID_ACCESS_RULE(name, line=line, problem=problem)
+    if "hba" in server.rows and not invalid:
+        yield ok("pg_hba", "all lines are valid", name)
+
+
+def _unqueried(name: str, server: ServerFacts, user: str | None) -> CheckResult:
+    """Report a failed login of the superuser. Many clusters admit that role only on the server's own machine."""
+    if server.unchecked:
+        return hint("servers", f"accepts the login, but was not checked: {server.problem}", "", name)
+    if server.not_admitted:
+        return hint(
+            "servers", "cannot be queried from here, because pg_hba.conf does not admit the superuser", "", name
+        )
+    remedy = _CONNECTIONS_REMEDY if "too many clients" in server.problem else refusals.remedy(server.problem, user)
+    return _UNQUERIED_SERVER(name, problem=server.problem, remedy=remedy or _SERVER_REMEDY)
+
+
+# ---------------------------------------------------------------- files that affect base backups
+
+
+def _is_in_data_dir(server: ServerFacts, path: str) -> bool:
+    """Return True if a path is in the data directory.
+
+    Only names are compared, as the server may be on another machine.
+    """
+    data_dir = posixpath.normpath(server.settings.get("data_directory") or "/")
+    return posixpath.normpath(posixpath.join(data_dir, path)).startswith(f"{data_dir}/")
+
+
+def _certificate(name: str, server: ServerFacts) -> Iterator[CheckResult]:
+    path = server.settings.get("ssl_cert_file")
+    if server.settings.get("ssl") == "on" and path and _is_in_data_dir(server, path):
+        text = f"ssl_cert_file {path} is in the data directory, so a base backup would replace it with the primary's"
+        remedy = (
+            "If the certificate names this member, move it and its key elsewhere, and set ssl_cert_file and "
+            "ssl_key_file"
+        )
+        yield hint("certificates", text, remedy, name)
+
+
+def _tablespaces(name: str, server: ServerFacts) -> Iterator[CheckResult]:
+    for space, path in server.rows.get("tablespaces", ()):
+        if path and _is_in_data_dir(server, path):
+            yield _NESTED_TABLESPACE(name, subject=space)
+
+
+# ---------------------------------------------------------------- pg_rewind, slots, archive
+
+
+def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) -> Iterator[CheckResult]:
+    if not {server.settings.get("data_checksums"), server.settings.get("wal_log_hints")} & {"on"}:
+        yield _REWIND_HINTS(name)
+    if server.settings.get("full_page_writes") == "off":
+        yield _REWIND_FULL_PAGES(name)
+    yield from rewind_socket(name, server.settings)
+    login = known.get("rewind")
+    if login is None:
+        yield ok("pg_rewind", "runs as the superuser", name)
+        return
+    roles = {row[0] for row in server.rows.get("roles", ())}
+    if login.username not in roles:
+        yield _REWIND_ROLE(name, username=login.username)
+    elif server.rewind_functions:
+        functions = ", ".join(server.rewind_functions)
+        yield _REWIND_PRIVILEGES(
+            name, username=login.username, role=identifier(login.username or ""), functions=functions
+        )
+    else:
+        yield ok("pg_rewind", f"{login.username} has all privileges that it needs", name)
+
+
+def rewind_socket(name: str, parameters: Mapping[str, Any]) -> Iterator[CheckResult]:
+    """Report a socket in the data directory, which matters only with pg_rewind."""
+    if sockets_inside(sockets := str(parameters.get("unix_socket_directories") or "")):
+        yield _REWIND_SOCKET(name, sockets=sockets)
+
+
+def _spare_wal(name: str, server: ServerFacts) -> Iterator[CheckResult]:
+    for segments, size in server.rows.get("spare WAL", ()):
+        if segments >= _SPARE_SEGMENTS:
+            yield hint(
+                "recycled WAL",
+                f"a promotion must first delete {segments} recycled WAL segments ({size >> 20} MB), which prolongs "
+                "the outage by one disk flush for each",
+                "If that matters, lower min_wal_size and max_wal_size. wal_recycle=off in "
+                "postgresql.parameters_replica also helps, but slows synchronous commits. Never delete them by hand",
+                name,
+            )
+
+
+def _delayed_standby_tags(member: MemberFacts) -> Iterator[CheckResult]:
+    tags = member.member.tags
+    missing = [name for name in ("nofailover", "nosync", "noloadbalance") if not getattr(tags, name)]
+    if member.delay and missing:
+        yield _DELAY_WITHOUT_TAGS(member.name, delay=member.delay, missing=", ".join(missing))
+
+
+def _wanted_slots(name: str, facts: Sequence[MemberFacts], settings: Dynamic) -> Set[str]:
+    """Return the names of the slots that belong to other members, or that the configuration describes."""
+    described = {str(matcher["name"]) for matcher in settings.ignore_slots if "name" in matcher}
+    return {slot_name(f.name) for f in facts if f.name != name} | {str(slot) for slot in settings.slots} | described
+
+
+def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterator[CheckResult]:
+    """Report inactive slots that retain WAL. The daemon does not drop them, because it did not create them."""
+    for slot, kind, active, wal_status, retained in server.rows.get("slots", ()):
+        in_use = active or slot in wanted or (TABLE_COPY.fullmatch(slot) and (retained or 0) <= RETAINED_BYTES)
+        if not in_use and retained is not None and wal_status != "lost":
+            yield _UNMANAGED_SLOT(name, subject=slot, kind=kind, retained=retained >> 20)
+
+
+def _slots(
+    name: str, server: ServerFacts, facts: Sequence[MemberFacts], settings: Dynamic, kept: Set[str], stopped: Set[str]
+) -> Iterator[CheckResult]:
+    rows = server.rows.get("slots")
+    if rows is None:
+        return
+    members = {slot_name(f.name): f.name for f in facts if f.name != name}
+    failover = {slot for (slot,) in server.rows.get("failover slots", ())}  # They need no entry in `slots`.
+    wanted = _wanted_slots(name, facts, settings) | set(map(slot_name, stopped)) | failover
+    yield from _unmanaged_slots(name, server, wanted | kept)
+    found = len(rows)
+    for slot, _, active, wal_status, retained in rows:
+        whose = members.get(slot, "")
+        if wal_status == "lost":
+            command = f"patronictl reinit CLUSTER {shlex.quote(whose)}"
+            remedy = whose and f"Unless {whose} can restore the WAL from the archive, run: {command}"
+            lost = INVALIDATED(name, subject=slot, details=", because its WAL was removed", remedy=remedy)
+            yield replace(lost, degrades=False).in_group("slots")
+        elif wal_status == "unreserved":
+            yield NEAR_LIMIT(name, subject=slot, server=name, when="at the next checkpoint").in_group("slots")
+        elif not active and slot in wanted and retained is not None and retained > RETAINED_BYTES:
+            size, remedy = format_size(retained), whose and _MEMBER_REMEDY
+            yield RETAINED_WAL(name, subject=slot, size=size, remedy=remedy).in_group("slots")
+    if settings.use_slots:
+        direct = [slot for slot, member in members.items() if _streams_from(facts, member, name)]
+        missing = sorted(set(direct) - {row[0] for row in rows})
+        if missing:
+            yield _MISSING_SLOTS(name, missing=", ".join(missing))
+    limit = int(server.settings.get("max_replication_slots", "0"))
+    if found >= limit > 0:
+        yield _NO_FREE_SLOT(name, found=found, limit=limit)
+    else:
+        yield ok("slots", f"{found} of {limit} slots are in use", name)
+
+
+def _awaited_slots(name: str, server: ServerFacts) -> Iterator[CheckResult]:
+    """Check that a standby streams through each slot in the primary's synchronized_standby_slots."""
+    rows = server.rows.get("slots", ())
+    streaming = {slot for slot, kind, active, *_ in rows if kind == "physical" and active}
+    for entry in server.settings.get("synchronized_standby_slots", "").split(","):
+        slot = entry.strip().strip('"').lower()
+        if slot and slot not in streaming:
+            whose = "the primary's own slot" if slot == slot_name(name) else "a slot that no standby is using"
+            yield _AWAITED_SLOT(name, subject=slot, whose=whose)
+
+
+def _streams_from(facts: Sequence[MemberFacts], name: str, leader: str) -> bool:
+    member = next(f.member for f in facts if f.name == name)
+    return member.running and not member.tags.nostream and member.tags.replicatefrom in (None, "", leader)
+
+
+def _archive(name: str, server: ServerFacts) -> Iterator[CheckResult]:
+    mode = server.settings.get("archive_mode", "off")
+    if mode == "off":
+        yield hint(
+            "WAL archive",
+            "archiving is off, so point-in-time recovery (PITR) is not possible",
+            "Run patronictl backup enable, or set archive_mode and archive_command",
+            name,
+        )
+        return
+    if not (server.settings.get("archive_command") or server.settings.get("archive_library")):
+        yield _NO_ARCHIVE_COMMAND(name)
+        return
+    [(failures, wal, when, failing)] = server.rows.get("archiver") or [(0, None, None, False)]
+    waiting = next((row[0] for row in server.rows.get("waiting", ())), 0)
+    queue = f"; {waiting} segments are waiting" if waiting else ""
+    if failing:
+        yield _ARCHIVING_FAILS(name, failures=failures, wal=wal, when=when, queue=queue)
+    elif stuck := server.rows.get("stuck archiver"):
+        yield _ARCHIVING_HANGS(name, wal=stuck[0][0], queue=queue)
+    elif waiting > _WAITING_SEGMENTS:
+        yield _ARCHIVE_QUEUE(name, waiting=waiting)
+    elif "archiver" not in server.unchecked:
+        yield ok("WAL archive", f"archiving works{queue}", name)

@@ -1,0 +1,64 @@
+"""Finds the damage in the files of a running server: checksum failures, and tablespaces that have been emptied."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic
+from ...domain.values import format_major
+from ...postgresql.copies import damaged_pages
+from ...postgresql.directory.tablespace_use import record_tablespaces
+from ...postgresql.server.connection import Connection
+from ...postgresql.server.logins import SECONDS
+
+_DAMAGED_PAGE = Topic("data checksums").error(
+    "damaged_page",
+    Effect.NONE,
+    "PostgreSQL has recorded a checksum failure in {where}, most recently at {time}",
+    "Check its disk, and find the table in PostgreSQL's log (journalctl -u patroni). {repair}. PostgreSQL does not "
+    "record a repair in place, so after one, run SELECT pg_stat_reset() and ANALYZE in that database",
+    latent=True,
+)
+_STANDBY_REMEDY = "If the primary can read that table, run: patronictl reinit CLUSTER"
+_PRIMARY_REMEDY = (
+    "Do not reinitialize a standby, because it may have the only good copy. If a standby can read that table, switch "
+    "over to it, and then reinitialize this member"
+)
+_TABLESPACES = """
+SELECT t.oid::text, spcname::text, catalog_version_no FROM pg_catalog.pg_tablespace AS t, pg_catalog.pg_control_system()
+ WHERE spcname NOT IN ('pg_default', 'pg_global') ORDER BY 2
+"""
+_EMPTY_TABLESPACE = Topic("tablespaces").error(
+    "empty_tablespace",
+    Effect.NONE,
+    "the tablespace {subject} lacks its directory {path}, so statements that use it fail",
+    "If its file system is not mounted, mount it. Otherwise, if the tablespace holds only temporary files, run this as "
+    "the daemon's OS user, now and after each boot: mkdir -p -m 700 {directory}",
+    latent=True,
+)
+_PERMANENT_REMEDY = (
+    "Mount its file system. Do not create the directory, because the tablespace has permanent tables. If they are "
+    "lost, use patronictl reinit, after a switchover if this is the primary"
+)
+
+
+def find_damaged_pages(session: Connection, member: str, *, primary: bool) -> Iterator[CheckResult]:
+    """Report the recent checksum failures. Raises QueryError."""
+    for database, time in damaged_pages.recent_failures(session):
+        where = f"database {database}" if database else "a shared catalog"
+        repair = _PRIMARY_REMEDY if primary else f"{_STANDBY_REMEDY} {shlex.quote(member)}"
+        yield _DAMAGED_PAGE(subject=database or "", where=where, time=time, repair=repair)
+
+
+def find_empty_tablespaces(session: Connection, data_dir: str) -> Iterator[CheckResult]:
+    """Report the tablespaces without a directory for this version. Raises QueryError.
+
+    The daemon does not create it, because an unmounted file system looks the same as an emptied one."""
+    for oid, name, catalog in session.query(_TABLESPACES, timeout=SECONDS):
+        location = os.path.realpath(os.path.join(data_dir, "pg_tblspc", oid))
+        path = os.path.join(location, f"PG_{format_major(session.server_version)}_{catalog}")
+        if not os.path.isdir(path):
+            remedy = _PERMANENT_REMEDY if oid in record_tablespaces(data_dir) else ""
+            yield _EMPTY_TABLESPACE(subject=name, path=path, directory=shlex.quote(path), remedy=remedy)

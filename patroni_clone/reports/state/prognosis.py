@@ -1,0 +1,131 @@
+"""Judge whether an outage or a rejoin will end by itself, on behalf of the overall state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.reporting.diagnosis import CheckResult, Effect, Severity, Topic
+from ..findings import checks, quotes
+from ..findings.problems import cannot_store_wal
+from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation
+from ..forecast import outages, risks
+from . import timers, verdict
+
+_JOIN_SECONDS = 30
+_WAIT = (
+    "Check again shortly with patronictl status CLUSTER, because a switchover, restart or rejoin is under way. This "
+    "is an error if it lasts"
+)
+_CLONING = Topic("members").warning(
+    "cloning",
+    Effect.NONE,
+    "is being cloned",
+    "To see whether the clone advances, run: patronictl list CLUSTER",
+    "members",
+)
+
+
+class Prognosis(Struct, frozen=True):
+    """Writes resume within `seconds`, unless there is an `obstacle`. With 0 seconds, the operator must act now."""
+
+    seconds: int
+    obstacle: str = ""
+
+
+def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
+    """Return the prospects of a running failover or switchover. `successors` are the possible new leaders."""
+    settings, leader = checks.settings_of(now.cluster), now.leader
+    lasted = outage_seconds(now)
+    limit = risks.failover_seconds(settings)  # After the lock is free, a candidate may wait `ttl` for another one.
+    if leader is not None and leader.state in (UNREACHABLE, MISSING, WAITING):
+        limit += settings.timing.ttl
+    seconds = max(0, ceil(limit - lasted))
+    reported = {name: fault for name in successors if (fault := now.status(name).fault)}
+    faults = {name: fault for name, fault in reported.items() if fault.unable}
+    if faults and len(faults) == len(successors):
+        return Prognosis(0, "; ".join(f"{name} cannot write ({fault.why})" for name, fault in faults.items()))
+    vetoes = [_vetoes(now, name) for name in successors]
+    if not seconds:
+        names = [leader.name] if leader and now.status(leader.name) else successors
+        reports = "".join(f"; {name} reports: {text}" for name in names if (text := _reason(now, name)))
+        return Prognosis(0, f"no member has completed a promotion in {lasted:.0f} s{reports}")
+    if successors and all(name in reported and reported[name].no_room for name in successors):
+        return Prognosis(seconds, f"a disk of {successors[0]} is full")
+    if successors and all(now.status(name).stale for name in successors):
+        return Prognosis(seconds, f"the HA loop of {successors[0]} is not running")
+    if leader is not None and leader.name in successors and now.status(leader.name).dcs_error:
+        return Prognosis(seconds, f"{leader.name} cannot reach the DCS")
+    if vetoes and all(vetoes):
+        return Prognosis(seconds, f"{successors[0]} reports: {vetoes[0]}")
+    for name in successors:
+        answer = verdict.as_primary(now, name)
+        if answer.works is False:
+            return Prognosis(seconds, answer.cause)
+    if (silent := _silent_seconds(now)) is None:
+        return Prognosis(seconds)
+    expected = risks.failover_seconds(settings) + outages.DCS_ELECTION_SECONDS - silent
+    if expected <= 0:
+        return Prognosis(seconds, "the failover is taking longer than expected")
+    return Prognosis(min(seconds, ceil(expected)))
+
+
+def returning_primary(now: Situation) -> str:
+    """Return the primary that has stepped down, if it may take over again when the promotion of a standby fails."""
+    stop = now.cluster.status.clean_stop
+    name = stop.members[0] if stop and stop.stepped_down and stop.members else ""
+    status = now.status(name)
+    return name if status and not (status.stale or (status.fault and status.fault.unable)) else ""
+
+
+def _silent_seconds(now: Situation) -> float | None:
+    """Return the time since the leader last responded to any member, or None if no member knows it."""
+    reported = (facts.inspection.leader_silent_seconds for facts in now.facts.values() if not facts.reported.stale)
+    return min((seconds for seconds in reported if seconds is not None), default=None)
+
+
+def outage_seconds(now: Situation) -> float:
+    """Return the longest time for which a member has seen no working leader."""
+    current = (facts.inspection for facts in now.facts.values() if not facts.reported.stale)
+    return max((inspection.outage_seconds or 0.0 for inspection in current), default=0.0)
+
+
+def _vetoes(now: Situation, name: str) -> str:
+    return "; ".join(now.status(name).vetoes.values()) if now.cluster.unlocked else ""
+
+
+def _reason(now: Situation, name: str) -> str:
+    return _vetoes(now, name) or (now.facts[name].inspection.decision if name in now.facts else "")
+
+
+def excuse_clones(now: Situation, results: Sequence[CheckResult]) -> list[CheckResult]:
+    """Keep a clone that has not failed from degrading the cluster, which must not need that member for a failover."""
+    clones = {m.name for m in now.cluster.members if m.state == "creating replica" and not m.remarks}
+    return [_CLONING(r.member) if r.transient and r.member in clones else r for r in results]
+
+
+def excuse_transients(now: Situation, results: Sequence[CheckResult], *, failing_over: bool) -> list[CheckResult]:
+    """Turn the errors into warnings that a failover or a rejoin explains, as long as it is within its time."""
+    limit = max(_JOIN_SECONDS, 3 * checks.settings_of(now.cluster).timing.loop_wait)
+    seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
+    joining = {name for name, lasted in seconds.items() if lasted is not None and lasted < limit}
+    joining -= {m.name for m in now.cluster.members if m.diverged or (now.paused and not m.running)}
+    joining -= {m.name for m in now.cluster.members if cannot_store_wal(now, m) or quotes.lasting_cause(now, m)}
+    joining -= {now.cluster.leader_name, *now.out_of_service}
+
+    wait = now.inspection(now.cluster.leader_name or "").commit_wait
+    if wait and wait.seconds >= max(timers.COMMIT_SECONDS, checks.settings_of(now.cluster).timing.ttl / 2):
+        return list(results)  # No rejoin should keep the clients waiting for this long.
+
+    def expected(result: CheckResult) -> bool:
+        return failing_over or (result.member in joining if result.member else bool(joining))
+
+    return [
+        replace(result, severity=Severity.WARNING, degrades=True, remedy=_WAIT)
+        if result.transient and expected(result)
+        else result
+        for result in results
+    ]

@@ -1,0 +1,91 @@
+"""Measure how long an outage, a rejoin or a commit has lasted. Only the reports use these times."""
+
+from __future__ import annotations
+
+from ...domain.cluster import Member
+from ...domain.node import NodeStatus
+from ...domain.reporting.inspection import CommitWait, Inspection, Timers
+from ...domain.server import PgState, ServerSnapshot
+from ...domain.syncnames import parse_standby_names
+
+COMMIT_SECONDS = 5.0
+"""A commit that waits longer than this for a connected standby is reported."""
+_STALL_SECONDS = 10.0
+"""A streaming standby is reported if it receives nothing for this long although the primary has published more WAL."""
+SYNCHRONOUS = ("sync", "quorum")
+
+
+def advance(status: NodeStatus) -> Timers:
+    """Return the timers for a new status, which still has those of the previous one."""
+    before, server, now = status.timers, status.server, status.published_at
+    leader = status.cluster.leader_member if status.cluster else None
+    if leader is not None and not (leader.running and leader.role in ("primary", "standby_leader")):
+        leader = None
+    if leader is not None and leader.name == status.name and leader.role == "primary" and server.in_recovery:
+        leader = None  # This member has been unable to update its key.
+    outage, joining = before.outage_since, before.joining_since
+    if leader is not None or status.dcs_error or status.dynamic.pause:
+        outage = None
+    elif outage is None:
+        outage = now
+
+    if leader is None or leader.name != before.leader or server.progress or server.state is PgState.CREATING_REPLICA:
+        joining = now
+    elif not server.running:
+        joining = now if joining is None else joining
+    elif leader.name == status.name or (server.receiving and server.timeline == leader.timeline and _counted(status)):
+        joining = None
+
+    flushed = oldest_unconfirmed(before.flushed, server, now)
+    return Timers(leader.name if leader else None, outage, joining, flushed, _behind(status, leader))
+
+
+def oldest_unconfirmed(
+    before: tuple[int, float] | None, server: ServerSnapshot, now: float
+) -> tuple[int, float] | None:
+    """Return the new `Timers.flushed`."""
+    if not server.primary:
+        return None
+    return (server.flush_lsn, now) if before is None or _awaited(server, server, before[0]) is None else before
+
+
+def _behind(status: NodeStatus, leader: Member | None) -> dict[str, tuple[int, float]]:
+    """Return the new `Timers.behind`. A WAL receiver that hangs continues to report that it is streaming."""
+    if leader is None or status.cluster is None or status.dcs_error:
+        return {}
+    behind = {}
+    for member in status.cluster.members:
+        if member.replication_state == "streaming" and member.lsn and member.lsn < (leader.lsn or 0):
+            known = status.timers.behind.get(member.name)
+            behind[member.name] = known if known and known[0] == member.lsn else (member.lsn, status.published_at)
+    return behind
+
+
+def _counted(status: NodeStatus) -> bool:
+    """Return False while the primary has yet to choose its first synchronous standby."""
+    return status.dynamic.synchronous_mode == "off" or bool(status.cluster and status.cluster.sync.voters)
+
+
+def _awaited(settings: ServerSnapshot, server: ServerSnapshot, position: int) -> tuple[str, ...] | None:
+    """Return the connected standbys for which a commit at this position waits, or None if it does not wait."""
+    required = parse_standby_names(settings.synchronous_standby_names or "")
+    if required is None or not required.count or settings.synchronous_commit in ("off", "local"):
+        return None
+    standbys = [sender for sender in server.walsenders if sender.sync_state in SYNCHRONOUS]
+    written = settings.synchronous_commit == "remote_write"
+    late = [s.application_name for s in standbys if ((s.write_lsn if written else s.flush_lsn) or 0) < position]
+    return None if len(standbys) - len(late) >= required.count else tuple(sorted(late))
+
+
+def inspection(status: NodeStatus, live: ServerSnapshot, now: float) -> Inspection:
+    """Return what the timers show. `live` is the server's current state, because the status may be a cycle old."""
+    timers, wait = status.timers, None
+    if timers.flushed is not None and live.primary:
+        position, since = timers.flushed
+        late = _awaited(status.server, live, position)
+        if late is not None and (not late or now - since >= COMMIT_SECONDS):
+            wait = CommitWait(round(now - since, 1), late)
+    outage, joining = (None if at is None else round(now - at, 1) for at in (timers.outage_since, timers.joining_since))
+    stalled = {name: position for name, (position, since) in timers.behind.items() if now - since >= _STALL_SECONDS}
+    decision = "" if outage is None and status.server.running else status.message
+    return Inspection(wait, outage, joining, decision, stalled=stalled, name_conflicts=dict(status.name_conflicts))

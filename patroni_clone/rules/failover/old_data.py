@@ -1,0 +1,30 @@
+"""Decide whether a member's data are behind the keys because of a missed promotion, or by an operator's choice."""
+
+from __future__ import annotations
+
+from ...domain.cluster import Cluster
+from ..observation import Observation
+from .history import newest
+
+
+def last_promoted(cluster: Cluster) -> str:
+    """Return the member that began the newest known timeline, or '' if it is unknown."""
+    announced = cluster.status.announced_by if (cluster.status.announced or 0) >= cluster.timeline else None
+    return announced or "".join(cluster.leaders[-1:])
+
+
+def missed_promotion(obs: Observation, timeline: int) -> bool:
+    """Return True if this member's data are on an old `timeline` because the cluster has continued without them.
+
+    That is not so if this member began the newest timeline, or if an operator has replaced its data. The member then
+    still knows its peers, but its election note has become invalid with the former data."""
+    memory = obs.memory.election
+    replaced = bool(obs.known_peers) and not (memory.note.leader or memory.dcs_behind)  # A damaged note counts.
+    return timeline < newest(obs.cluster) and last_promoted(obs.cluster) != obs.name and not replaced
+
+
+def replaced_by_hand(obs: Observation) -> bool:
+    """Return True if this primary was restored, upgraded or promoted while paused, and the keys do not show it."""
+    server, published = obs.server, (max(newest(obs.cluster), 1), obs.cluster.status.optime)
+    differs = server.timeline > published[0] or (1, 1) <= (server.timeline, server.position) < published
+    return server.primary and differs and obs.memory.observed.was_paused and not missed_promotion(obs, server.timeline)

@@ -1,0 +1,345 @@
+"""Assess from the results of the probes whether this member's server can serve clients.
+
+A failed probe makes the server *doubtful*. The server is *unable* when that probe has not succeeded once for
+`unable_primary.after` seconds, or for half of that time if load cannot have caused the failures. Any successful probe
+resets the timer, so a slow disk does not cause a failover.
+
+The server is able again after three consecutive successes over 30 seconds. Until then it is *healing*: other members do
+not rely on it, but it does not have to step down. A server with a full disk never counts as healing, because its next
+checkpoint may crash it.
+
+Too many crashes within `unable_primary.within` also make the server unable, and so does a port that no
+standby can reach (see `unreachable_primary`).
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.dynamic import Dynamic
+from ...domain.health import (
+    CRASH_LOOP,
+    DISKS,
+    PLACES,
+    Ability,
+    DiskSpace,
+    Fault,
+    Health,
+    Probe,
+    ProbeState,
+    Vitals,
+    Watch,
+    segment_fits,
+)
+from ...domain.server import PeerAnswer
+from ...domain.values import lookup
+from ..observation import Observation
+from ..remote_cluster import remote
+from . import leader_changes, unreachable_primary
+
+_ROW, _ROW_SECONDS = 3, 30.0  # A server is able again after this many successes over this time.
+STAND_BACK_SECONDS = 600.0  # For this long after stepping down, a member is promoted only if no other can be.
+# The successor of a primary with a full disk needs this much free space on each disk.
+_AMPLE_SEGMENTS, _AMPLE_SHARE = 8, 0.02
+_RESERVE_SEGMENTS = 2
+_RETENTION = ("max_slot_wal_keep_size", "max_wal_size", "wal_keep_segments", "wal_keep_size")
+_FIRST_LOOK_SECONDS = 5.0
+
+
+def probes_often(dynamic: Dynamic) -> bool:
+    """Return True if the timers are so short that the usual interval between probes would dominate the outage."""
+    return dynamic.timing.short and dynamic.unable_after < Dynamic.unable_after.key.default
+
+
+def watch(obs: Observation) -> Watch | None:
+    """Return what to probe, or None if probing is off."""
+    dynamic = obs.dynamic
+    if dynamic.unable_mode == "off":
+        return None
+    members = obs.cluster.members if obs.owner and obs.server.error else ()
+    replicated = max((m.lsn or 0 for m in members if m.replication_state == "streaming"), default=0)
+    return Watch(obs.owner, patience(obs), dynamic.unable_reserve, probes_often(dynamic), replicated)
+
+
+# ------------------------------------------------------------------------------------------ patience
+
+
+def _changes(obs: Observation) -> int:
+    first = obs.name if obs.memory.bootstrap.sole_leader else None
+    return leader_changes.count(obs.cluster, obs.dynamic, obs.wall, first_leader=first)
+
+
+def patience(obs: Observation) -> float:
+    """Return the seconds without a successful probe after which the server is unable. Each recent leader change doubles
+    them."""
+    return leader_changes.doubled_timeout(obs.dynamic, _changes(obs))
+
+
+def crashes_allowed(obs: Observation) -> int:
+    return int(obs.dynamic.unable_crashes * 2 ** _changes(obs))
+
+
+def crashes(obs: Observation) -> tuple[float, ...]:
+    """Return the Unix times of the recent crashes, including those that an earlier daemon has published.
+
+    Crashes from before the end of a pause are omitted, because an operator may have caused them."""
+    member = obs.cluster.member(obs.name)
+    told = member.data.get("crashes") if member is not None else None
+    earlier = [t for t in told if isinstance(t, int | float)] if isinstance(told, list) else []
+    if not earlier and not obs.vitals.crashes:
+        return ()
+    now = obs.wall.timestamp()
+    known = {round(t, 1) for t in (*earlier, *obs.vitals.crashes)}
+    since = max(obs.memory.faults.crashes_ignored_until, now - obs.dynamic.unable_within)
+    return tuple(sorted(t for t in known if since < t <= now))
+
+
+# ------------------------------------------------------------------------------------------ the verdict
+
+
+def health(obs: Observation) -> Health:
+    """Return the server's current health. An unable server stays unable until enough probes succeed, but may be
+    healing."""
+    if obs.dynamic.unable_mode == "off":
+        return Health()
+    found = [_assess_probe(obs, probe, tried) for probe, tried in obs.vitals.tried.items() if _applies(obs, probe)]
+    worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
+    if worst.proof is None and obs.dynamic.unable_unreachable:  # Another fault may be what has closed the port.
+        worst = unreachable_primary.health(obs, patience(obs))
+    before = obs.memory.faults.health
+    explained = before.no_room and worst.trouble is Fault.CRASHES
+    if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
+        holders = {*before.wal_holders, *_wal_holders(obs)} if before.no_room else ()
+        return replace(before, healing=not before.no_room, wal_holders=tuple(sorted(holders)))
+    return worst
+
+
+def _severity(health: Health) -> tuple[bool, bool, float]:
+    """Return the sort key that puts the worst fault first.
+
+    A failed probe goes before crashes, because it explains them and shows what a better member needs."""
+    return not health.unable, health.trouble is Fault.CRASHES, health.unable_at or 0.0
+
+
+def _applies(obs: Observation, probe: Probe) -> bool:
+    """Return True if the probe matters. A standby cluster accepts no writes, so only its disks matter."""
+    return probe in DISKS or not remote.configured(obs)
+
+
+def _assess_probe(obs: Observation, probe: Probe, tried: ProbeState) -> Health:
+    since = tried.failing_since
+    if since is None or tried.trouble is None:
+        return Health()
+    seconds = patience(obs) * (0.5 if tried.certain else 1.0)
+    if tried.trouble is Fault.NO_ROOM:
+        # The timeout is not doubled. Only a member with free space is promoted, so failovers cannot go back and forth.
+        seconds = min(seconds, obs.dynamic.unable_after)
+    at = since + seconds
+    health_state = Ability.UNABLE if obs.now >= at else Ability.DOUBTFUL
+    return Health(health_state, probe, tried.trouble, since, at, tried.error)
+
+
+def _crash_loop(obs: Observation) -> Health:
+    seen, allowed = crashes(obs), crashes_allowed(obs)
+    explained = obs.memory.recovery.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
+    if len(seen) < allowed or explained or not _applies(obs, Probe.SERVER):
+        return Health()
+    since = obs.now - (obs.wall.timestamp() - seen[0])
+    text = f"{len(seen)} crashes within {obs.dynamic.unable_within} seconds: see the server's log"
+    return Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, since, since, text)
+
+
+def _proved_again(obs: Observation, before: Health) -> bool:
+    """Return True if the probe that made the server unable has succeeded often enough since."""
+    if before.proof is Probe.SERVER:
+        return True
+    tried = obs.vitals.tried.get(before.proof) if before.proof else None
+    if tried is None or before.proof is None or not _applies(obs, before.proof):
+        return True  # A standby commits nothing.
+    if before.no_room and not _has_disk_space(obs, before):
+        return False
+    since = tried.row_since
+    return tried.row >= _ROW and since is not None and obs.now - since >= _ROW_SECONDS
+
+
+def _has_disk_space(obs: Observation, before: Health) -> bool:
+    """Return True if the free space exceeds what deleting the ballast file has freed by more than one segment.
+
+    Only a primary's checkpoint removes WAL that is no longer retained. After the operator has released such WAL, the
+    space for a promotion is therefore enough."""
+    vitals = obs.vitals
+    disk_space = vitals.rooms.get("data" if before.proof is Probe.DATA else "wal")
+    if disk_space is None or disk_space.free > (_RESERVE_SEGMENTS + 1) * vitals.wal_segment:
+        return True
+    holders = _wal_holders(obs)
+    return bool(holders) and not holders.issuperset(before.wal_holders) and promotable(vitals)
+
+
+def _wal_holders(obs: Observation) -> set[str]:
+    """Return the slots and settings that retain WAL on a read-only leader, or nothing for any other server."""
+    if not (obs.owner and obs.memory.faults.read_only and obs.server.in_recovery):
+        return set()
+    old = obs.server.position - _RESERVE_SEGMENTS * obs.vitals.wal_segment
+    slots = {name for name, slot in obs.server.slots.items() if 0 < (slot.restart_lsn or 0) < old}
+    return slots | {f"{name}={lookup(obs.dynamic.data, f'postgresql.parameters.{name}')}" for name in _RETENTION}
+
+
+def full(vitals: Vitals) -> bool:
+    """Return True if a disk was full at its last probe, so that the next checkpoint or WAL segment may fail."""
+    return any(probe in DISKS and tried.trouble is Fault.NO_ROOM for probe, tried in vitals.tried.items())
+
+
+def promotable(vitals: Vitals) -> bool:
+    """Return True unless the disk is known to be too full for a promotion."""
+    disk_space = vitals.rooms.get("wal")
+    return disk_space is None or segment_fits(disk_space.free, vitals.wal_segment)
+
+
+def awaits_first_probe(obs: Observation) -> bool:
+    """Return True if this daemon has just started, and its first probe of the WAL disk is about to finish."""
+    young = obs.now < obs.memory.observed.started_at + _FIRST_LOOK_SECONDS
+    return young and obs.dynamic.unable_mode != "off" and "wal" not in obs.vitals.rooms
+
+
+def disk_fails(obs: Observation) -> str:
+    """Describe the hung or broken disk that rules out starting the server, or return an empty string.
+
+    A full disk does not count, because a standby can start on it and space may be freed."""
+    for probe in DISKS:
+        tried = obs.vitals.tried.get(probe)
+        if tried is not None and tried.trouble not in (None, Fault.NO_ROOM):
+            return f"{probe}: {tried.trouble}{f' ({tried.error})' if tried.error else ''}"
+    return ""
+
+
+def disk_lost(obs: Observation) -> bool:
+    """Return True if a disk has been hung or broken for so long that a server starting on it is no longer awaited."""
+    judged = (_assess_probe(obs, probe, tried) for probe, tried in obs.vitals.tried.items() if probe in DISKS)
+    return any(health.unable and not health.no_room for health in judged)
+
+
+# ------------------------------------------------------------------------------------------ candidates
+
+
+def has_ample_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
+    """Return True if a member has enough disk space to replace a primary whose disk is full."""
+    return bool(rooms) and all(
+        r.free >= _AMPLE_SEGMENTS * wal_segment and r.free >= _AMPLE_SHARE * r.total for r in rooms.values()
+    )
+
+
+def _some_disk_space(disk_spaces: Mapping[str, DiskSpace], wal_segment: int) -> bool:
+    """Return True if the disk space that a member reports lets it write for a while.
+
+    This is weaker than `has_ample_space`, because 2% of a large disk is a lot, and a full tablespace leaves the
+    rest writable."""
+    return all(
+        disk_space.free >= _AMPLE_SEGMENTS * wal_segment for where, disk_space in disk_spaces.items() if where in PLACES
+    )
+
+
+def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_resort: bool = False) -> str | None:
+    """Return why the member is no better than this one, or None if it may be.
+
+    A member that reports nothing, such as Patroni, counts as able. A running server is better than none, so a member's
+    past counts against it only while this server is up. `last_resort` means that no better member was found in time."""
+    health, server = obs.memory.faults.health, obs.server
+    writes_between_crashes = health.trouble is Fault.CRASHES and server.running
+    if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
+        return answer.trouble
+    choosy = server.running and not last_resort
+    unhealthy = health.ability is not Ability.ABLE  # A healthy leader may hand over to a busy member.
+    if choosy and unhealthy and answer.rooms and not answer.able and not answer.trouble:
+        return "no probe of its disks has succeeded recently"
+    member = obs.cluster.member(answer.name)
+    if choosy and member is not None and "gave_way" in member.data:
+        remedy = f"patronictl switchover --candidate {shlex.quote(member.name)}"
+        return f"it has itself stepped down within the last 10 minutes (to promote it anyway, run {remedy})"
+    return _lacks_disk_space(obs, answer, last_resort) if for_room else None
+
+
+def _lacks_disk_space(obs: Observation, answer: PeerAnswer, last_resort: bool) -> str | None:
+    """Return why the member has too little disk space to replace a primary whose disk is full, or None."""
+    segment = obs.vitals.wal_segment
+    if has_ample_space(answer.rooms, segment) or (last_resort and _some_disk_space(answer.rooms, segment)):
+        return None
+    if (
+        last_resort
+        and obs.memory.faults.read_only
+        and all(segment_fits(disk_space.free, segment) for disk_space in answer.rooms.values())
+    ):
+        return None
+    return "it has too little free disk space" if answer.rooms else "it does not report its free disk space"
+
+
+def is_low_on_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
+    """Return True if a member reports so little disk space that it would soon run out as the primary."""
+    return not _some_disk_space(rooms, wal_segment)
+
+
+class Rank(IntEnum):
+    """The order of precedence by health. In an election, a member waits `ttl` seconds for members with a
+    lower value."""
+
+    WELL = 0
+    GAVE_WAY = 1
+    """The member was unable to serve a short time ago."""
+    SCARCE = 2
+    """The last leader stepped down because of a full disk, and this member has little disk space."""
+    COLLATION = 3
+    """The member's machine sorts text differently, so its text indexes are wrong until they are rebuilt."""
+    UNABLE = 4
+
+
+def own_rank(obs: Observation) -> Rank:
+    health = obs.memory.faults.health
+    if health.unable and health.trouble is not Fault.CRASHES:
+        return Rank.UNABLE
+    if obs.server.collation_mismatch:
+        return Rank.COLLATION
+    if health.unable:
+        return Rank.GAVE_WAY
+    disk_spaces = {where: disk_space for where, disk_space in obs.vitals.rooms.items() if where in PLACES}
+    if _last_leader_was_full(obs) and disk_spaces and not has_ample_space(disk_spaces, obs.vitals.wal_segment):
+        return Rank.SCARCE
+    return Rank.GAVE_WAY if has_stepped_down(obs) else Rank.WELL
+
+
+def has_stepped_down(obs: Observation) -> bool:
+    """Return True if this member has stepped down within the last `STAND_BACK_SECONDS`."""
+    return 0 <= obs.wall.timestamp() - gave_way(obs) < STAND_BACK_SECONDS
+
+
+def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
+    """Return the rank of another member, judging by what it reports."""
+    if answer.able is False or answer.trouble not in ("", CRASH_LOOP):
+        return Rank.UNABLE
+    if member.collation_mismatch:
+        return Rank.COLLATION
+    if answer.trouble:
+        return Rank.GAVE_WAY
+    if _last_leader_was_full(obs) and answer.rooms and not has_ample_space(answer.rooms, obs.vitals.wal_segment):
+        return Rank.SCARCE
+    return Rank.GAVE_WAY if "gave_way" in member.data else Rank.WELL
+
+
+def _last_leader_was_full(obs: Observation) -> bool:
+    """Return True if the last leader's disk was full."""
+    former = obs.memory.election.last_led_view.leader_member if obs.memory.election.last_led_view else None
+    return former is not None and bool(former.trouble.get("room"))
+
+
+def gave_way(obs: Observation) -> float:
+    """Return the Unix time at which this member last stepped down, even under an earlier daemon, or 0."""
+    member = obs.cluster.member(obs.name)
+    told = member.data.get("gave_way") if member is not None else None
+    return max(obs.memory.faults.stepped_down_at, float(told) if isinstance(told, int | float) else 0.0)
+
+
+def listed(names: Iterable[str]) -> str:
+    return " or ".join(names)

@@ -1,0 +1,58 @@
+"""Records which threads are waiting for a disk, a name server or a process that may be waiting for one of them.
+
+That distinguishes a slow machine from a daemon that hangs. While the HA loop is in such a wait, another thread renews
+the leader lock; see `loop/lock_keeper.py`.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+DISK_SECONDS = 15.0
+"""A disk that has not completed one operation in this time hangs."""
+LOOKUP_SECONDS = 120.0
+"""The resolver gives up sooner, even with several name servers and search domains."""
+_MUTEX_SECONDS = 0.1  # between two looks at the thread that holds a mutex
+
+_deadlines: dict[int, float] = {}
+"""The monotonic time at which each waiting thread counts as hung. A thread changes only its own entry."""
+
+
+@contextmanager
+def waiting(seconds: float = DISK_SECONDS) -> Iterator[None]:
+    """Declare that the block may wait this long. The end of a nested wait is progress, so the time begins again."""
+    thread = threading.get_ident()
+    nested = thread in _deadlines
+    _deadlines[thread] = time.monotonic() + seconds
+    try:
+        yield
+    finally:
+        if nested:
+            _deadlines[thread] = time.monotonic() + DISK_SECONDS
+        else:
+            del _deadlines[thread]
+
+
+def is_waiting(thread: int) -> bool:
+    """Return True if the thread is in a declared wait whose time is not over."""
+    return time.monotonic() < _deadlines.get(thread, 0.0)
+
+
+class DiskMutex:
+    """A reentrant mutex whose holder may wait for a disk. A thread that waits for the mutex shares that wait."""
+
+    def __init__(self) -> None:
+        self._lock, self._holder = threading.RLock(), 0
+
+    def __enter__(self) -> None:
+        thread = threading.get_ident()
+        with waiting(0.0):
+            while not self._lock.acquire(timeout=_MUTEX_SECONDS):
+                _deadlines[thread] = _deadlines.get(self._holder, 0.0)
+        self._holder = thread
+
+    def __exit__(self, *exception: object) -> None:
+        self._lock.release()
