@@ -113,6 +113,6 @@ def _fail_unlisted_skip(report):
 
 
 def pytest_unconfigure() -> None:
-    from tests.support.kube_apiserver import stop_shared_server
+    from testbed.dcs.kube_apiserver import stop_shared_server
 
     stop_shared_server()

@@ -24,10 +24,10 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import Member
-from tests.support import postgres
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.postgres import SUPERUSER, member_config, primary, short_directory
-from tests.support.versions import BINARIES, ONLY
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.postgresql import postgres
+from testbed.postgresql.postgres import SUPERUSER, member_config, primary, short_directory
+from testbed.postgresql.versions import BINARIES, ONLY
 
 SLOT, TABLE = "subscriber", "changes"
 DYNAMIC = {

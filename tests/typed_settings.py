@@ -28,11 +28,11 @@ import psycopg2
 from patroni_clone.config import schema
 from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.domain.timing import adjusted
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.as_typed import PARAMETERS, AsTyped, Parameter
-from tests.support.cluster import TestCluster, running_cluster
 from tests.support.config_files import put
-from tests.support.etcd import etcdctl
-from tests.support.postgres import SUPERUSER
 
 _OWN = " ".join(
     f"-c {setting}"

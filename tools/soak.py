@@ -21,8 +21,8 @@ from pathlib import Path
 import psutil
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import etcdctl
 
 TIMING = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 SIZE = 30

@@ -10,10 +10,10 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import wait_until
+from testbed.clusters.cluster import running_cluster
+from testbed.machine.own_disks import OwnDisk
 from tests.support.backup import backed_up_cluster
-from tests.support.cluster import running_cluster
 from tests.support.full_disk import SmallDisk, on_the_disk
-from tests.support.own_disks import OwnDisk
 
 pytestmark = pytest.mark.timeout(900)
 

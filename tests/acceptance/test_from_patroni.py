@@ -16,10 +16,10 @@ from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
 from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.watchdog import guardian
+from testbed.clusters.cluster import LOOP_WAIT, TTL, TestCluster, end_guardian, running_cluster
+from testbed.postgresql.primaries import one_primary
 from tests.support.beside_patroni import Side
-from tests.support.cluster import LOOP_WAIT, TTL, TestCluster, end_guardian, running_cluster
 from tests.support.patronictl import run_process
-from tests.support.primaries import one_primary
 
 
 class _HttpsMember(Member):

@@ -26,8 +26,8 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
+from testbed.clusters.upgrades import programs
 from tests.support.imperfect_machines import ImperfectCluster, imperfect_cluster
-from tests.support.upgrades import programs
 
 SHORTEST, LONGEST = 12, 30
 """The seconds for which a condition lasts. The first exceeds `ttl`, and the second `unable_primary.after`."""

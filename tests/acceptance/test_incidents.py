@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.support.browser import browser
-from tests.support.cluster import TestCluster, running_cluster
 from tests.support.page import LAPTOP, Page
 
 SCREEN = (LAPTOP[0], 800)

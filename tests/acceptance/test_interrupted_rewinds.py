@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import running_cluster
-from tests.support.etcd import etcdctl
-from tests.support.postgres import bin_dir, programs_in
-from tests.support.versions import BINARIES, OLDER, chosen
+from testbed.clusters.cluster import running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql.postgres import bin_dir, programs_in
+from testbed.postgresql.versions import BINARIES, OLDER, chosen
 
 
 def interrupt_rewinds(config: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres import bin_dir
+from testbed.postgresql.postgres import bin_dir
 
 
 @pytest.mark.parametrize("events", ["machine-with-dcs-leader,switchover-with-backlog", "sizing,wal-recycle"])

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import running_cluster
-from tests.support.released import released_tree, run_from
+from testbed.clusters.cluster import running_cluster
+from testbed.clusters.released import released_tree, run_from
 
 
 def _nest(config: dict[str, Any]) -> None:

@@ -9,10 +9,10 @@ from contextlib import ExitStack
 
 import pytest
 
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.upgrades import programs, upgradable
 from tests.support import pooler_scenarios as scenarios
 from tests.support import poolers as p
-from tests.support.cluster import TestCluster
-from tests.support.upgrades import programs, upgradable
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 import signal
 
+from testbed.postgresql.postgres import REPLICATION
 from tests.support.plain_source import Move, pg_ctl, plain_source
-from tests.support.postgres import REPLICATION
 from tests.support.sites import is_primary_cluster
 
 

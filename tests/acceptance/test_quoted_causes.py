@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import running_cluster
+from testbed.clusters.cluster import running_cluster
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import bin_dir
 from tests.support.overview import status, until_state
-from tests.support.postgres import bin_dir
 
 
 def test_a_former_primary_runs_without_its_daemon_and_later_lacks_wal() -> None:

@@ -11,9 +11,9 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.domain.reporting.inspection import Need, ProbeResult, read_inspection
-from tests.support.cluster import REPLICATION, REWIND, SUPERUSER, TestCluster
+from testbed.clusters.cluster import REPLICATION, REWIND, SUPERUSER, TestCluster
+from testbed.clusters.setup_cluster import setup_cluster
 from tests.support.overview import until_state
-from tests.support.setup_cluster import setup_cluster
 
 # The rules follow the defaults of these tools, with this cluster's roles and network, and without PAM and ident.
 ACCESS_RULES = {

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 
 from patroni_clone.domain.reporting.inspection import Need, read_inspection
-from tests.support.cluster import foreign_launcher, running_cluster
-from tests.support.kubernetes import patroni_program
+from testbed.clusters.cluster import foreign_launcher, running_cluster
+from testbed.clusters.released import released_tree, run_from
+from testbed.dcs.kubernetes import patroni_program
 from tests.support.overview import until_state
-from tests.support.released import released_tree, run_from
 
 
 def test_a_mixed_cluster_is_healthy_until_the_primary_under_patroni_is_read_only() -> None:

@@ -16,8 +16,8 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.postgres import SUPERUSER
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.rules import mentions
 
 SETTINGS = {

@@ -19,12 +19,12 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support.cluster import TestCluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER
 from tests.support.overview import status, troubleshooting_section, until_state
-from tests.support.ports import free_ports
-from tests.support.postgres import REPLICATION, SUPERUSER
-from tests.support.setup_cluster import setup_cluster
 
 DISCONNECT = "SELECT pg_terminate_backend(pid) FROM pg_stat_replication"
 

@@ -13,9 +13,9 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member
+from testbed.clusters.cluster import REPLICATION, SUPERUSER, TestCluster, running_cluster
+from testbed.dcs.etcd import EtcdCluster
 from tests.support.browser import browser
-from tests.support.cluster import REPLICATION, SUPERUSER, TestCluster, running_cluster
-from tests.support.etcd import EtcdCluster
 from tests.support.overview import status, until_state
 from tests.support.page import Page
 

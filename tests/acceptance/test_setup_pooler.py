@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from patroni_clone.features.setup.installing import roles
 from patroni_clone.features.setup.record import Record
 from patroni_clone.reports import file_expiry_time
-from tests.support.etcd import release
+from testbed.clusters.setup_directory import USER
+from testbed.dcs.etcd import release
 from tests.support.pooled_cluster import PooledCluster, pooled_cluster
-from tests.support.setup_directory import USER
 
 
 @pytest.fixture(scope="module", params=["pgbouncer", "pgbouncer-sid"])

@@ -12,8 +12,8 @@ import psycopg2
 import pytest
 
 from patroni_clone.domain.failover_time import CHOICES
-from tests.support.own_disks import OwnDisk, cluster_on_own_disks
-from tests.support.postgres import SUPERUSER
+from testbed.machine.own_disks import OwnDisk, cluster_on_own_disks
+from testbed.postgresql.postgres import SUPERUSER
 
 SETTINGS = {**CHOICES[10], "synchronous_mode": True}
 

@@ -12,9 +12,9 @@ from contextlib import suppress
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.networked import NetworkedCluster, networked_cluster
-from tests.support.postgres import programs_in
-from tests.support.versions import BINARIES
+from testbed.clusters.networked import NetworkedCluster, networked_cluster
+from testbed.postgresql.postgres import programs_in
+from testbed.postgresql.versions import BINARIES
 from tools.chaos import deployment
 
 pytestmark = pytest.mark.skipif(not BINARIES.get("18"), reason="PostgreSQL 18 is not installed")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.cluster import TestCluster, running_cluster
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.support.full_disk import SmallDisk, on_the_disk
 
 MEGABYTES = 300

@@ -21,12 +21,12 @@ import pytest
 import yaml
 
 from patroni_clone.demo.members import LOCALHOST, Member
+from testbed.clusters.cluster import SUPERUSER, TestCluster, running_cluster
+from testbed.dcs.etcd import enable_authentication
+from testbed.dcs.kubernetes import patroni_program
 from tests.support.browser import browser
 from tests.support.citus import running_formation
-from tests.support.cluster import SUPERUSER, TestCluster, running_cluster
-from tests.support.etcd import enable_authentication
 from tests.support.full_disk import SmallDisk, on_the_disk
-from tests.support.kubernetes import patroni_program
 from tests.support.overview import status, troubleshooting_section, until_state
 from tests.support.page import Page
 

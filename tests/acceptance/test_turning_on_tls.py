@@ -15,9 +15,9 @@ import pytest
 import yaml
 
 from patroni_clone.domain.values import patched
+from testbed.clusters.cluster import SUPERUSER, TestCluster, running_cluster
+from testbed.dcs.etcd import wait_until
 from tests.support.book import fenced_blocks, shell_blocks
-from tests.support.cluster import SUPERUSER, TestCluster, running_cluster
-from tests.support.etcd import wait_until
 from tests.support.haproxy import haproxy, reached, settled
 
 REST = "Turn on TLS for the REST API"

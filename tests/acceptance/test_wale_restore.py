@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import running_cluster
-from tests.support.postgres import SUPERUSER, programs_in
-from tests.support.versions import OLDER
+from testbed.clusters.cluster import running_cluster
+from testbed.postgresql.postgres import SUPERUSER, programs_in
+from testbed.postgresql.versions import OLDER
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ import pytest
 from selenium.webdriver.support.ui import Select
 
 from patroni_clone import RELEASE
+from testbed.clusters.cluster import REST_LOGIN, TestCluster, running_cluster
 from tests.support.browser import browser
-from tests.support.cluster import REST_LOGIN, TestCluster, running_cluster
 from tests.support.page import LAPTOP, PHONE, Page, row
 
 pytestmark = pytest.mark.needs("browser")

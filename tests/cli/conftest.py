@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from testbed.dcs.etcd import EtcdFixture
 from tests.support.batman import Cluster3, written_cluster
-from tests.support.etcd import EtcdFixture
 
 
 @pytest.fixture(scope="module")

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from testbed.dcs.etcd import wait_until
 from tests.support.batman import Cluster3
-from tests.support.etcd import wait_until
 from tests.support.patronictl import run_process
 
 

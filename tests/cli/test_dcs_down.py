@@ -10,8 +10,8 @@ import yaml
 
 from patroni_clone.cli.session import Session, StoreUnreachable
 from patroni_clone.domain.timing import Timing
+from testbed.machine.ports import free_ports
 from tests.support.batman import Cluster3
-from tests.support.ports import free_ports
 
 
 @pytest.mark.ci

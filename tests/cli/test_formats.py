@@ -7,9 +7,9 @@ import json
 import pytest
 import yaml
 
+from testbed.machine.ports import free_ports
 from tests.support.batman import Cluster3
 from tests.support.patronictl import run
-from tests.support.ports import free_ports
 
 
 @pytest.mark.ci

@@ -13,9 +13,9 @@ import pytest
 from patroni_clone.cli.session import with_group
 from patroni_clone.dcs import factory
 from patroni_clone.domain.timing import Timing
+from testbed.machine.ports import free_ports
 from tests.support.batman import Cluster3
 from tests.support.patronictl import MemberApi, run
-from tests.support.ports import free_ports
 
 GROUPS = {0: ("c2", "c1"), 2: ("a1", "a2"), 10: ("b1", "b2")}
 """The members of each group, the leader first."""

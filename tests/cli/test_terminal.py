@@ -16,8 +16,8 @@ import pexpect
 import psutil
 import pytest
 
+from testbed.dcs.etcd import wait_until
 from tests.support.batman import Cluster3
-from tests.support.etcd import wait_until
 from tests.support.patronictl import run
 
 SECONDS = 60

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.postgres import programs_in
-from tests.support.versions import BINARIES, OLDER, ONLY
+from testbed.postgresql.postgres import programs_in
+from testbed.postgresql.versions import BINARIES, OLDER, ONLY
 
 ON_THE_SYSTEM_VERSION = ("test_staging_copy", "test_upgrade_major")
 """The first covers the system's pgBackRest, and the major upgrade starts from the system's PostgreSQL."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from patroni_clone.demo.members import Member
 from patroni_clone.domain.values import slot_name
-from tests.support.cluster import TestCluster
+from testbed.clusters.cluster import TestCluster
 
 RELEASED = "Leader key released"
 """Logged by a leader that does not let its lock run out."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.released import RELEASES, released_tree
+from testbed.clusters.released import RELEASES, released_tree
 
 
 def bench(tmp_path: Path, *arguments: str, module: str = "tools.bench") -> tuple[list[dict], str]:

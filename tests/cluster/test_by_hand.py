@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from testbed.clusters.cluster import merged
+from testbed.machine.programs import needed
+from testbed.postgresql.versions import BINARIES
 from tests.support.book import TOP
 from tests.support.by_hand.cluster import NEW_VERSION, RESTORE_COMMAND, ManualCluster
 from tests.support.by_hand.procedures import ARCHIVE_RECOVERY, PROCEDURES, SYNCHRONOUS, lose_all_but_n3
 from tests.support.by_hand.run import carry_out, prepare
 from tests.support.by_hand.table import RECORDED, Procedure, worse
-from tests.support.cluster import merged
-from tests.support.programs import needed
-from tests.support.versions import BINARIES
 
 
 @pytest.fixture(scope="module")

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import running_cluster
+from testbed.dcs.etcd import etcdctl
 
 
 @pytest.mark.ci

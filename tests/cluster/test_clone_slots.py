@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.setup_cluster import setup_cluster
+from testbed.clusters.setup_cluster import setup_cluster
 
 
 @pytest.mark.parametrize("source", ["primary", "standby"])

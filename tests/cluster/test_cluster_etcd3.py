@@ -12,8 +12,8 @@ import pytest
 
 from patroni_clone.demo.members import Member, current_leader
 from patroni_clone.domain.python310 import UTC
+from testbed.clusters.cluster import LOOP_WAIT, REPLICATION, TTL, TestCluster, running_cluster
 from tests.cluster import scenarios
-from tests.support.cluster import LOOP_WAIT, REPLICATION, TTL, TestCluster, running_cluster
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.support.kubernetes import kubernetes_cluster
+from testbed.dcs.kubernetes import kubernetes_cluster
 
 
 @pytest.mark.ci("kubernetes")

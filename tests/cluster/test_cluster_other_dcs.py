@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.cluster import scenarios
-from tests.support.cluster import TestCluster, running_cluster
 from tests.support.stores import KINDS
 
 

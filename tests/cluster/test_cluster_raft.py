@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.cluster import scenarios
-from tests.support.cluster import TestCluster, running_cluster
 
 
 @pytest.fixture(scope="module")

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import RELEASES, release
+from testbed.postgresql.postgres import REWIND, programs_in
+from testbed.postgresql.versions import BINARIES, OLDER, chosen
 from tests.cluster import scenarios
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import RELEASES, release
 from tests.support.patronictl import run_process
-from tests.support.postgres import REWIND, programs_in
-from tests.support.versions import BINARIES, OLDER, chosen
 
 
 def use_mode(cluster: TestCluster, mode: str, count: int, state: str) -> Member:

@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import running_cluster
+from testbed.clusters.cluster import running_cluster
 
 
 def signal_child(member: Member, title: str, number: signal.Signals) -> None:

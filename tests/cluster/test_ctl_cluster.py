@@ -13,9 +13,9 @@ import psycopg2
 import pytest
 import yaml
 
-from tests.support.cluster import LOOP_WAIT, TestCluster, running_cluster
+from testbed.clusters.cluster import LOOP_WAIT, TestCluster, running_cluster
+from testbed.postgresql.postgres import REPLICATION, REWIND, SUPERUSER
 from tests.support.overview import until_state
-from tests.support.postgres import REPLICATION, REWIND, SUPERUSER
 
 # an archive that can be told to fail
 ARCHIVE = "test -e {where}/archive && cp %p {where}/archive/%f"

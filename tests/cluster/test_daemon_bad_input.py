@@ -18,10 +18,10 @@ import pytest
 import urllib3
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support.cluster import REST_LOGIN, TestCluster, running_cluster
-from tests.support.etcd import etcdctl
-from tests.support.ports import free_ports
-from tests.support.postgres import REPLICATION, SUPERUSER, bin_dir
+from testbed.clusters.cluster import REST_LOGIN, TestCluster, running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER, bin_dir
 
 
 @pytest.fixture(scope="module")

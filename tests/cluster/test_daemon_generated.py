@@ -13,9 +13,9 @@ import psycopg2
 import pytest
 import yaml
 
-from tests.support.cluster import running_cluster
-from tests.support.ports import free_ports
-from tests.support.postgres import REPLICATION, SUPERUSER, bin_dir, short_directory
+from testbed.clusters.cluster import running_cluster
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER, bin_dir, short_directory
 
 
 class Unmanaged:

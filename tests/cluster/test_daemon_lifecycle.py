@@ -21,7 +21,7 @@ import pytest
 import yaml
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TTL, TestCluster, running_cluster
+from testbed.clusters.cluster import TTL, TestCluster, running_cluster
 
 
 @pytest.fixture

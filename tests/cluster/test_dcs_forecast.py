@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.networked import DCS_KINDS, NetworkedCluster, networked_cluster
+from testbed.clusters.networked import DCS_KINDS, NetworkedCluster, networked_cluster
 
 TIMING = {"ttl": 20, "loop_wait": 2, "retry_timeout": 8}
 NO_MAJORITY = "fails, writes stop, because the DCS would have no majority"

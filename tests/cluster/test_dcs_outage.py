@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from patroni_clone.demo.members import current_leader
-from tests.support.cluster import LOOP_WAIT, TTL, TestCluster, running_cluster
+from testbed.clusters.cluster import LOOP_WAIT, TTL, TestCluster, running_cluster
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from patroni_clone.cli import local_daemons
 from patroni_clone.demo.members import wait_until
 from patroni_clone.demo.programs import find_bin_dir
 from patroni_clone.demo.story import Story
-from tests.support.postgres import short_directory
+from testbed.postgresql.postgres import short_directory
 
 
 def demo(*arguments: str) -> subprocess.Popen[str]:

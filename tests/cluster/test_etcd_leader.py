@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.features.etcd_leader.servers import Servers
-from tests.support.etcd import EtcdCluster, leader_and_follower, wait_until
-from tests.support.setup_cluster import setup_cluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.dcs.etcd import EtcdCluster, leader_and_follower, wait_until
 
 NAMES = ("n1", "n2", "witness")
 

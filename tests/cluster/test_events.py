@@ -8,8 +8,8 @@ import pytest
 
 from patroni_clone.postgresql.directory import note_names
 from patroni_clone.postgresql.directory.sidecar_notes import Note
-from tests.support.cluster import running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import running_cluster
+from testbed.dcs.etcd import etcdctl
 
 
 @pytest.mark.ci

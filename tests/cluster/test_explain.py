@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.replay import replay
-from tests.support.cluster import REPLICATION, REST_LOGIN, REWIND, SUPERUSER, TestCluster, running_cluster
+from testbed.clusters.cluster import REPLICATION, REST_LOGIN, REWIND, SUPERUSER, TestCluster, running_cluster
 
 
 @pytest.fixture(scope="module")

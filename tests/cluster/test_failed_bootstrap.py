@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support.cluster import running_cluster
+from testbed.clusters.cluster import running_cluster
 
 
 def last_line(member: Member) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 
-from tests.support.setup_cluster import setup_cluster
+from testbed.clusters.setup_cluster import setup_cluster
 
 DEFECTS = """
 import gc, signal, types

@@ -6,7 +6,7 @@ import signal
 import time
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import LOOP_WAIT, TTL, TestCluster, running_cluster
+from testbed.clusters.cluster import LOOP_WAIT, TTL, TestCluster, running_cluster
 
 
 def in_failsafe(member: Member) -> bool:

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.cluster import TestCluster, deadline_of, running_cluster
+from testbed.clusters.cluster import TestCluster, deadline_of, running_cluster
 from tests.support.patronictl import run_process
 
 _FAST = {"fast_failover": True, "ttl": 5, "loop_wait": 1, "retry_timeout": 2}

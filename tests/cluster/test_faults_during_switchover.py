@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.primaries import one_primary
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.postgresql.primaries import one_primary
 from tests.support.proxy import Proxy
 from tests.support.small_disks import SmallDisks
 

@@ -10,7 +10,7 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.domain.values import parse_lsn
-from tests.support.cluster import TestCluster, running_cluster
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.support.patronictl import run_process
 
 ROWS = "SELECT count(*) FROM orders"

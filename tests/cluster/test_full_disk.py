@@ -8,7 +8,7 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster, running_cluster
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.support.full_disk import EXIT_AFTER_CRASH, SmallDisk, on_the_disk
 
 

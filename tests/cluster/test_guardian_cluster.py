@@ -17,10 +17,10 @@ import pytest
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
 from patroni_clone.watchdog import guardian
-from tests.support import standstill
-from tests.support.cluster import TTL, TestCluster, deadline_of, running_cluster
-from tests.support.etcd import wait_until
-from tests.support.postgres import with_word
+from testbed.clusters.cluster import TTL, TestCluster, deadline_of, running_cluster
+from testbed.dcs.etcd import wait_until
+from testbed.machine import standstill
+from testbed.postgresql.postgres import with_word
 
 BUSY_PROCESSES = 16
 

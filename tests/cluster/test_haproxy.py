@@ -10,7 +10,7 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
-from tests.support.cluster import SUPERUSER, TestCluster, running_cluster
+from testbed.clusters.cluster import SUPERUSER, TestCluster, running_cluster
 from tests.support.haproxy import Proxy, haproxy, reached, settled
 
 

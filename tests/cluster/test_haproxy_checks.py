@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from testbed.machine.ports import free_ports
+from testbed.machine.programs import needed
+from testbed.postgresql.postgres import eventually
 from tests.support.book import TOP
-from tests.support.ports import free_ports
-from tests.support.postgres import eventually
-from tests.support.programs import needed
 
 
 class Healthy(BaseHTTPRequestHandler):

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.features.migration.differences import DIFFERENCES
+from testbed.machine.programs import needed
+from testbed.postgresql.versions import BINARIES
 from tests.support.book import TOP
 from tests.support.imperfect.run import VERSION, Run, data_template
 from tests.support.imperfect.table import RECORDED, VARIANTS, changes, comparable, of_patroni
-from tests.support.programs import needed
-from tests.support.versions import BINARIES
 
 GROUPS = 4
 TEXTS = {each.row: each.text for each in DIFFERENCES}

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from testbed.clusters.cluster import cluster_directory
+from testbed.machine.network import address
 from tests.support.book import TOP
-from tests.support.cluster import cluster_directory
-from tests.support.network import address
 
 pytestmark = pytest.mark.ci
 

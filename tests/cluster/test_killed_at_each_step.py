@@ -11,8 +11,8 @@ from collections.abc import Iterator
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import running_cluster
+from testbed.dcs.etcd import etcdctl
 from tests.support.wrapped_programs import Steps, wrapped
 
 

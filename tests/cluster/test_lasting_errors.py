@@ -15,10 +15,10 @@ import pytest
 from psycopg2.extras import PhysicalReplicationConnection
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster, merged, running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import TestCluster, merged, running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql.postgres import REPLICATION
 from tests.support.overview import until_state
-from tests.support.postgres import REPLICATION
 
 pytestmark = pytest.mark.ci
 STATUS = "/service/batman/status"

@@ -7,10 +7,10 @@ from functools import partial
 import pytest
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.clusters.setup_cluster import setup_cluster
 from tests.support import decoding
-from tests.support.cluster import TestCluster, running_cluster
 from tests.support.decoding import SLOT, WANTED
-from tests.support.setup_cluster import setup_cluster
 
 DYNAMIC = {
     "slots": {SLOT: {"type": "logical", **WANTED}, "Bad-Name": None},

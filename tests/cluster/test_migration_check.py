@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 import yaml
 
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.beside_patroni import Side
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import etcdctl
 from tests.support.patronictl import MemberApi, run
-from tests.support.postgres import SUPERUSER
 
 DYNAMIC = {
     "ttl": 90,

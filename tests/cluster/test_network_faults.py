@@ -13,8 +13,8 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
-from tests.support.cluster import TestCluster
-from tests.support.networked import NetworkedCluster, networked_cluster
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.networked import NetworkedCluster, networked_cluster
 
 TIMING = {"ttl": 20, "loop_wait": 5, "retry_timeout": 5}
 BAD_SECONDS = 12.0

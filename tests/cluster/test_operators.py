@@ -12,11 +12,11 @@ from typing import Any
 import yaml
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support import layout
-from tests.support.certificates import CertificateAuthority
-from tests.support.kubernetes import KubernetesCluster, kubernetes_cluster
+from testbed.dcs.kubernetes import KubernetesCluster, kubernetes_cluster
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import bin_dir
 from tests.support.patronictl import run_process
-from tests.support.postgres import bin_dir
 
 MASTER_LABELS = {"leader_label_value": "master", "standby_leader_label_value": "master"}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from tests.support.setup_cluster import setup_cluster
+from testbed.clusters.setup_cluster import setup_cluster
 
 
 def test_a_quiet_failover_is_counted_from_the_last_response() -> None:

@@ -12,10 +12,10 @@ import pytest
 from patroni_clone.domain.server import ServerSnapshot
 from patroni_clone.postgresql.health.libraries import LibraryCheck
 from patroni_clone.postgresql.server.installed import InstalledVersion
-from tests.support.postgres import eventually, member_config, primary
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.postgresql.postgres import eventually, member_config, primary
+from testbed.postgresql.versions import BINARIES
 from tests.support.rules import mentions
-from tests.support.setup_cluster import setup_cluster
-from tests.support.versions import BINARIES
 
 pytestmark = pytest.mark.ci
 

@@ -12,9 +12,9 @@ from typing import Any
 import psycopg2
 import pytest
 
+from testbed.machine.programs import needed
 from tests.support import poolers as p
 from tests.support.pooled_cluster import PooledCluster, pooled_cluster
-from tests.support.programs import needed
 
 MAX_CONNECTIONS = 40
 

@@ -11,9 +11,9 @@ import psutil
 import psycopg2
 import pytest
 
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import release
 from tests.support import poolers as p
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import release
 
 LONG_TIMEOUTS = {"drain": 20, "hold": 60}
 """Limits that a loaded machine does not reach."""

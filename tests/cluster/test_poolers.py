@@ -24,11 +24,11 @@ from patroni_clone.features.poolers.pgbouncer import TIMEOUT, Console
 from patroni_clone.features.poolers.probe import Address, Servers
 from patroni_clone.features.poolers.settings import Pooler
 from patroni_clone.postgresql.server.connection import QueryError
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.machine.ports import free_ports
 from tests.support import poolers as p
-from tests.support.cluster import TestCluster
-from tests.support.etcd import etcdctl
-from tests.support.ports import free_ports
-from tests.support.setup_cluster import setup_cluster
 
 LONG_TIMEOUTS = {"drain": 20, "hold": 60}
 """Limits that a loaded machine does not reach."""

@@ -7,9 +7,9 @@ from typing import Any
 
 import psutil
 
-from tests.support import standstill
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.postgres import with_word
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.machine import standstill
+from testbed.postgresql.postgres import with_word
 
 
 def slowly(config: dict[str, Any]) -> None:

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.cluster import running_cluster
+from testbed.clusters.cluster import running_cluster
 
 
 @pytest.mark.ci

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from testbed.clusters.cluster import TestCluster, running_cluster
 from tests.support.book import patronictl_commands, queries
-from tests.support.cluster import TestCluster, running_cluster
 from tests.support.overview import until_state
 
 ELSEWHERE = {

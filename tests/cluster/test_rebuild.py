@@ -15,11 +15,11 @@ import pytest
 from patroni_clone.demo.members import Member
 from patroni_clone.postgresql.directory.kept_copies import kept_directories, write_label
 from patroni_clone.postgresql.directory.sidecar_notes import stamp
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.machine.own_disks import cluster_on_own_disks
+from testbed.postgresql.postgres import bin_dir
 from tests.support.backup import backed_up_cluster
-from tests.support.cluster import TestCluster, running_cluster
 from tests.support.overview import until_state
-from tests.support.own_disks import cluster_on_own_disks
-from tests.support.postgres import bin_dir
 
 SETTING, BEGINS = "remove_data_directory_on_missing_wal", "Reinitializing this standby"
 SECTION = {SETTING: True, "use_pg_rewind": True, "pg_ctl_timeout": 5, "parameters": {"wal_keep_size": "16MB"}}

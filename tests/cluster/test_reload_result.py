@@ -7,7 +7,7 @@ import sys
 
 import yaml
 
-from tests.support.cluster import running_cluster
+from testbed.clusters.cluster import running_cluster
 
 
 def test_failed_reload_is_reported_although_errors_are_not_logged() -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import etcdctl
 
 _DYNAMIC = {
     "loop_wait": 1,

@@ -14,9 +14,9 @@ import pytest
 
 import patroni_clone
 from patroni_clone.demo.members import Member
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.released import RELEASES, released_tree, run_from
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.cluster import TestCluster
-from tests.support.released import RELEASES, released_tree, run_from
 
 _DYNAMIC = {"synchronous_mode": True, "synchronous_node_count": 2, "primary_start_timeout": 0}
 _REFUSAL = "patroni_clone was upgraded while this daemon was running. Restart the daemon"

@@ -13,8 +13,8 @@ import psutil
 import pytest
 import yaml
 
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.postgres import REPLICATION, with_word
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.postgresql.postgres import REPLICATION, with_word
 
 AT = "2040-01-01T10:00:00+00:00"
 

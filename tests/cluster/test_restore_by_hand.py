@@ -6,8 +6,8 @@ import shutil
 import subprocess
 
 from patroni_clone.demo.members import Member
-from tests.support.postgres import bin_dir
-from tests.support.setup_cluster import setup_cluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.postgresql.postgres import bin_dir
 
 
 def pg_ctl(member: Member, action: str) -> None:

@@ -9,8 +9,8 @@ from contextlib import closing
 import psycopg2
 from psycopg2.extras import PhysicalReplicationConnection
 
-from tests.support.cluster import running_cluster
-from tests.support.postgres import REPLICATION
+from testbed.clusters.cluster import running_cluster
+from testbed.postgresql.postgres import REPLICATION
 
 
 def test_a_former_primary_follows_despite_a_wal_client_and_is_kept_from_readers_once_it_has_diverged() -> None:

@@ -7,10 +7,10 @@ import re
 import signal
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support.cluster import running_cluster
-from tests.support.etcd import etcdctl
-from tests.support.layout import copy_running
-from tests.support.ports import free_ports
+from testbed.clusters.cluster import running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.machine.ports import free_ports
+from testbed.postgresql.layout import copy_running
 
 DECIDED = "Waiting for its keys|Lock owner"
 SLOW_LOOP = {"ttl": 300, "loop_wait": 100}

@@ -13,9 +13,9 @@ import pexpect
 import psutil
 import pytest
 
+from testbed.dcs.etcd import wait_until
+from testbed.machine.network import Network
 from tests.support.book import TOP
-from tests.support.etcd import wait_until
-from tests.support.network import Network
 from tests.support.readme import sample_commands
 
 PROMPT = r"<status (\d+)>"

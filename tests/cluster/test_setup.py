@@ -9,7 +9,7 @@ import sys
 import pytest
 import yaml
 
-from tests.support.etcd import wait_until
+from testbed.dcs.etcd import wait_until
 from tests.support.setup_site import CTL, NAMES, Site, site
 
 __all__ = ["site"]

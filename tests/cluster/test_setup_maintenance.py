@@ -10,11 +10,11 @@ import pytest
 import yaml
 
 from patroni_clone.features.setup import bundle, certificates
-from tests.support.etcd import wait_until
-from tests.support.postgres import bin_dir
-from tests.support.released import released_tree
+from testbed.clusters.released import released_tree
+from testbed.dcs.etcd import wait_until
+from testbed.postgresql.postgres import bin_dir
+from testbed.postgresql.versions import BINARIES
 from tests.support.setup_site import CTL, NAMES, Site, site
-from tests.support.versions import BINARIES
 
 __all__ = ["site"]
 

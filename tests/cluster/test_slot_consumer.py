@@ -14,8 +14,8 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.setup_cluster import SetupCluster, setup_cluster
 from tests.support import decoding
-from tests.support.setup_cluster import SetupCluster, setup_cluster
 
 DYNAMIC = {
     "slots": {"cdc": {"type": "logical", "database": "postgres", "plugin": "test_decoding"}},

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.failover_time import CHOICES
-from tests.support.cluster import TestCluster, deadline_of, running_cluster
+from testbed.clusters.cluster import TestCluster, deadline_of, running_cluster
 
 
 @pytest.fixture(scope="module")

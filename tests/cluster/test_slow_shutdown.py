@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.cluster import TTL, TestCluster, running_cluster
 from tests.cluster.scenarios import RELEASED
-from tests.support.cluster import TTL, TestCluster, running_cluster
 
 UNCONFIRMED = "No other member has all WAL"
 

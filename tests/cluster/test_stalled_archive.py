@@ -11,9 +11,9 @@ import time
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TTL, TestCluster
+from testbed.clusters.cluster import TTL, TestCluster
+from testbed.clusters.setup_cluster import setup_cluster
 from tests.support.patronictl import run_process
-from tests.support.setup_cluster import setup_cluster
 
 
 def stall_archive(cluster: TestCluster, leader: Member, command: str = "sleep 600; false") -> None:

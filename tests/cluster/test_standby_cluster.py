@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support import layout
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql import layout
 
 SLOT = "standby_cluster_slot"
 

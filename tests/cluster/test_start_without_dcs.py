@@ -11,8 +11,8 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.watchdog import guardian
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.ports import free_ports
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.machine.ports import free_ports
 
 HOST = "db1.example"
 RESOLVER = f"""

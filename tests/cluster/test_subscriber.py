@@ -8,11 +8,12 @@ from functools import partial
 
 import pytest
 
+from testbed.clusters.cluster import running_cluster
+from testbed.machine import standstill
+from testbed.postgresql.postgres import programs_in
+from testbed.postgresql.versions import BINARIES, ONLY
 from tests.subscriber import NATIVE, run
-from tests.support import decoding, standstill
-from tests.support.cluster import running_cluster
-from tests.support.postgres import programs_in
-from tests.support.versions import BINARIES, ONLY
+from tests.support import decoding
 
 NEW = ONLY or "18"
 

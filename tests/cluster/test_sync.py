@@ -15,9 +15,9 @@ import psutil
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support import standstill
-from tests.support.cluster import LOOP_WAIT, TestCluster, running_cluster
-from tests.support.postgres import with_word
+from testbed.clusters.cluster import LOOP_WAIT, TestCluster, running_cluster
+from testbed.machine import standstill
+from testbed.postgresql.postgres import with_word
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import Member, current_leader
-from tests.support.cluster import LOOP_WAIT, TestCluster, running_cluster
+from testbed.clusters.cluster import LOOP_WAIT, TestCluster, running_cluster
 
 TAGS: dict[str, dict[str, Any]] = {
     "n1": {},

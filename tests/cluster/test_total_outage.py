@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from tests.support.cluster import running_cluster
-from tests.support.etcd import etcdctl
+from testbed.clusters.cluster import running_cluster
+from testbed.dcs.etcd import etcdctl
 
 SHORT_LEASE = {"ttl": 9, "loop_wait": 1, "retry_timeout": 4, "fast_failover": True}
 STRICT = {**SHORT_LEASE, "synchronous_mode": True, "synchronous_mode_strict": True}

@@ -7,8 +7,8 @@ import os
 import pytest
 
 from patroni_clone import RELEASE
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.released import RELEASES, released_tree, run_from
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.clusters.released import RELEASES, released_tree, run_from
 
 
 def replaceable(cluster: TestCluster, successor: str) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.cluster import running_cluster
+from testbed.clusters.cluster import running_cluster
 from tests.typed_settings import Experiment
 
 

@@ -24,10 +24,10 @@ from patroni_clone.domain.node import Answer, Restart
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.server import Role
 from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
+from testbed.clusters.cluster import REST_LOGIN, TestCluster, running_cluster
+from testbed.machine.certificates import CertificateAuthority
 from tests.support import api
 from tests.support.browser import browser
-from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import REST_LOGIN, TestCluster, running_cluster
 from tests.support.page import PHONE, Page, Shown, row
 
 pytestmark = [pytest.mark.ci, pytest.mark.needs("browser")]

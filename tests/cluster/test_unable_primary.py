@@ -21,13 +21,13 @@ from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.demo.writer import Writer
 from patroni_clone.domain.health import Fault, Probe, Watch
 from patroni_clone.rules import leading
-from tests.support import postgres
-from tests.support.cluster import TestCluster, running_cluster
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.machine.own_disks import INTO, OWN_MOUNTS, OwnDisk, cluster_on_own_disks, may_hang, space_disk, wal_disk
+from testbed.postgresql import postgres
+from testbed.postgresql.postgres import SUPERUSER, with_word
 from tests.support.full_disk import EXIT_AFTER_CRASH
-from tests.support.own_disks import INTO, OWN_MOUNTS, OwnDisk, cluster_on_own_disks, may_hang, space_disk, wal_disk
-from tests.support.postgres import SUPERUSER, with_word
 from tests.support.probes import Probed
-from tests.support.setup_cluster import setup_cluster
 
 SETTINGS = {"loop_wait": 1, "unable_primary": {"mode": "on", "after": 10}}
 

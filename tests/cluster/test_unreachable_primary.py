@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from testbed.clusters.cluster import cluster_directory
 from tests.support import decoding
-from tests.support.cluster import cluster_directory
 from tests.support.proxy import Proxy
 from tests.support.wal_tail import Crashes, archiving_cluster, crashing_cluster
 

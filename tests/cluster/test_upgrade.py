@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster
-from tests.support.setup_cluster import setup_cluster
-from tests.support.versions import minor_versions
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.postgresql.versions import minor_versions
 
 OLD, NEW = 160013, 160014
 

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from patroni_clone.ctl import ctl
-from tests.support.upgrades import Upgrading, programs, upgradable
+from testbed.clusters.upgrades import Upgrading, programs, upgradable
 
 
 @pytest.fixture

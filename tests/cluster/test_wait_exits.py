@@ -7,7 +7,7 @@ import sys
 
 import yaml
 
-from tests.support.setup_cluster import setup_cluster
+from testbed.clusters.setup_cluster import setup_cluster
 
 
 def set_tags(member, **tags):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import EtcdCluster, etcdctl, with_passwords
-from tests.support.postgres import short_directory
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.dcs.etcd import EtcdCluster, etcdctl, with_passwords
+from testbed.postgresql.postgres import short_directory
 from tests.support.proxy import Proxy
 
 _QUICK = {"ttl": 20, "loop_wait": 1, "retry_timeout": 5}

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from testbed.clusters.cluster import cluster_directory
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.backup import pgbackrest_program
-from tests.support.cluster import cluster_directory
-from tests.support.postgres import SUPERUSER
 from tests.support.wal_tail import Crashes, archiving_cluster, crashing_cluster, restored_rows
 
 

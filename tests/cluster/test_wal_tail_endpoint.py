@@ -11,8 +11,8 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.domain.wal_tail import PIECE_BYTES
-from tests.support.certificates import CertificateAuthority
-from tests.support.cluster import TestCluster
+from testbed.clusters.cluster import TestCluster
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.full_disk import SmallDisk
 from tests.support.wal_tail import Crashes, crashing_cluster, gate
 

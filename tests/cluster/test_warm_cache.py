@@ -10,13 +10,13 @@ import psutil
 import pytest
 
 from patroni_clone.features.warm_cache.budget import read_by_sessions
-from tests.support.cluster import foreign_launcher, running_cluster
-from tests.support.kubernetes import patroni_program
-from tests.support.own_disks import cluster_on_own_disks, may_hang
+from testbed.clusters.cluster import foreign_launcher, running_cluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.clusters.upgrades import upgradable
+from testbed.dcs.kubernetes import patroni_program
+from testbed.machine.own_disks import cluster_on_own_disks, may_hang
+from testbed.postgresql.postgres import ended
 from tests.support.page_cache import ON_DISK, cached_blocks, evict
-from tests.support.postgres import ended
-from tests.support.setup_cluster import setup_cluster
-from tests.support.upgrades import upgradable
 
 SLOW, FAST = {"rate": 1, "interval": 1}, {"rate": 100, "interval": 1}
 BLOCKS = 5000

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import LOOP_WAIT, TTL, TestCluster, running_cluster
-from tests.support.etcd import wait_stopped
+from testbed.clusters.cluster import LOOP_WAIT, TTL, TestCluster, running_cluster
+from testbed.dcs.etcd import wait_stopped
 
 MARGIN = 12
 

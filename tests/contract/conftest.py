@@ -11,7 +11,7 @@ import pytest
 from patroni_clone.dcs import Dcs, DcsSettings, OnChange, raft, zookeeper
 from patroni_clone.dcs.raft import node
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import LONG_TIMEOUTS, Etcd2Fixture, EtcdCluster, EtcdFixture, wait_until
+from testbed.dcs.etcd import LONG_TIMEOUTS, Etcd2Fixture, EtcdCluster, EtcdFixture, wait_until
 from tests.support.stores import KINDS
 
 
@@ -35,7 +35,7 @@ class DcsFixture(Protocol):
 
 
 def _consul(directory: Path) -> DcsFixture:
-    from tests.support.consul import ConsulFixture
+    from testbed.dcs.consul import ConsulFixture
 
     return ConsulFixture(directory, shared=True)
 
@@ -49,7 +49,7 @@ def _etcd3(directory: Path) -> DcsFixture:
 
 
 def _kubernetes(directory: Path, *, use_endpoints: bool = False) -> DcsFixture:
-    from tests.support.kubernetes import KubernetesFixture
+    from testbed.dcs.kubernetes import KubernetesFixture
 
     return KubernetesFixture(directory, use_endpoints=use_endpoints)
 
@@ -61,7 +61,7 @@ def _raft(directory: Path) -> DcsFixture:
 
 
 def _zookeeper(directory: Path) -> DcsFixture:
-    from tests.support.zookeeper import ZooKeeperFixture
+    from testbed.dcs.zookeeper import ZooKeeperFixture
 
     return ZooKeeperFixture(directory, shared=True)
 

@@ -19,12 +19,12 @@ from patroni_clone.dcs.consul.service import service_name
 from patroni_clone.dcs.consul.settings import ConsulSettings
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.timing import Timing
-from tests.support.certificates import make_ca, make_pair
-from tests.support.consul import MASTER, RULES, ConsulFixture, ConsulServer, new_token
+from testbed.dcs.consul import MASTER, RULES, ConsulFixture, ConsulServer, new_token
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
+from testbed.machine.certificates import make_ca, make_pair
+from testbed.machine.ports import free_ports
 from tests.support.contract import SHORT, Changes, leads
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.overview import lasting_errors
-from tests.support.ports import free_ports
 from tests.support.proxy import Proxy
 from tests.support.stopwatch import Stopwatch
 

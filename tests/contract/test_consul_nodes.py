@@ -6,10 +6,10 @@ from pathlib import Path
 
 from patroni_clone.dcs import DcsSettings
 from patroni_clone.dcs.consul import Consul
-from tests.support.consul import ConsulFixture, ConsulServer
+from testbed.dcs.consul import ConsulFixture, ConsulServer
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
+from testbed.machine.ports import free_ports
 from tests.support.contract import Changes
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
-from tests.support.ports import free_ports
 
 
 def test_the_lock_stays_when_consul_removes_the_node_of_a_silent_server(tmp_path: Path) -> None:

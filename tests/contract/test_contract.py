@@ -15,10 +15,10 @@ from patroni_clone.dcs.raft import Raft
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.timing import Timing
 from patroni_clone.domain.upgrading import Upgrade
+from testbed.dcs.etcd import wait_until
+from testbed.dcs.kubernetes import KubernetesFixture
 from tests.contract.conftest import DcsFixture
 from tests.support.contract import BRIEF, Changes, answered, at_once, leads, renewal
-from tests.support.etcd import wait_until
-from tests.support.kubernetes import KubernetesFixture
 
 # ------------------------------------------------------------------------------------------------ the lock
 

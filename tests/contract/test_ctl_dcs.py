@@ -17,10 +17,10 @@ import yaml
 from patroni_clone import __version__
 from patroni_clone.domain.cluster import Cluster
 from patroni_clone.domain.python310 import UTC
+from testbed.dcs.etcd import EtcdFixture
+from testbed.machine.ports import free_ports
 from tests.support.batman import SYSID, Cluster3, written_cluster
-from tests.support.etcd import EtcdFixture
 from tests.support.patronictl import Terminal, run, run_process
-from tests.support.ports import free_ports
 from tests.support.raft import RaftFixture
 
 STAMP = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{5} "

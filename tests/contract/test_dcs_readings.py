@@ -18,9 +18,9 @@ from patroni_clone.daemon import dcs_reading
 from patroni_clone.dcs import DcsError, DcsRefused, create_dcs
 from patroni_clone.dcs.location import located
 from patroni_clone.domain.timing import Timing
-from tests.support.consul import shared_server
-from tests.support.etcd import LONG_TIMEOUTS, etcdctl, shared_cluster
-from tests.support.kubernetes import KubernetesFixture, patronis_rights
+from testbed.dcs.consul import shared_server
+from testbed.dcs.etcd import LONG_TIMEOUTS, etcdctl, shared_cluster
+from testbed.dcs.kubernetes import KubernetesFixture, patronis_rights
 from tests.support.patronictl import run
 from tests.support.proxy import Proxy
 

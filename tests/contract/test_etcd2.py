@@ -24,10 +24,10 @@ from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.dcs.etcd_common.endpoints import Endpoint
 from patroni_clone.domain.timing import Timing
 from patroni_clone.system.addresses import Names
-from tests.support.certificates import make_ca, make_pair
+from testbed.dcs.etcd import LONG_TIMEOUTS, Etcd2Fixture, EtcdCluster, EtcdServer, wait_until
+from testbed.machine.certificates import make_ca, make_pair
+from testbed.machine.ports import free_ports
 from tests.support.contract import BRIEF, SHORT, Changes
-from tests.support.etcd import LONG_TIMEOUTS, Etcd2Fixture, EtcdCluster, EtcdServer, wait_until
-from tests.support.ports import free_ports
 from tests.support.proxy import Proxy
 from tests.support.stopwatch import Stopwatch
 

@@ -25,9 +25,9 @@ from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.dcs.ports import RenewalTiming
 from patroni_clone.domain.cluster import Cluster, Status
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import LONG_TIMEOUTS, EtcdCluster, EtcdFixture, etcdctl, wait_until
+from testbed.machine.ports import free_ports
 from tests.support.contract import BRIEF, SHORT, Changes
-from tests.support.etcd import LONG_TIMEOUTS, EtcdCluster, EtcdFixture, etcdctl, wait_until
-from tests.support.ports import free_ports
 from tests.support.proxy import Proxy
 from tests.support.stopwatch import Stopwatch
 

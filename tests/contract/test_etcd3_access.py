@@ -30,11 +30,11 @@ from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.dcs.etcd_common.endpoints import Endpoint, EtcdSettings, begun_again, slices
 from patroni_clone.dcs.etcd_common.servers import EndpointError
 from patroni_clone.domain.timing import Deadline
-from tests.support.certificates import make_ca, make_pair
+from testbed.dcs.etcd import LONG_TIMEOUTS, QUICK, EtcdCluster, EtcdFixture, etcdctl, wait_until, with_passwords
+from testbed.machine.certificates import make_ca, make_pair
+from testbed.machine.ports import free_ports
 from tests.support.contract import SHORT, Changes
-from tests.support.etcd import LONG_TIMEOUTS, QUICK, EtcdCluster, EtcdFixture, etcdctl, wait_until, with_passwords
 from tests.support.patronictl import run
-from tests.support.ports import free_ports
 
 # ------------------------------------------------------------------------------------------------ authentication
 

@@ -13,8 +13,8 @@ import pytest
 
 from patroni_clone.dcs import Dcs, DcsError, Vacant, create_dcs
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import EtcdCluster, EtcdServer, leader_and_follower, wait_until
 from tests.support.contract import Changes
-from tests.support.etcd import EtcdCluster, EtcdServer, leader_and_follower, wait_until
 
 TIMING = Timing(ttl=10, loop_wait=1, retry_timeout=3)
 

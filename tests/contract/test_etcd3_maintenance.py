@@ -12,9 +12,9 @@ import urllib3
 from patroni_clone.dcs import create_dcs
 from patroni_clone.dcs.etcd3.wire import AUTHENTICATE, RANGE, AuthenticateResponse, Header, RangeResponse
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import LONG_TIMEOUTS, EtcdFixture
+from testbed.machine.ports import free_ports
 from tests.support.contract import Changes
-from tests.support.etcd import LONG_TIMEOUTS, EtcdFixture
-from tests.support.ports import free_ports
 
 
 def test_a_leader_goes_on_while_etcd_reports_that_its_servers_differ_also_after_a_restart(tmp_path: Path) -> None:

@@ -19,9 +19,7 @@ from patroni_clone.dcs import Dcs, DcsError, Vacant
 from patroni_clone.dcs.etcd3.wire import AUTHENTICATE, MEMBER_LIST, RANGE, AuthenticateResponse, Header, RangeResponse
 from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.domain.timing import Timing
-from tests.support.certificates import CertificateAuthority
-from tests.support.contract import SHORT, Changes
-from tests.support.etcd import (
+from testbed.dcs.etcd import (
     RELEASES,
     EtcdCluster,
     EtcdFixture,
@@ -33,7 +31,9 @@ from tests.support.etcd import (
     version_of,
     wait_until,
 )
-from tests.support.ports import free_ports
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
+from tests.support.contract import SHORT, Changes
 
 TIMING = Timing(ttl=60, loop_wait=1, retry_timeout=1)
 STARTING = Timing(TIMING.ttl, TIMING.loop_wait, 20)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 
+from testbed.dcs.etcd import wait_until
 from tests.support.bench import (
     HEALED,
     NO,
@@ -25,7 +26,6 @@ from tests.support.bench import (
     view,
 )
 from tests.support.contract import SHORT, Changes
-from tests.support.etcd import wait_until
 from tests.support.proxy import Proxy
 from tests.support.stopwatch import Stopwatch
 

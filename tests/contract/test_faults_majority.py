@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import wait_until
+from testbed.machine.ports import free_ports
 from tests.support.bench import (
     HEALED,
     NO,
@@ -16,8 +18,6 @@ from tests.support.bench import (
     renewed,
     view,
 )
-from tests.support.etcd import wait_until
-from tests.support.ports import free_ports
 from tests.support.proxy import WrongServer
 from tests.support.stopwatch import Stopwatch
 

@@ -31,9 +31,9 @@ from patroni_clone.dcs.etcd3.wire import (
     WatchResponse,
 )
 from patroni_clone.system.tls import trusting
-from tests.support.certificates import CertificateAuthority
+from testbed.dcs.etcd import EtcdCluster, EtcdFixture, EtcdServer, wait_until
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.contract import Changes
-from tests.support.etcd import EtcdCluster, EtcdFixture, EtcdServer, wait_until
 from tests.support.proxy import Proxy, WrongServer
 from tests.support.stopwatch import Stopwatch
 

@@ -22,8 +22,9 @@ from patroni_clone.config.keys.dcs import KNOWN
 from patroni_clone.ctl import ctl
 from patroni_clone.dcs.kubernetes.members import KIND
 from patroni_clone.postgresql.server.child_programs import user_options
+from testbed.dcs.kube_apiserver import shared_server
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.book import TOP
-from tests.support.certificates import CertificateAuthority
 from tests.support.chart import (
     CHART,
     MANIFESTS,
@@ -35,7 +36,6 @@ from tests.support.chart import (
     render,
     run_fixture,  # noqa: F401
 )
-from tests.support.kube_apiserver import shared_server
 
 CONTAINER = {
     "image": "example/tool",

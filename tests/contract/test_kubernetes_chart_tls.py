@@ -16,7 +16,8 @@ from cryptography import x509
 
 from patroni_clone.peers.httpclient import ApiUnreachable
 from patroni_clone.peers.member_client import MemberClient
-from tests.support.certificates import CertificateAuthority
+from testbed.dcs.kube_apiserver import shared_server
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.chart import (
     CHART,
     CHART_WITHOUT_TLS,
@@ -27,7 +28,6 @@ from tests.support.chart import (
     render,
     run_fixture,  # noqa: F401
 )
-from tests.support.kube_apiserver import shared_server
 
 
 def rendered_config(run: Run, values: dict[str, Any]) -> Any:

@@ -21,7 +21,7 @@ from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.kubernetes.client import Client, Request
 from patroni_clone.dcs.kubernetes.credentials import find_access
 from patroni_clone.dcs.kubernetes.settings import KubernetesSettings
-from tests.support.kube_apiserver import shared_server, write_kubeconfig
+from testbed.dcs.kube_apiserver import shared_server, write_kubeconfig
 
 WHO_AM_I = Request("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", {})
 

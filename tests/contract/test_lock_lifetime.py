@@ -14,9 +14,8 @@ from kazoo.security import make_acl
 
 from patroni_clone.dcs import Dcs, DcsError, Vacant, etcd3
 from patroni_clone.domain.timing import Timing
-from tests.support.consul import MASTER, RULES, ConsulFixture, new_token
-from tests.support.contract import Changes
-from tests.support.etcd import (
+from testbed.dcs.consul import MASTER, RULES, ConsulFixture, new_token
+from testbed.dcs.etcd import (
     RELEASES,
     EtcdFixture,
     EtcdServer,
@@ -27,7 +26,8 @@ from tests.support.etcd import (
     wait_until,
     with_passwords,
 )
-from tests.support.zookeeper import ZooKeeperFixture
+from testbed.dcs.zookeeper import ZooKeeperFixture
+from tests.support.contract import Changes
 
 TIMING = Timing(ttl=3, loop_wait=1, retry_timeout=1)
 STARTING = Timing(TIMING.ttl, TIMING.loop_wait, 20)

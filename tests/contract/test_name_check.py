@@ -10,9 +10,9 @@ import pytest
 
 from patroni_clone.daemon.name_check import is_in_use
 from patroni_clone.dcs import ChangeKind
+from testbed.dcs.etcd import wait_until
+from testbed.dcs.kubernetes import KubernetesFixture
 from tests.contract.conftest import DcsFixture
-from tests.support.etcd import wait_until
-from tests.support.kubernetes import KubernetesFixture
 
 KEY = {"api_url": "http://localhost:1/patroni", "state": "running", "role": "replica"}
 

@@ -11,9 +11,9 @@ import pytest
 
 from patroni_clone.dcs import DcsError, reload_probe
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import LONG_TIMEOUTS, Etcd2Fixture, EtcdFixture, wait_until
+from testbed.machine.ports import free_ports
 from tests.support.contract import Changes
-from tests.support.etcd import LONG_TIMEOUTS, Etcd2Fixture, EtcdFixture, wait_until
-from tests.support.ports import free_ports
 from tests.support.proxy import Proxy
 
 KINDS = {"etcd": Etcd2Fixture, "etcd3": EtcdFixture}

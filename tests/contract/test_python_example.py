@@ -7,9 +7,9 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+from testbed.dcs.etcd import EtcdFixture
 from tests.support.batman import written_cluster
 from tests.support.book import TOP
-from tests.support.etcd import EtcdFixture
 
 
 def test_the_example_prints_the_members(tmp_path: Path) -> None:

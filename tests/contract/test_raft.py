@@ -31,7 +31,7 @@ from patroni_clone.dcs.raft.settings import TIMERS, RaftSettings
 from patroni_clone.dcs.raft.store import KVStoreTTL
 from patroni_clone.dcs.raft.transport import Contact, strip_known_entries
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import LONG_TIMEOUTS
+from testbed.dcs.etcd import LONG_TIMEOUTS
 from tests.support.patronictl import run
 from tests.support.raft import QUICK, addresses, section, voter
 from tests.support.raft_voters import Members, admin, config, members, until

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from pysyncobj.utility import TcpUtility, UtilityException
 
-from tests.support.etcd import wait_until
-from tests.support.network import Network
-from tests.support.ports import free_ports
+from testbed.clusters.released import released_tree
+from testbed.dcs.etcd import wait_until
+from testbed.machine.network import Network
+from testbed.machine.ports import free_ports
 from tests.support.raft import QUICK
-from tests.support.released import released_tree
 
 CONTROLLER = "-m", "patroni_clone.scripts.raft_controller"
 TESTS = "10.77.0.254"

@@ -24,11 +24,11 @@ from patroni_clone.dcs import DcsError, DcsSettings
 from patroni_clone.dcs.raft import Raft
 from patroni_clone.dcs.raft.disk import Disk as VoterDisk
 from patroni_clone.dcs.raft.journal import encoded, new_file
+from testbed.clusters.released import released_tree
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.disk import Disk
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.raft import addresses, section, voter
 from tests.support.raft_voters import Members, admin, config, full_disks, members, raft_store_of, until
-from tests.support.released import released_tree
 
 
 @pytest.fixture

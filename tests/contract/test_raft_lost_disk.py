@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import wait_until
+from testbed.dcs.etcd import wait_until
 from tests.support.raft import patroni_voter
 from tests.support.raft_voters import members
 

@@ -15,9 +15,9 @@ import pytest
 from pysyncobj.utility import TcpUtility, UtilityException
 
 from patroni_clone.dcs.raft.settings import TIMERS
-from tests.support.etcd import wait_until
-from tests.support.network import Network, address
-from tests.support.ports import free_ports
+from testbed.dcs.etcd import wait_until
+from testbed.machine.network import Network, address
+from testbed.machine.ports import free_ports
 from tests.support.raft import QUICK
 from tests.support.stopwatch import Stopwatch
 

@@ -9,7 +9,7 @@ from patroni_clone.dcs import DcsSettings
 from patroni_clone.dcs.raft import Raft
 from patroni_clone.dcs.raft.settings import RaftSettings
 from patroni_clone.dcs.raft.survey import send_command
-from tests.support.etcd import LONG_TIMEOUTS
+from testbed.dcs.etcd import LONG_TIMEOUTS
 from tests.support.raft import addresses, section, voter
 
 STEPS = (

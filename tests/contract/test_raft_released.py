@@ -14,11 +14,11 @@ import pytest
 
 from patroni_clone.dcs import DcsSettings
 from patroni_clone.dcs.raft import Raft
+from testbed.clusters.released import releases_since
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
+from testbed.machine.ports import given_port
 from tests.released.record import RAFT, VOTER
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
-from tests.support.ports import given_port
 from tests.support.raft import section
-from tests.support.released import releases_since
 
 
 @pytest.fixture(params=["pre-1.0", "1.0.0", *releases_since("1.2.0")])

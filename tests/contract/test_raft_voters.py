@@ -18,8 +18,8 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.dcs.raft.node import RaftNode
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import wait_until
 from tests.support.disk import Disk
-from tests.support.etcd import wait_until
 from tests.support.overview import lasting_errors
 from tests.support.raft import addresses, patroni_voter, section, voter
 from tests.support.raft_voters import Members, admin, config, full_disks, members, raft_store_of

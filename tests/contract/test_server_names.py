@@ -15,8 +15,8 @@ import pytest
 
 from patroni_clone.dcs import DcsError, create_dcs
 from patroni_clone.domain.timing import Timing
-from tests.support.certificates import CertificateAuthority
-from tests.support.etcd import Etcd2Fixture, EtcdCluster, EtcdServer, shared_cluster
+from testbed.dcs.etcd import Etcd2Fixture, EtcdCluster, EtcdServer, shared_cluster
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.proxy import Proxy
 
 

@@ -15,9 +15,9 @@ from patroni_clone.dcs.etcd_common.endpoints import EtcdSettings
 from patroni_clone.dcs.etcd_common.probe import probe_servers
 from patroni_clone.dcs.etcd_common.servers import Servers
 from patroni_clone.reports.probes.member import certificates
-from tests.support.certificates import CertificateAuthority
-from tests.support.etcd import EtcdCluster, etcdctl, wait_until
-from tests.support.ports import free_ports
+from testbed.dcs.etcd import EtcdCluster, etcdctl, wait_until
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
 
 
 def test_advertised_servers_report_their_quota_and_the_loss_of_their_leader(tmp_path: Path) -> None:

@@ -28,8 +28,8 @@ from patroni_clone.dcs.etcd3.wire import (
     TxnResponse,
 )
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import LONG_TIMEOUTS
-from tests.support.ports import free_ports
+from testbed.dcs.etcd import LONG_TIMEOUTS
+from testbed.machine.ports import free_ports
 
 
 class _Etcd3(grpc.GenericRpcHandler):

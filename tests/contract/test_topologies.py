@@ -12,12 +12,12 @@ import pytest
 
 from patroni_clone.dcs import Dcs
 from patroni_clone.domain.timing import Timing
-from tests.support.consul import ConsulFixture, ConsulServer
+from testbed.dcs.consul import ConsulFixture, ConsulServer
+from testbed.dcs.etcd import EtcdCluster, GrpcProxy, leader_and_follower, wait_until
+from testbed.dcs.zookeeper import ZooKeeperFixture
+from testbed.machine.ports import free_ports
 from tests.support.contract import Changes
-from tests.support.etcd import EtcdCluster, GrpcProxy, leader_and_follower, wait_until
-from tests.support.ports import free_ports
 from tests.support.stores import KINDS, RaftVoters
-from tests.support.zookeeper import ZooKeeperFixture
 
 TIMING = Timing(ttl=16, loop_wait=10, retry_timeout=20)
 _QUIET_SECONDS = 3.5

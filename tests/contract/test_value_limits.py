@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from patroni_clone.dcs import Dcs, TooLarge, create_dcs
+from testbed.dcs.consul import ConsulFixture
+from testbed.dcs.etcd import EtcdCluster, EtcdFixture, GrpcProxy
 from tests.support.batman import written_cluster
-from tests.support.consul import ConsulFixture
-from tests.support.etcd import EtcdCluster, EtcdFixture, GrpcProxy
 from tests.support.patronictl import run
 
 

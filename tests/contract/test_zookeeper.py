@@ -25,13 +25,13 @@ from patroni_clone.dcs.zookeeper.settings import ZooKeeperSettings
 from patroni_clone.dcs.zookeeper.tree import Node, Tree
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.timing import Timing
-from tests.support.certificates import make_ca, make_pair
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
+from testbed.dcs.zookeeper import ZooKeeperFixture
+from testbed.machine.certificates import make_ca, make_pair
+from testbed.machine.ports import free_ports
 from tests.support.contract import BRIEF, SHORT, Changes, answered, leads, renewal
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
-from tests.support.ports import free_ports
 from tests.support.proxy import Proxy
 from tests.support.stopwatch import Stopwatch
-from tests.support.zookeeper import ZooKeeperFixture
 
 QUICK = Timing(ttl=LONG_TIMEOUTS.ttl, loop_wait=1, retry_timeout=3)
 """For servers that do not answer. Of the same ttl: another one would be negotiated by connecting again."""

@@ -16,8 +16,8 @@ from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.zookeeper import ZooKeeper
 from patroni_clone.dcs.zookeeper.client import Session
 from patroni_clone.dcs.zookeeper.settings import ZooKeeperSettings
-from tests.support.etcd import LONG_TIMEOUTS
-from tests.support.zookeeper import ZooKeeperFixture
+from testbed.dcs.etcd import LONG_TIMEOUTS
+from testbed.dcs.zookeeper import ZooKeeperFixture
 
 
 def test_a_path_of_several_nodes_is_created_above_the_keys(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres import bin_dir, close_all, programs_in, short_directory
-from tests.support.versions import BINARIES, OLDER, ONLY, chosen
+from testbed.postgresql.postgres import bin_dir, close_all, programs_in, short_directory
+from testbed.postgresql.versions import BINARIES, OLDER, ONLY, chosen
 
 ON_EVERY_VERSION = {
     "test_archive_recovery": {"test_recovery_to_a_point_in_time"},

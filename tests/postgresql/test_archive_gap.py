@@ -11,7 +11,7 @@ from patroni_clone.domain.server import Role, StopMode
 from patroni_clone.postgresql import PgSettings, Postgresql
 from patroni_clone.postgresql.archiving import archive_gap
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support.postgres import eventually, member_config, primary, settings_of, standby, with_limits
+from testbed.postgresql.postgres import eventually, member_config, primary, settings_of, standby, with_limits
 
 pytestmark = pytest.mark.ci
 

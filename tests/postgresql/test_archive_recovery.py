@@ -26,7 +26,7 @@ from patroni_clone.postgresql.directory.note_names import ARCHIVE_GAP
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.wal_budget import WalBudget
-from tests.support.postgres import (
+from testbed.postgresql.postgres import (
     NO_SLOTS,
     REPLICATION,
     Member,

@@ -30,8 +30,8 @@ from patroni_clone.features.backup.verify.scratch_directory import Scratch
 from patroni_clone.features.backup.verify.verification import Refused, Verification
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.server import postmaster
-from tests.support import layout
-from tests.support.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary
 
 _SCRIPTS = Path(__file__).parents[2] / "extras" / "backup"
 _LATEST = RestorePlan("latest", timeline=1, target_timeline="current")

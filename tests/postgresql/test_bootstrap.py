@@ -12,9 +12,9 @@ import pytest
 
 from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.configuration.roles import application_roles, role_statement
-from tests.support import layout
-from tests.support.ports import free_ports
-from tests.support.postgres import (
+from testbed.machine.ports import free_ports
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import (
     REPLICATION,
     REWIND,
     connect,

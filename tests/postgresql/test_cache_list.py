@@ -9,7 +9,7 @@ from patroni_clone.features.setup.installing.buffercache import CREATE
 from patroni_clone.features.warm_cache._lister import list_cache
 from patroni_clone.features.warm_cache.list_messages import ListRequest
 from patroni_clone.features.warm_cache.ranges import decode
-from tests.support.postgres import member_config, primary, short_directory
+from testbed.postgresql.postgres import member_config, primary, short_directory
 
 
 def test_shared_buffers_are_listed_without_a_temporary_file():

@@ -14,7 +14,7 @@ import pytest
 from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.lifecycle import stop_scripts
 from patroni_clone.postgresql.server.callbacks import Callbacks
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, running_with, standby
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, running_with, standby
 
 pytestmark = pytest.mark.ci
 

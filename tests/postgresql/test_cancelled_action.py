@@ -8,8 +8,8 @@ import pytest
 
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.server import RewindResult, StartResult
-from tests.support import layout
-from tests.support.postgres import Member, member_config, primary
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import Member, member_config, primary
 
 
 def test_cancel_between_two_steps_counts_until_the_next_action(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.health import Fault, Probe
-from tests.support.postgres import connect, eventually, member_config, primary
+from testbed.postgresql.postgres import connect, eventually, member_config, primary
 from tests.support.probes import LEADER, Probed
 
 LATE_SECONDS = 0.5

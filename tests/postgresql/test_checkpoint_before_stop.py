@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from patroni_clone.domain.server import StopMode
-from tests.support.postgres import eventually, member_config, primary
+from testbed.postgresql.postgres import eventually, member_config, primary
 
 pytestmark = pytest.mark.ci
 

@@ -12,8 +12,8 @@ import pytest
 
 from patroni_clone.postgresql.configuration import guc
 from patroni_clone.postgresql.configuration.guc import GucCheck
-from tests.support.own_disks import OWN_MOUNTS
-from tests.support.postgres import Member, member_config, primary, short_directory
+from testbed.machine.own_disks import OWN_MOUNTS
+from testbed.postgresql.postgres import Member, member_config, primary, short_directory
 from tests.support.small_disks import SmallDisks
 
 WRONG = {"session_preload_libraries": "auto_explain, no_such_library"}

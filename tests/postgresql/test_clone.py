@@ -18,8 +18,8 @@ from patroni_clone.postgresql.copies.clone import DEBIANS_COPY, ReplicaBuilder
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.removal import move_aside, remove_data_directory
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support import layout
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby, with_limits
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby, with_limits
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.domain.server import StartResult
 from patroni_clone.postgresql.health.collations import complaint
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 
 def test_another_version_of_the_collations_is_reported_after_each_start(

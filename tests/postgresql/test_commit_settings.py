@@ -11,8 +11,8 @@ import pytest
 from patroni_clone.domain.reporting.diagnosis import CheckResult
 from patroni_clone.reports.findings import local_commits
 from patroni_clone.rules.member_key import local_committer_fields
+from testbed.postgresql.postgres import Member, connect, eventually, member_config, primary
 from tests.support.api import member, view
-from tests.support.postgres import Member, connect, eventually, member_config, primary
 
 
 @pytest.fixture(scope="module")

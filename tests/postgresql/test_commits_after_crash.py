@@ -21,7 +21,7 @@ from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, 
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.controldata import read_control_data
 from patroni_clone.postgresql.wal.last_commit import WalReader
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 _MESSAGE = "SELECT pg_logical_emit_message(true, 'test', repeat('x', {}))"
 _SEGMENT = (

@@ -24,7 +24,7 @@ from patroni_clone.reports.findings.comparison import differences
 from patroni_clone.reports.findings.situation import situation_of
 from patroni_clone.reports.probes.fingerprint import Fingerprinter
 from patroni_clone.reports.probes.member import examine_configuration
-from tests.support.postgres import NO_SLOTS, Member, member_config, primary, short_directory, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, member_config, primary, short_directory, standby
 
 Pair = tuple[Member, Member]
 MEMBERS = tuple(keys.Member(f"n{i}", {"conn_url": f"postgres://127.0.0.{i}:5432/postgres"}) for i in (1, 2))

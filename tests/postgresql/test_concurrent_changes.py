@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from patroni_clone.domain.server import Role
-from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 
 
 class SlowCheck:

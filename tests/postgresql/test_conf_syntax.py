@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.conf_syntax import assigned_name, format_settings, parse_line, parse_settings
-from tests.support.postgres import bin_dir
+from testbed.postgresql.postgres import bin_dir
 
 NAME = "my_app.größe"
 CHARACTERS = "'\\\"#= \t\n\r\fnb07é\udce9"

@@ -15,8 +15,8 @@ from patroni_clone.config.validation import validate_dynamic
 from patroni_clone.domain.server import PendingChange, RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.postgresql.configuration.shared_memory import no_huge_pages
 from patroni_clone.postgresql.server.controldata import read_head
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
-from tests.support.versions import BINARIES, chosen
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.versions import BINARIES, chosen
 
 PARAMETERS = {
     "work_mem": "5MB",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psycopg2
 
-from tests.support.postgres import Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import Member, eventually, member_config, primary, standby
 
 DYNAMIC = {"postgresql": {"use_slots": False, "parameters": {"max_standby_streaming_delay": -1, "autovacuum": "off"}}}
 CONFLICTS = [

@@ -10,8 +10,17 @@ import pytest
 
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.server.controldata import settings_stamp
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, programs_in, standby
-from tests.support.versions import BINARIES, OLDER, chosen
+from testbed.postgresql.postgres import (
+    NO_SLOTS,
+    Member,
+    bin_dir,
+    eventually,
+    member_config,
+    primary,
+    programs_in,
+    standby,
+)
+from testbed.postgresql.versions import BINARIES, OLDER, chosen
 
 PROGRAMS = {**BINARIES, **OLDER}
 MINIMUM = "SELECT min_recovery_end_lsn FROM pg_control_recovery()"

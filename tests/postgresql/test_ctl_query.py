@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.cli import query
-from tests.support.postgres import connect, member_config, primary
+from testbed.postgresql.postgres import connect, member_config, primary
 
 
 def test_results_without_a_python_value_are_reported(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from patroni_clone.domain.server import RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.health.wal_end import replayed_all
-from tests.support.postgres import Member, eventually
+from testbed.postgresql.postgres import Member, eventually
 from tests.support.servers import pair, promote, rows
 from tests.support.simulation.faults import raising
 

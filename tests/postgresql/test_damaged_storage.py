@@ -18,7 +18,7 @@ from patroni_clone.postgresql.directory.tablespace_use import record_tablespaces
 from patroni_clone.postgresql.server.logins import Logins
 from patroni_clone.reports.probes.fingerprint import Fingerprinter
 from patroni_clone.reports.probes.member import examine_configuration
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, short_directory, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, short_directory, standby
 
 pytestmark = pytest.mark.ci
 

@@ -9,9 +9,9 @@ import yaml
 
 from patroni_clone.config import Config
 from patroni_clone.daemon.startup_guard import StartupGuard
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary
 from tests.support.api import call
-from tests.support.ports import free_ports
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary
 
 
 def own_threads() -> set[threading.Thread]:

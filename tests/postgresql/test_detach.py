@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 from tests.support.servers import pair
 
 

@@ -14,10 +14,10 @@ import pytest
 
 from patroni_clone.domain.server import RecoveryChange, Role, StartResult
 from patroni_clone.postgresql.directory.removal import linked_directories
-from tests.support import layout
-from tests.support.certificates import CertificateAuthority
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 from tests.support.data_files import write
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 
 
 def test_a_copy_lands_behind_the_link_and_an_interrupted_one_begins_again(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from patroni_clone.domain.server import RewindResult, Role, StartResult, StopMode
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.directory.rewind_marker import marked
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 pytestmark = pytest.mark.ci
 

@@ -13,7 +13,7 @@ from patroni_clone.domain.server import RewindResult, Role, StartResult
 from patroni_clone.postgresql.server import fsync
 from patroni_clone.postgresql.server.fsync import make_durable
 from patroni_clone.postgresql.server.settings import PgSettings
-from tests.support.postgres import member_config, primary
+from testbed.postgresql.postgres import member_config, primary
 from tests.support.servers import checkpointed, fresh, pair, promote
 
 

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from patroni_clone.domain.server import Role, StartResult
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 
 
 def test_a_server_survives_a_reload_before_it_has_its_signal_handlers(tmp_path: Path) -> None:

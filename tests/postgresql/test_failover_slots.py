@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.server import Role, SlotInfo, SlotPlan
 from patroni_clone.postgresql.slots.failover_slots import FailoverSlots
-from tests.support.postgres import Member, connect, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import Member, connect, eventually, member_config, primary, standby
 
 DYNAMIC = {
     "synchronous_mode": True,

@@ -13,7 +13,7 @@ import pytest
 from patroni_clone.domain.server import RewindResult, StopMode
 from patroni_clone.postgresql.server import syncfs
 from patroni_clone.reports.probes import queries
-from tests.support.postgres import Member, bin_dir, eventually, member_config, primary
+from testbed.postgresql.postgres import Member, bin_dir, eventually, member_config, primary
 from tests.support.servers import checkpointed, comes_back, pair, promote
 
 SHOW = "SHOW recovery_init_sync_method"

@@ -4,8 +4,8 @@ import shutil
 from pathlib import Path
 
 from patroni_clone.domain.server import StopMode
-from tests.support.layout import copy_running
-from tests.support.postgres import member_config, primary
+from testbed.postgresql.layout import copy_running
+from testbed.postgresql.postgres import member_config, primary
 
 
 def test_only_positions_after_the_snapshot_are_missing(tmp_path: Path) -> None:

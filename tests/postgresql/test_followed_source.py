@@ -20,9 +20,9 @@ from patroni_clone.features.setup.installing import requirements
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.settings import validation
 from patroni_clone.postgresql.server.connection import run_once
-from tests.support import postgres
-from tests.support.ports import free_ports
-from tests.support.setup_directory import CREATE, DIRECTORY, USER, files, generated, install_files, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, files, generated, install_files, read, run
+from testbed.machine.ports import free_ports
+from testbed.postgresql import postgres
 
 STATE = """
 SELECT a::text FROM pg_authid a UNION ALL SELECT slot_name FROM pg_replication_slots

@@ -26,8 +26,8 @@ from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.server import processes
 from patroni_clone.watchdog import Watchdog, guardian
 from patroni_clone.watchdog.guardian_client import Guard
+from testbed.postgresql.postgres import Member, connect, ended, eventually, member_config, primary, with_word
 from tests.support.pipes import fill
-from tests.support.postgres import Member, connect, ended, eventually, member_config, primary, with_word
 
 MAX_RESIDENT = 12 << 20
 TIMING = Timing(ttl=30, loop_wait=10, retry_timeout=10)

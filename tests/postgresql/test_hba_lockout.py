@@ -10,8 +10,8 @@ import psycopg2
 import pytest
 
 from patroni_clone.domain.server import Role, StartResult
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import Member, connect, member_config, primary
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import Member, connect, member_config, primary
 
 APPLICATIONS_ONLY = ["host all app 10.0.0.0/8 scram-sha-256"]
 

@@ -6,7 +6,7 @@ import pytest
 
 from patroni_clone.configtool.effects import effects
 from patroni_clone.domain.hba_fields import fields, items, unquoted
-from tests.support.postgres import member_config, primary
+from testbed.postgresql.postgres import member_config, primary
 
 LINES = [
     "host all, replication all 127.0.0.1/32 trust",

@@ -26,9 +26,9 @@ from patroni_clone.postgresql.health.connect import ConnectProber
 from patroni_clone.postgresql.health.wal_end import wal_end
 from patroni_clone.postgresql.server import controldata, processes
 from patroni_clone.postgresql.server.time_limits import DEFAULT_LIMITS
-from tests.support.certificates import CertificateAuthority
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import NO_SLOTS, Member, connect, ended, eventually, member_config, primary, standby
 from tests.support.devices import directory_on_a_device
-from tests.support.postgres import NO_SLOTS, Member, connect, ended, eventually, member_config, primary, standby
 from tests.support.probes import Probed
 
 NO_MORE = (1 << 31) - 1000  # a transaction ID after which the server gives none, if the oldest one is young

@@ -11,9 +11,9 @@ from pathlib import Path
 from patroni_clone.api import RestApi
 from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.loop.observer import with_current_state
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import Member, member_config, primary, standby
 from tests.support.api import GivenNode, call, node_status
-from tests.support.ports import free_ports
-from tests.support.postgres import Member, member_config, primary, standby
 
 
 class IdleNode(GivenNode):

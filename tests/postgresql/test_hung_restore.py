@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.server import Role, StartResult, StopMode
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 HANGS = "test -e {0}/lost && touch {0}/hung && sleep 600; false %p"
 

@@ -19,7 +19,7 @@ from patroni_clone.postgresql.directory import rewind_marker
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup import divergence
-from tests.support.postgres import (
+from testbed.postgresql.postgres import (
     NO_SLOTS,
     SUPERUSER,
     Member,

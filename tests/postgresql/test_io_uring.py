@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.server import Role, StartResult
-from tests.support.postgres import bin_dir, member_config, primary, programs_in
-from tests.support.versions import chosen
+from testbed.postgresql.postgres import bin_dir, member_config, primary, programs_in
+from testbed.postgresql.versions import chosen
 
 _REFUSE = ((0x20, 0, 0, 0), (0x15, 0, 1, 425), (0x06, 0, 0, 0x00050001), (0x06, 0, 0, 0x7FFF0000))
 """For seccomp: load the number of the call; if it is io_uring_setup give EPERM, else allow it."""

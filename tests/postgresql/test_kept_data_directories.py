@@ -29,7 +29,7 @@ from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
 from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.reason_to_keep import reason_to_keep
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, settings_of, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, settings_of, standby
 
 SYSTEM = "7000000000000000001"
 WHY = "it has diverged"

@@ -13,7 +13,7 @@ import pytest
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.server.postmaster import Postmaster
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, settings_of, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, settings_of, standby
 
 
 class Killed(BaseException):

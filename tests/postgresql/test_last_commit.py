@@ -8,7 +8,7 @@ from pathlib import Path
 
 from patroni_clone.domain.server import StopMode
 from patroni_clone.postgresql.wal.last_commit import commit_end
-from tests.support.postgres import connect, member_config, primary
+from testbed.postgresql.postgres import connect, member_config, primary
 
 QUIET = {"autovacuum": "off", "wal_keep_size": "64MB"}
 INSERTED, FLUSHED = (f"SELECT (pg_current_wal_{kind}_lsn() - '0/0')::bigint" for kind in ("insert", "flush"))

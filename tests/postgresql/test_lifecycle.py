@@ -18,9 +18,9 @@ import pytest
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.server import DataDir, PgState, RecoveryChange, Role, ShutdownLsns, StartResult, StopMode
 from patroni_clone.postgresql.server import controldata
-from tests.support import standstill
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import NO_SLOTS, Member, connect, ended, eventually, member_config, primary, standby
+from testbed.machine import standstill
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import NO_SLOTS, Member, connect, ended, eventually, member_config, primary, standby
 
 pytestmark = pytest.mark.ci
 

@@ -23,7 +23,7 @@ from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.lifecycle.replication_login import ReplicationLogin
 from patroni_clone.postgresql.lifecycle.restore_commands import give_up_archive
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary
+from testbed.postgresql.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary
 
 pytestmark = pytest.mark.ci
 

@@ -13,8 +13,8 @@ from patroni_clone.postgresql.configuration.recovery import remove_signals
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
-from tests.support.layout import copy_running
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.layout import copy_running
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 from tests.support.servers import pair
 
 

@@ -11,7 +11,7 @@ import yaml
 from patroni_clone.config import Config
 from patroni_clone.domain.reporting.inspection import Locations
 from patroni_clone.reports.probes import locations
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary
 
 pytestmark = pytest.mark.ci
 

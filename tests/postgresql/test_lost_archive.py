@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from patroni_clone.domain.server import StopMode
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 
 def test_an_archive_that_cannot_be_reached_ends_no_standby(tmp_path: Path) -> None:

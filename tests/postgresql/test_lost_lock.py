@@ -14,7 +14,7 @@ import pytest
 
 from patroni_clone.domain.server import PgState, Role, StopMode
 from patroni_clone.postgresql.copies.rewind import Rewinder
-from tests.support.postgres import NO_SLOTS, bin_dir, connect, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, bin_dir, connect, eventually, member_config, primary, standby
 
 
 def _program(path: Path, text: str) -> str:

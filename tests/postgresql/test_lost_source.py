@@ -18,8 +18,17 @@ from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.source_watch import SourceWatch
 from patroni_clone.postgresql.directory.rewind_marker import marked
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support.ports import free_ports
-from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary, standby, with_limits
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import (
+    NO_SLOTS,
+    Member,
+    connect,
+    eventually,
+    member_config,
+    primary,
+    standby,
+    with_limits,
+)
 from tests.support.proxy import Proxy
 
 T = TypeVar("T")

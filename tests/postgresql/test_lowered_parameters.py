@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.server import Role, StartResult, StopMode
-from tests.support.postgres import member_config, primary
-from tests.support.versions import chosen
+from testbed.postgresql.postgres import member_config, primary
+from testbed.postgresql.versions import chosen
 
 
 def _dynamic(**parameters: Any) -> dict[str, Any]:

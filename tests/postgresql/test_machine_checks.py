@@ -18,9 +18,9 @@ from patroni_clone.features.setup.installing.services.daemon import Daemon
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
 from patroni_clone.postgresql.server.connection import run_once
-from tests.support import postgres
-from tests.support.ports import free_ports
-from tests.support.setup_directory import CREATE, DIRECTORY, USER, read, run, write_files
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, read, run, write_files
+from testbed.machine.ports import free_ports
+from testbed.postgresql import postgres
 
 PROGRAMS = Path(postgres.bin_dir() or os.path.dirname(shutil.which("postgres") or ""))
 CERT = "hostssl shop shop all cert"

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.server import Role, StartResult
-from tests.support import minor_update
-from tests.support.minor_update import NEW_PARAMETER
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql import minor_update
+from testbed.postgresql.minor_update import NEW_PARAMETER
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 
 @pytest.mark.ci

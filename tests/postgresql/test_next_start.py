@@ -12,7 +12,7 @@ import pytest
 
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.configuration import next_start
-from tests.support.postgres import Member, member_config, primary
+from testbed.postgresql.postgres import Member, member_config, primary
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 from patroni_clone.domain.server import RecoveryChange, RewindResult, Role, StartResult
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.features.upgrade.postgresql.collations import collation_versions
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, standby
-from tests.support.versions import chosen
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, standby
+from testbed.postgresql.versions import chosen
 
 DYNAMIC = {"postgresql": {"parameters": {"max_connections": 50, "wal_keep_segments": 4}}}
 ROWS = "SELECT array_agg(n ORDER BY n) FROM t"

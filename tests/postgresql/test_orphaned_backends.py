@@ -16,7 +16,7 @@ import pytest
 
 from patroni_clone.domain.server import PgState, Role, StartResult
 from patroni_clone.postgresql.server.postmaster import await_ends, kill_backends
-from tests.support.postgres import Member, connect, eventually, member_config, primary, with_word
+from testbed.postgresql.postgres import Member, connect, eventually, member_config, primary, with_word
 
 pytestmark = pytest.mark.ci
 

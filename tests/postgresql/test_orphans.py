@@ -15,7 +15,7 @@ import pytest
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.server.orphans import stop_orphans, workers
 from patroni_clone.postgresql.server.time_limits import TimeLimits
-from tests.support.postgres import eventually, member_config, primary
+from testbed.postgresql.postgres import eventually, member_config, primary
 
 _DAEMON = """
 import sys

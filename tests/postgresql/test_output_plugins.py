@@ -9,8 +9,8 @@ import pytest
 
 from patroni_clone.domain.server import StartResult
 from patroni_clone.features.upgrade.postgresql import Upgrader
-from tests.support.postgres import Member, eventually, member_config, primary
-from tests.support.versions import BINARIES, chosen
+from testbed.postgresql.postgres import Member, eventually, member_config, primary
+from testbed.postgresql.versions import BINARIES, chosen
 
 PLUGIN = "test_decoding.so"
 """Another name for one that every installation has."""

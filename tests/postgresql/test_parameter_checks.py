@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from patroni_clone.domain.server import Role, StartResult, Upstream
-from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 
 
 def counting_programs(directory: Path, runs: Path) -> str:

@@ -16,7 +16,7 @@ from patroni_clone.config import schema
 from patroni_clone.config.validation import validate_dynamic
 from patroni_clone.domain.parameter import Catalogue
 from patroni_clone.domain.syncnames import parse_standby_names, standby_names
-from tests.support.postgres import connect, member_config, primary
+from testbed.postgresql.postgres import connect, member_config, primary
 from tests.support.strategies import NAMES, SYNC_TEXTS
 
 VALUES: tuple[Any, ...] = (

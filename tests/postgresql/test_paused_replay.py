@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
-from tests.support.versions import chosen
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql.versions import chosen
 
 
 @pytest.mark.versions

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.server import Role, StartResult
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import Member, eventually, member_config, primary
-from tests.support.versions import chosen
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import Member, eventually, member_config, primary
+from testbed.postgresql.versions import chosen
 
 _SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 

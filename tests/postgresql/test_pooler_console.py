@@ -15,8 +15,8 @@ import pytest
 from patroni_clone.features.poolers.pgbouncer import WHOLE, Console
 from patroni_clone.features.poolers.settings import Pooler
 from patroni_clone.postgresql.server.connection import failure_of
-from tests.support.etcd import release
-from tests.support.postgres import bin_dir, eventually, short_directory
+from testbed.dcs.etcd import release
+from testbed.postgresql.postgres import bin_dir, eventually, short_directory
 
 CONFIG = """\
 [databases]

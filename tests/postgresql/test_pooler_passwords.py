@@ -18,8 +18,8 @@ from patroni_clone.features.poolers.pgbouncer import Console
 from patroni_clone.features.poolers.settings import Pooler
 from patroni_clone.features.setup.pooler import files
 from patroni_clone.postgresql.server.connection import failure_of
-from tests.support.etcd import release
-from tests.support.postgres import SUPERUSER, Member, connect, eventually, member_config, primary, short_directory
+from testbed.dcs.etcd import release
+from testbed.postgresql.postgres import SUPERUSER, Member, connect, eventually, member_config, primary, short_directory
 
 CONFIG = """\
 [databases]

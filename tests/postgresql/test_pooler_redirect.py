@@ -17,8 +17,8 @@ from patroni_clone.features.poolers.pgbouncer import Console
 from patroni_clone.features.poolers.probe import Address, Servers
 from patroni_clone.features.poolers.settings import Pooler, read_settings
 from patroni_clone.postgresql.server.connection import failure_of
-from tests.support.postgres import SUPERUSER, eventually, member_config, primary, short_directory
-from tests.support.programs import needed
+from testbed.machine.programs import needed
+from testbed.postgresql.postgres import SUPERUSER, eventually, member_config, primary, short_directory
 
 CONFIG = """\
 [databases]

@@ -17,9 +17,9 @@ import pytest
 
 from patroni_clone.features.setup.plan import Plan, PoolMode, new_pooler
 from patroni_clone.features.setup.pooler import files
-from tests.support.etcd import release
-from tests.support.postgres import Member, eventually, member_config, primary, short_directory
-from tests.support.setup_directory import LAYOUT, V4
+from testbed.clusters.setup_directory import LAYOUT, V4
+from testbed.dcs.etcd import release
+from testbed.postgresql.postgres import Member, eventually, member_config, primary, short_directory
 
 Connect = Callable[..., Any]
 POOLING = re.compile(r"(?m)^(?:pool_mode|server_reset_|max_prepared_|track_).*\n")

@@ -20,7 +20,7 @@ from patroni_clone.postgresql import monitor
 from patroni_clone.postgresql.configuration import manager
 from patroni_clone.postgresql.server import postmaster
 from patroni_clone.postgresql.server.child_programs import Commands, child_environment, user_options
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, running_with, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, running_with, standby
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 from patroni_clone.domain.server import SlotPlan
 from patroni_clone.postgresql.server.connection import run_once
 from patroni_clone.postgresql.slots.slot_copy import leader_slots
-from tests.support.postgres import member_config, primary
+from testbed.postgresql.postgres import member_config, primary
 
 LIBRARY = {"shared_preload_libraries": "pg_stat_statements"}
 WANTED = {"database": "postgres", "plugin": "pgoutput"}

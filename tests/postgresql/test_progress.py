@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.domain.server import Progress, RewindResult
 from patroni_clone.postgresql.server.copy_progress import ProgressReader, without_counts
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 
 def watched(member: Member, work: threading.Thread) -> list[Progress]:

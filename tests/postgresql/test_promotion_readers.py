@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.server import Role, StartResult, StopMode
-from tests.support.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary, standby
-from tests.support.versions import chosen
+from testbed.postgresql.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary, standby
+from testbed.postgresql.versions import chosen
 
 ROWS = "COPY (SELECT repeat('x', 1000) FROM generate_series(1, 1000000)) TO STDOUT"
 

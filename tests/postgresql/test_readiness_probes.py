@@ -28,9 +28,9 @@ from patroni_clone.reports.probes import addresses, extensions, local, queries, 
 from patroni_clone.reports.probes.member import ServerCertificate
 from patroni_clone.reports.probes.primary import NEEDS, probe, probe_from_outside
 from patroni_clone.watchdog import Watchdog
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import Member, connect, eventually, member_config, primary, short_directory
 from tests.support.api import GivenNode
-from tests.support.ports import free_ports
-from tests.support.postgres import Member, connect, eventually, member_config, primary, short_directory
 
 READ_ONLY = "default_transaction_read_only"
 

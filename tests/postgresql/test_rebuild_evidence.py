@@ -10,7 +10,7 @@ from patroni_clone.domain.server import Role, StopMode
 from patroni_clone.features.rebuild.wal_reset import was_reset
 from patroni_clone.postgresql.copies.damaged_pages import has_damaged_page
 from patroni_clone.postgresql.server.logins import Logins
-from tests.support.postgres import eventually, member_config, primary, short_directory
+from testbed.postgresql.postgres import eventually, member_config, primary, short_directory
 
 SHORT_WAL = {"postgresql": {"parameters": {"wal_keep_size": "16MB"}}}
 

@@ -15,9 +15,9 @@ from patroni_clone.domain.server import Role, StopMode
 from patroni_clone.features.rebuild.attachments import Rebuilds
 from patroni_clone.features.rebuild.examination import Examination
 from patroni_clone.features.rebuild.rules import Postponed
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 from tests.support import rules
 from tests.support.data_files import write
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 from tests.support.rules import cluster, observation
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.domain.server import RecoveryChange, Role, SlotPlan, StartResult, StopMode
 from patroni_clone.log.remarks import for_member_key
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 
 @pytest.fixture

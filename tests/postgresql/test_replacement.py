@@ -12,8 +12,8 @@ import pytest
 
 from patroni_clone.domain.server import DataDir, Role, StartResult
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
-from tests.support import layout
-from tests.support.postgres import NO_SLOTS, Member, member_config, primary
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import NO_SLOTS, Member, member_config, primary
 
 DIVERGED = "it has diverged"
 

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql.lifecycle.replication_monitor import SILENT_SECONDS
-from tests.support import standstill
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.machine import standstill
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 NEVER = {"wal_retrieve_retry_interval": "300s"}
 

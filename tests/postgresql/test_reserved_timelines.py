@@ -10,7 +10,7 @@ from patroni_clone.domain.server import HistoryLine, Role, StartResult
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.archiving import archive_gap
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 
 def timeline(member) -> int:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from patroni_clone.domain.server import RecoveryChange, Role, StartResult
-from tests.support.ports import free_ports
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, short_directory, standby
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, short_directory, standby
 
 
 def test_previous_address_is_used_until_the_restart(tmp_path: Path) -> None:

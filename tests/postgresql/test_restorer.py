@@ -27,9 +27,9 @@ from patroni_clone.features.backup.restore.record import STORED_CONFIG
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.postgresql.server.connection import run_once
 from patroni_clone.postgresql.server.controldata import read_head
+from testbed.machine.programs import needed
+from testbed.postgresql.postgres import Member, member_config, primary, short_directory
 from tests.support.data_files import write
-from tests.support.postgres import Member, member_config, primary, short_directory
-from tests.support.programs import needed
 from tests.support.rules import cluster
 
 pytestmark = pytest.mark.ci

@@ -24,11 +24,11 @@ from patroni_clone.postgresql.lifecycle.crash_recovery import has_unfinished_bac
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.divergence import resolve, verdict
-from tests.support.ports import free_ports
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.versions import BINARIES, chosen
 from tests.support.rules import answered, cluster, memory_with, observation
 from tests.support.servers import checkpointed, comes_back, pair, promote, rows
-from tests.support.versions import BINARIES, chosen
 
 
 def test_diverged_former_primary_is_rewound(tmp_path: Path) -> None:

@@ -22,8 +22,7 @@ from patroni_clone.postgresql.directory.rewind_marker import mark, marked
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data
-from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
-from tests.support.postgres import (
+from testbed.postgresql.postgres import (
     REPLICATION,
     REWIND,
     SUPERUSER,
@@ -33,6 +32,7 @@ from tests.support.postgres import (
     primary,
     quick_login,
 )
+from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
 from tests.support.rules import PRIMARY, STANDBY, down
 from tests.support.scripted_member import PAGE_SIZE, SEGMENT_SIZE, STATE, TIMELINE, ScriptedMember, member
 

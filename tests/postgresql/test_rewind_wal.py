@@ -13,7 +13,7 @@ from patroni_clone.domain.server import HistoryLine, PgState, RewindResult, Role
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.copies.missing_wal import MissingWal, common_wal
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support.postgres import eventually
+from testbed.postgresql.postgres import eventually
 from tests.support.servers import checkpointed, comes_back, pair, promote
 
 

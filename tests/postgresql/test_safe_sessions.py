@@ -13,7 +13,7 @@ from psycopg2.extensions import make_dsn
 from patroni_clone.configtool.running import _read_configuration
 from patroni_clone.features.poolers import probe
 from patroni_clone.postgresql.server.connection import run_once
-from tests.support.postgres import NO_SLOTS, SUPERUSER, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, SUPERUSER, eventually, member_config, primary, standby
 
 SHADOWS = """
 CREATE FUNCTION public.called(name, name) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN RAISE 'was called'; END $$;

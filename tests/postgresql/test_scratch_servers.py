@@ -14,8 +14,8 @@ from patroni_clone.features.upgrade.postgresql.empty_server import initdb_option
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.lifecycle.start_diagnosis import fatal_error
 from patroni_clone.postgresql.server.child_programs import Commands
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 from tests.support.conversion import NEW, PLAIN
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 
 
 def stop_and_break(member: Member) -> None:

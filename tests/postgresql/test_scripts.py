@@ -18,7 +18,7 @@ from patroni_clone.postgresql.archiving.remaining_wal import run_command
 from patroni_clone.postgresql.copies.clone import ReplicaBuilder
 from patroni_clone.postgresql.server.child_programs import SCRIPTS, Commands
 from patroni_clone.postgresql.server.connection import Unreachable, _libpq_defaults, run_once
-from tests.support.postgres import (
+from testbed.postgresql.postgres import (
     NO_SLOTS,
     REPLICATION,
     SUPERUSER,

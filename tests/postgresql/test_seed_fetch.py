@@ -13,8 +13,8 @@ from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, seed
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
 from patroni_clone.features.upgrade.postgresql.target import PROGRAMS
+from testbed.postgresql.postgres import REWIND, member_config, primary
 from tests.support.data_files import SEGMENT, files_in, write, write_program
-from tests.support.postgres import REWIND, member_config, primary
 from tests.support.scripted_member import ScriptedMember
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.feature import ServerFeature
-from tests.support.postgres import Member, eventually, member_config, primary, settings_of
+from testbed.postgresql.postgres import Member, eventually, member_config, primary, settings_of
 
 SHOWN = "SELECT reset_val FROM pg_settings WHERE name IN ('archive_command', 'work_mem') ORDER BY name"
 

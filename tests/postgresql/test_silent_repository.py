@@ -23,8 +23,8 @@ from patroni_clone.postgresql.archiving.remaining_wal import run_command
 from patroni_clone.postgresql.archiving.wal_backlog import WalBacklog
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
 from patroni_clone.postgresql.server.child_programs import Commands
-from tests.support.postgres import Member, member_config, primary, programs_in
-from tests.support.versions import BINARIES
+from testbed.postgresql.postgres import Member, member_config, primary, programs_in
+from testbed.postgresql.versions import BINARIES
 
 ABSENT = "0000000100000009000000FF"
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.server import ServerSnapshot
-from tests.support.postgres import NO_SLOTS, Member, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, member_config, primary, standby
 
 pytestmark = pytest.mark.ci
 

@@ -19,8 +19,8 @@ from patroni_clone.postgresql.directory import primary_slots
 from patroni_clone.postgresql.server.logins import Logins
 from patroni_clone.postgresql.slots import Slots
 from patroni_clone.reports.probes import local
+from testbed.postgresql.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary, standby
 from tests.support import decoding
-from tests.support.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary, standby
 
 LOGICAL = {"database": "postgres", "plugin": "test_decoding"}
 

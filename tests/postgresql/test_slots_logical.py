@@ -16,9 +16,9 @@ import pytest
 
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.server import RecoveryChange, Role, SlotPlan, StopMode
+from testbed.postgresql.postgres import Member, eventually, member_config, primary, standby
 from tests.support import decoding
 from tests.support.decoding import SLOT, WANTED
-from tests.support.postgres import Member, eventually, member_config, primary, standby
 
 LOGICAL = {"postgresql": {"parameters": {"wal_level": "logical"}}}
 SLOT_WARNING = f"Logical replication slot {SLOT} cannot be copied from n1"

@@ -10,7 +10,7 @@ from patroni_clone.postgresql.copies import sort_order
 from patroni_clone.postgresql.server.connection import run_once
 from patroni_clone.postgresql.server.logins import Logins
 from patroni_clone.reports.probes.catalogs import find_outdated_indexes
-from tests.support.postgres import member_config, primary
+from testbed.postgresql.postgres import member_config, primary
 
 SCHEMA = """
 CREATE COLLATION public."it's odd" (provider = icu, locale = '{0}');

@@ -10,8 +10,8 @@ import pytest
 from patroni_clone.features.swap.after_shutdown import fence, probe
 from patroni_clone.postgresql.copies.source_inventory import Login
 from patroni_clone.postgresql.server.connection import QueryError
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 from tests.support.plain_source import pg_ctl
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 
 @pytest.fixture

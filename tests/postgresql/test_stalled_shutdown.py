@@ -16,8 +16,8 @@ import pytest
 from psycopg2.extras import PhysicalReplicationConnection
 
 from patroni_clone.domain.server import ShutdownLsns, StartResult
-from tests.support.postgres import NO_SLOTS, REPLICATION, Member, eventually, member_config, primary, standby
-from tests.support.versions import chosen
+from testbed.postgresql.postgres import NO_SLOTS, REPLICATION, Member, eventually, member_config, primary, standby
+from testbed.postgresql.versions import chosen
 
 NO_TIMEOUT = {"wal_sender_timeout": "0"}
 

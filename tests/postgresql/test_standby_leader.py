@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.server import RecoveryChange, Role, StartResult, StopMode
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 
 def archiving(tmp_path: Path, command: str) -> dict[str, object]:

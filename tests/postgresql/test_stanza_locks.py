@@ -13,8 +13,8 @@ import pytest
 
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.settings import Settings
-from tests.support.postgres import member_config, primary, programs_in
-from tests.support.versions import BINARIES
+from testbed.postgresql.postgres import member_config, primary, programs_in
+from testbed.postgresql.versions import BINARIES
 
 
 @contextmanager

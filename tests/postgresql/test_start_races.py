@@ -13,7 +13,7 @@ import pytest
 
 from patroni_clone.domain.server import PgState, Role, StartResult
 from patroni_clone.postgresql.server import processes
-from tests.support.postgres import Member, eventually, member_config, primary
+from testbed.postgresql.postgres import Member, eventually, member_config, primary
 
 pytestmark = pytest.mark.ci
 

@@ -17,8 +17,8 @@ from patroni_clone.postgresql.server import controldata
 from patroni_clone.postgresql.server.connection import Connection, QueryError, Unreachable
 from patroni_clone.postgresql.server.status import monitoring_statement
 from patroni_clone.rest.status import Facts
+from testbed.postgresql.postgres import NO_SLOTS, connect, eventually, member_config, primary, standby
 from tests.support.api import node_status
-from tests.support.postgres import NO_SLOTS, connect, eventually, member_config, primary, standby
 
 
 def _document(server: Postgresql, *, published: bool = False) -> dict[str, Any]:

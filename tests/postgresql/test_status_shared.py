@@ -16,8 +16,8 @@ import pytest
 
 from patroni_clone.domain.server import ServerSnapshot
 from patroni_clone.postgresql.server.connection import Connection, Unreachable
+from testbed.postgresql.postgres import Member, connect, eventually, member_config, primary
 from tests.support.api import LivingNode, call, node_status, parse, running
-from tests.support.postgres import Member, connect, eventually, member_config, primary
 
 CLIENTS = 20
 

@@ -13,7 +13,7 @@ import pytest
 from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.lifecycle.stop import Stopping
 from patroni_clone.postgresql.server.controldata import read_head
-from tests.support.postgres import connect, ended, eventually, member_config, primary, standby, with_word
+from testbed.postgresql.postgres import connect, ended, eventually, member_config, primary, standby, with_word
 
 pytestmark = pytest.mark.ci
 

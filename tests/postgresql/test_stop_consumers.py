@@ -10,7 +10,7 @@ import pytest
 
 from patroni_clone.domain.server import ShutdownLsns
 from patroni_clone.postgresql.lifecycle.stop import client_backends
-from tests.support.postgres import eventually, member_config, primary
+from testbed.postgresql.postgres import eventually, member_config, primary
 from tests.support.wal_receivers import silent_consumer
 
 

@@ -18,7 +18,7 @@ from patroni_clone.domain.server import PgState, StartResult, StopMode
 from patroni_clone.postgresql.health import HealthChecker
 from patroni_clone.postgresql.server import processes
 from patroni_clone.watchdog.guardian_client import Guard
-from tests.support.postgres import Member, connect, ended, eventually, member_config, primary, running_with
+from testbed.postgresql.postgres import Member, connect, ended, eventually, member_config, primary, running_with
 from tests.support.simulation.faults import raising
 
 pytestmark = pytest.mark.ci

@@ -22,10 +22,10 @@ from patroni_clone.postgresql.server.logins import Logins
 from patroni_clone.reports.inspector.collector import Inspector
 from patroni_clone.reports.probes import other_primaries
 from patroni_clone.watchdog import Watchdog
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 from tests.support.api import GivenNode
-from tests.support.certificates import CertificateAuthority
-from tests.support.ports import free_ports
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 STARTUP = "FROM pg_stat_activity WHERE backend_type = 'startup'"
 

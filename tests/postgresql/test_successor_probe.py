@@ -12,9 +12,9 @@ from patroni_clone.domain.reporting.inspection import Need, ProbeResult
 from patroni_clone.peers.httpclient import ApiClient
 from patroni_clone.postgresql.server.logins import Logins
 from patroni_clone.reports.probes import successors
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import Member, member_config, primary
 from tests.support import api
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import Member, member_config, primary
 
 
 def probe(prober: Member, successor: Member, published_url: str, **reported: Any) -> ProbeResult:

@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.server import ClusterWal, RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.domain.values import format_lsn
-from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
 
 
 def test_one_failed_start_does_not_pin_the_timeline(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from patroni_clone.domain.server import DataDir, Role, StartResult, Unfinished
 from patroni_clone.features.upgrade.postgresql.target import version_in
 from patroni_clone.postgresql.directory import unfinished
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 
 
 @pytest.fixture

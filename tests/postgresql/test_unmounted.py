@@ -13,8 +13,8 @@ from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.observation import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
 from patroni_clone.system.files import read_or_empty
-from tests.support import layout
-from tests.support.postgres import Member, connect, eventually, member_config, primary
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import Member, connect, eventually, member_config, primary
 from tests.support.servers import checkpointed, pair, promote, rows
 
 

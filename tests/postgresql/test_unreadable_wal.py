@@ -11,7 +11,7 @@ from patroni_clone.domain.server import LocalPosition, RemotePosition, Role, Sta
 from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.postgresql.health import wal_tail
 from patroni_clone.postgresql.health.wal_end import crashed_with_commits_after, has_record_after, replayed_all, wal_end
-from tests.support.postgres import Member, member_config, primary
+from testbed.postgresql.postgres import Member, member_config, primary
 
 pytestmark = pytest.mark.ci
 PAGE, SEGMENT = 8192, 16 << 20

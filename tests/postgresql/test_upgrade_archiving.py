@@ -11,10 +11,10 @@ from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.domain.upgrading import Examination, Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader
+from testbed.dcs.etcd import release
+from testbed.postgresql.postgres import NO_SLOTS, member_config, primary
+from testbed.postgresql.versions import BINARIES
 from tests.support.conversion import PLAIN, later
-from tests.support.etcd import release
-from tests.support.postgres import NO_SLOTS, member_config, primary
-from tests.support.versions import BINARIES
 
 BEGUN = Upgrade("a", "15", "18", "n1", "convert")
 

@@ -13,8 +13,8 @@ import pytest
 from patroni_clone.domain.upgrading import Examination
 from patroni_clone.features.upgrade.postgresql import Upgrader
 from patroni_clone.features.upgrade.postgresql.facts import _PER_DATABASE
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import (
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import (
     Member,
     bin_dir,
     connect,
@@ -24,7 +24,7 @@ from tests.support.postgres import (
     short_directory,
     wheel_bin,
 )
-from tests.support.versions import BINARIES, OLDER
+from testbed.postgresql.versions import BINARIES, OLDER
 
 NEW = wheel_bin("pginstall18")
 """This build lacks ICU, OpenSSL and the contrib modules, which is what the checks must find."""

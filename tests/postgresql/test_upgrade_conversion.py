@@ -28,8 +28,7 @@ from patroni_clone.postgresql.directory.note_names import FORMER
 from patroni_clone.postgresql.directory.sidecar_notes import Note, noted_place
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data, read_head, run_tool
-from tests.support.conversion import NEW, PLAIN, in_new_version, later
-from tests.support.postgres import (
+from testbed.postgresql.postgres import (
     NO_SLOTS,
     Member,
     bin_dir,
@@ -39,6 +38,7 @@ from tests.support.postgres import (
     primary,
     standby,
 )
+from tests.support.conversion import NEW, PLAIN, in_new_version, later
 
 
 def target_of(member: Member, ending: str = "-18") -> Target:

@@ -16,8 +16,7 @@ from patroni_clone.features.upgrade.postgresql.empty_server import initdb_option
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.postmaster import read_pid_file
-from tests.support.conversion import NEW
-from tests.support.postgres import (
+from testbed.postgresql.postgres import (
     NO_SLOTS,
     Member,
     bin_dir,
@@ -27,7 +26,8 @@ from tests.support.postgres import (
     programs_in,
     standby,
 )
-from tests.support.versions import BINARIES, OLDER
+from testbed.postgresql.versions import BINARIES, OLDER
+from tests.support.conversion import NEW
 
 
 def begun(member: Member) -> tuple[Conversion, Target]:

@@ -21,8 +21,8 @@ from patroni_clone.features.upgrade.comparison import differences
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, seed
 from patroni_clone.postgresql.server.controldata import read_head, run_tool
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 from tests.support.conversion import PLAIN, in_new_version, later
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 
 BEGUN = Upgrade("a", "15", "18", "n1", "convert")
 LOGICAL = {"postgresql": {"use_slots": False, "parameters": {"wal_level": "logical"}}}

@@ -9,7 +9,7 @@ import yaml
 from patroni_clone.config import Config
 from patroni_clone.daemon.upstream_check import wait_for_upstream
 from patroni_clone.domain.cluster import Cluster, Leader, Member
-from tests.support.postgres import NO_SLOTS, member_config, primary, short_directory, standby
+from testbed.postgresql.postgres import NO_SLOTS, member_config, primary, short_directory, standby
 
 
 def test_only_a_standby_of_the_same_scope_waits_for_its_running_upstream() -> None:

@@ -10,8 +10,8 @@ import pytest
 from patroni_clone.domain.server import RecoveryChange, Role, StartResult
 from patroni_clone.domain.syncnames import standby_name, standby_names
 from patroni_clone.postgresql.server.connection import run_once
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import (
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import (
     NO_SLOTS,
     REPLICATION,
     REWIND,

@@ -12,7 +12,7 @@ import pytest
 
 from patroni_clone.domain.server import StopMode
 from patroni_clone.postgresql.lifecycle import stop
-from tests.support.postgres import connect, eventually, member_config, primary
+from testbed.postgresql.postgres import connect, eventually, member_config, primary
 from tests.support.wal_receivers import silent_consumer
 
 pytestmark = pytest.mark.ci

@@ -11,7 +11,7 @@ import pytest
 
 from patroni_clone.domain.server import Role, StartResult, StopMode
 from patroni_clone.domain.waiver import Waiver
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 HANGS = "test -e {0}/stopped && touch {0}/hung && sleep 600; false %p"
 

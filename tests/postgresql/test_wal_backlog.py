@@ -24,8 +24,8 @@ from patroni_clone.postgresql.archiving.saved_segments import _CLONE_WAL_BYTES
 from patroni_clone.postgresql.archiving.wal_backlog import WalBacklog
 from patroni_clone.postgresql.server import wal_budget
 from patroni_clone.system.free_space import disk_space
-from tests.support.postgres import Member, eventually, member_config, primary, standby
-from tests.support.released import released_tree
+from testbed.clusters.released import released_tree
+from testbed.postgresql.postgres import Member, eventually, member_config, primary, standby
 
 pytestmark = pytest.mark.ci
 

@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.server import Role, StartResult, StopMode
 from patroni_clone.postgresql.health.wal_end import wal_end
-from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 
 def test_a_slow_restore_command_does_not_hide_the_end(tmp_path: Path) -> None:

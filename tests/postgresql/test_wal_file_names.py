@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.domain.wal_names import segment_name, segment_start
-from tests.support.postgres import member_config, primary
+from testbed.postgresql.postgres import member_config, primary
 
 
 @pytest.mark.ci

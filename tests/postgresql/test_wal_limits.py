@@ -6,7 +6,7 @@ import shlex
 from pathlib import Path
 
 from patroni_clone.domain.server import PgState, StartResult
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 
 def raise_limit(leader: Member) -> None:

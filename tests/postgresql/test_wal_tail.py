@@ -12,8 +12,8 @@ from patroni_clone.domain.server import Role, StartResult, StopMode
 from patroni_clone.domain.wal_names import segment_name
 from patroni_clone.domain.wal_tail import MAX_TAIL_BYTES
 from patroni_clone.postgresql.health import wal_tail
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
-from tests.support.versions import OLDER, ONLY, chosen
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
+from testbed.postgresql.versions import OLDER, ONLY, chosen
 
 PAGE, SEGMENT = 8192, 16 << 20
 _VERSIONS = [

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from patroni_clone.demo.members import Member, end_all
-from tests.support.cluster import TestCluster, running_cluster
-from tests.support.etcd import etcdctl
-from tests.support.released import run_from
+from testbed.clusters.cluster import TestCluster, running_cluster
+from testbed.clusters.released import run_from
+from testbed.dcs.etcd import etcdctl
 from tests.support.wrapped_programs import Steps, wrapped
 
 VOTER = "127.73.3.5:1973"

@@ -17,9 +17,9 @@ from patroni_clone.domain.cluster import RawKey
 from patroni_clone.reports.recording.recorder import line
 from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import Decision
-from patroni_clone.simulate.batch import Plan
-from patroni_clone.simulate.history import simulate
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import Plan
+from testbed.simulation.history import simulate
+from testbed.simulation.world import World
 
 HISTORIES = [
     ("async", "upgrade"),

@@ -11,9 +11,9 @@ import pytest
 
 from patroni_clone.domain.node import Answer, ChangeConfig
 from patroni_clone.domain.server import Role
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.programs import needed
 from tests.support.api import GivenNode, LivingNode, node_status, running
-from tests.support.certificates import CertificateAuthority
-from tests.support.programs import needed
 
 LOGIN = {"authentication": {"username": "admin", "password": "s:cret"}}
 

@@ -18,9 +18,9 @@ from patroni_clone.domain.server import Role
 from patroni_clone.peers.httpclient import ApiClient
 from patroni_clone.rest import forward
 from patroni_clone.rest.page import FILES
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
 from tests.support.api import GivenNode, Parsed, call, member, node_status, running, view
-from tests.support.certificates import CertificateAuthority
-from tests.support.ports import free_ports
 
 LOGIN = {"authentication": {"username": "admin", "password": "secret"}}
 BASIC = "Basic YWRtaW46c2VjcmV0"

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.simulate import machine
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation import machine
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import settled
 
 
@@ -41,7 +41,7 @@ def faults() -> Iterator[pytest.MonkeyPatch]:
 @pytest.fixture
 def reliable_pg_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep pg_upgrade from failing at random."""
-    monkeypatch.setattr("patroni_clone.simulate.upgrades._FAILURE_SHARE", 0.0)
+    monkeypatch.setattr("testbed.simulation.upgrades._FAILURE_SHARE", 0.0)
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from patroni_clone.simulate import world
-from patroni_clone.simulate.__main__ import Plan, Run, run
+from testbed.simulation import world
+from testbed.simulation.__main__ import Plan, Run, run
 from tests.support.simulation.mutants import Patch
 
 LOST_COMMIT = "acknowledged commit"

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from patroni_clone.simulate.batch import MODES, Plan
-from patroni_clone.simulate.reports import STATEMENTS
+from testbed.simulation.batch import MODES, Plan
+from testbed.simulation.reports import STATEMENTS
 from tests.support.simulation.histories import check_histories, check_history
 
 FIXED_MODES = [mode for mode in MODES if mode != "any"]

@@ -11,10 +11,10 @@ from patroni_clone.domain.cluster import CONFIG, INITIALIZE, LEADER, RawKey
 from patroni_clone.domain.node import Reinitialize
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.values import compact_json
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.server import SimServer
-from patroni_clone.simulate.store import SimBackend
-from patroni_clone.simulate.world import World
+from testbed.simulation.dcs import SimBackend
+from testbed.simulation.machine import SimNode
+from testbed.simulation.server import SimServer
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.upgrades import answer
 

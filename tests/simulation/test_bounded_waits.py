@@ -9,9 +9,9 @@ import pytest
 from patroni_clone.domain.cluster import CONFIG
 from patroni_clone.domain.node import Reinitialize, Restart
 from patroni_clone.domain.values import compact_json
-from patroni_clone.simulate.disks import Kind
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.disks import Kind
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, settled, until_led
 from tests.support.simulation.standby_cluster import OUTSIDE, configure, site
 

@@ -14,8 +14,8 @@ from patroni_clone.domain.server import FailsafePing, Role, StopMode
 from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.rules import cycle
 from patroni_clone.rules.steps import Demote
-from patroni_clone.simulate.machine import SimNode, SimPeers
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode, SimPeers
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, paused, settled, submit, until_led
 from tests.support.simulation.faults import raising, returning
 from tests.support.simulation.hooks import Observed

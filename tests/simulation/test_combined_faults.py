@@ -8,9 +8,9 @@ import pytest
 
 from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.rules.steps import Begin, StepDown
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.process import SimProcess
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.process import SimProcess
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, settled, submit, until_led
 
 

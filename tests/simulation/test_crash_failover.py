@@ -12,10 +12,10 @@ from patroni_clone.domain.failover_time import CHOICES
 from patroni_clone.domain.server import ServerSnapshot, SlotInfo, WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.step_down import crash_failover
-from patroni_clone.simulate.batch import Plan
-from patroni_clone.simulate.disks import SimDisk
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import Plan
+from testbed.simulation.disks import SimDisk
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.rules import answered
 from tests.support.simulation.cluster import candidate, leader, others, paused, until_led
 from tests.support.simulation.crashes import (

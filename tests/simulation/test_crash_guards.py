@@ -10,9 +10,9 @@ from patroni_clone.domain.server import PgState
 from patroni_clone.loop.demotion import wal_tail
 from patroni_clone.loop.demotion.wal_tail import TailSender
 from patroni_clone.rules.step_down import crash_failover
-from patroni_clone.simulate.data import RECORD
-from patroni_clone.simulate.disks import SimDisk
-from patroni_clone.simulate.machine import SimNode, SimPeers
+from testbed.simulation.data import RECORD
+from testbed.simulation.disks import SimDisk
+from testbed.simulation.machine import SimNode, SimPeers
 from tests.support.rules import answered
 from tests.support.simulation.cluster import leader, others
 from tests.support.simulation.crashes import cluster, write

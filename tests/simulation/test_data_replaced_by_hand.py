@@ -15,10 +15,10 @@ from patroni_clone.domain.node import Reinitialize, Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules import config_changes
 from patroni_clone.rules.failover import history
-from patroni_clone.simulate.data import Data
-from patroni_clone.simulate.machine import SimNode, SimNote
-from patroni_clone.simulate.store import SimBackend
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import Data
+from testbed.simulation.dcs import SimBackend
+from testbed.simulation.machine import SimNode, SimNote
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import candidate, leader, others, paused, submit, until_led
 from tests.support.simulation.faults import returning
 

@@ -12,9 +12,9 @@ from patroni_clone.domain.node import Reinitialize
 from patroni_clone.domain.server import PeerAnswer, RewindResult, RewindSupport
 from patroni_clone.features.backup.restore.requests import CancelRestore
 from patroni_clone.rules.memory import rewind_memory
-from patroni_clone.simulate import restores
-from patroni_clone.simulate.machine import SimNode, SimPeers
-from patroni_clone.simulate.world import World
+from testbed.simulation import restores
+from testbed.simulation.machine import SimNode, SimPeers
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, settled, until_led
 from tests.support.simulation.faults import record_removals, returning
 from tests.support.simulation.loop import loop

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.simulate.__main__ import Plan, main
-from patroni_clone.simulate.dcs_servers import StoreOnMembers
-from patroni_clone.simulate.invariants import Violation
+from testbed.simulation.__main__ import Plan, main
+from testbed.simulation.dcs_servers import StoreOnMembers
+from testbed.simulation.invariants import Violation
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.histories import check_histories
 from tests.support.simulation.restored_dcs import UnawareLeader

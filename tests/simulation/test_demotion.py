@@ -10,9 +10,9 @@ import pytest
 from patroni_clone.domain.cluster import CONFIG, STATUS
 from patroni_clone.domain.node import ChangeConfig
 from patroni_clone.domain.values import compact_json
-from patroni_clone.simulate.data import FIRST, RECORD, Data
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import FIRST, RECORD, Data
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, until_led
 from tests.support.simulation.standby_cluster import OUTSIDE, configure, site
 

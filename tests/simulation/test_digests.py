@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.simulate.__main__ import main
-from patroni_clone.simulate.batch import Plan, run
+from testbed.simulation.__main__ import main
+from testbed.simulation.batch import Plan, run
 
 
 def digests(capsys: pytest.CaptureFixture[str], *arguments: str) -> list[str]:

@@ -10,9 +10,9 @@ from msgspec import structs
 from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.domain.server import Role
 from patroni_clone.rules.memory import election_memory
-from patroni_clone.simulate.data import FIRST, RECORD
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import FIRST, RECORD
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.faults import record_removals, returning
 

@@ -13,8 +13,8 @@ from patroni_clone.domain.server import Role
 from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.rules import steps
 from patroni_clone.rules.observation import Answers, Observation
-from patroni_clone.simulate.machine import SimNode, SimNote
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode, SimNote
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, paused
 from tests.support.simulation.faults import raising
 from tests.support.simulation.inside import call, state_of

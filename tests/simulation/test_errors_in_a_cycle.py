@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import LEADER, SYNC, parse_sync
 from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.rules import cycle, upkeep
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.process import FULL_DISK
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.process import FULL_DISK
+from testbed.simulation.world import World
 
 FULL = OSError(28, "No space left on device")
 

@@ -11,8 +11,8 @@ from patroni_clone.peers.requests import parse_answer
 from patroni_clone.reports.forecast.explanation import Explanation, text
 from patroni_clone.rest.explain import explain_view
 from patroni_clone.rest.status import Facts
-from patroni_clone.simulate.machine import SimNode, SimNote
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode, SimNote
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, settled, until_led
 from tests.support.simulation.unlisted_primary import acquired_within, misconfigure_a_standby
 

@@ -15,7 +15,7 @@ import pytest
 
 from patroni_clone import reports
 from patroni_clone.reports import Recorder
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import settled, until_led
 
 PURE = ("_events", "_findings", "_forecast", "_state")

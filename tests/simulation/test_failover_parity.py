@@ -15,7 +15,7 @@ SYNC, STRICT = {"synchronous_mode": True}, {"synchronous_mode": True, "synchrono
 @pytest.mark.seeds(3)
 def test_a_voter_without_the_dcs_confirms_nothing_for_a_primary_that_wakes_up(seed: int, monkeypatch) -> None:
     """In quorum mode, such a standby could still stream from the suspended primary after the failover."""
-    monkeypatch.setattr("patroni_clone.simulate.world._WATCHDOGS", ("none",))
+    monkeypatch.setattr("testbed.simulation.world._WATCHDOGS", ("none",))
     world, first, (winner, voter) = cluster(seed, synchronous_mode="quorum")
     first.freeze(machine=True, clock=True)
     winner.server.data.wal[:] = voter.server.data.wal[:] = first.server.data.wal

@@ -11,11 +11,11 @@ from patroni_clone.domain.cluster import LEADER
 from patroni_clone.loop.demotion import handover
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.reports.events import failover_summary
-from patroni_clone.simulate import history
-from patroni_clone.simulate.batch import Plan
-from patroni_clone.simulate.data import FIRST, RECORD, Commit
-from patroni_clone.simulate.stories import told
-from patroni_clone.simulate.world import World
+from testbed.simulation import history
+from testbed.simulation.batch import Plan
+from testbed.simulation.data import FIRST, RECORD, Commit
+from testbed.simulation.stories import told
+from testbed.simulation.world import World
 from tests.support.simulation.histories import check_history
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.failover_time import CHOICES, steps
-from patroni_clone.simulate.batch import TIMERS, Plan
+from testbed.simulation.batch import TIMERS, Plan
 from tests.support.simulation.histories import check_history
 from tests.support.simulation.short_lease import SHORT, cluster, stays_primary
 

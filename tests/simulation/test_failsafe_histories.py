@@ -13,9 +13,9 @@ from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.rules import observation as m
 from patroni_clone.rules import steps as s
 from patroni_clone.rules.failover import failsafe
-from patroni_clone.simulate.__main__ import Plan, run
-from patroni_clone.simulate.events import cut_from_store
-from patroni_clone.simulate.world import World
+from testbed.simulation.__main__ import Plan, run
+from testbed.simulation.events import cut_from_store
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import led, others, settled, until_led
 
 Patch = pytest.MonkeyPatch

@@ -14,7 +14,7 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules import cycle
-from patroni_clone.simulate.world import World
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import led, renewed
 
 
@@ -350,7 +350,7 @@ def test_a_long_action_ends_although_one_cycle_follows_the_other() -> None:
 @pytest.mark.parametrize("kind", ["guardian", "device"])
 def test_a_lower_ttl_counts_for_the_watchdog_before_the_dcs_knows_of_it(seed: int, kind: str, monkeypatch) -> None:
     """The daemon is killed between the first renewal with the new ttl and its answer."""
-    monkeypatch.setattr("patroni_clone.simulate.world._WATCHDOGS", (kind,))
+    monkeypatch.setattr("testbed.simulation.world._WATCHDOGS", (kind,))
     world = World(seed, dynamic={"ttl": 60, "loop_wait": 10, "retry_timeout": 5})
     leader = led(world, watchdog=True)
     world.store.latency = 1.0

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from patroni_clone.domain.failover_time import for_new_cluster
 from patroni_clone.loop.demotion import stepping_down
 from patroni_clone.rules.steps import StepDown
-from patroni_clone.simulate.disks import SimDisk
-from patroni_clone.simulate.machine import SimPeers
+from testbed.simulation.disks import SimDisk
+from testbed.simulation.machine import SimPeers
 from tests.support.simulation.cluster import leader, until_led
 from tests.support.simulation.crashes import cluster, write
 from tests.support.simulation.inside import state_of

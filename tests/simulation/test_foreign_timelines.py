@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from patroni_clone.simulate.archive import Archive
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.archive import Archive
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import until_led
 from tests.support.simulation.failover import cluster, stop_daemon
 

@@ -28,7 +28,7 @@ from patroni_clone.loop.demotion.planned import _name_candidate, demote_cluster,
 from patroni_clone.loop.log import DEFECT
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.steps import DemoteCluster, GracefulDemote
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, submit, until_led
 from tests.support.simulation.faults import raising, returning
 from tests.support.simulation.hooks import Observed

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from patroni_clone.simulate.__main__ import MODES, Plan, main, run, runs
-from patroni_clone.simulate.faults import FAULTS
+from testbed.simulation.__main__ import MODES, Plan, main, run, runs
+from testbed.simulation.faults import FAULTS
 from tests.support.simulation.histories import check_history
 
 
@@ -41,7 +41,7 @@ def test_no_combination_of_settings_leaves_a_cluster_without_a_leader(seed: int)
 @pytest.mark.parametrize("mode", ["quorum", "standby"])
 def test_a_disturbed_bootstrap_finishes(seed: int, mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """All members wait for the creator of an empty initialize key, which may have been killed or lost the DCS."""
-    monkeypatch.setattr("patroni_clone.simulate.history._EARLY_FAULT_SHARE", 1.0)
+    monkeypatch.setattr("testbed.simulation.history._EARLY_FAULT_SHARE", 1.0)
     check_history(Plan(mode=mode), seed)
 
 
@@ -79,7 +79,7 @@ def test_a_seed_replays_exactly_in_another_process() -> None:
     command = [
         sys.executable,
         "-m",
-        "patroni_clone.simulate",
+        "testbed.simulation",
         "--seeds",
         "1",
         "--seed",
@@ -107,7 +107,7 @@ def test_the_command_runs_in_processes_that_inherit_nothing() -> None:
     """That is how Python starts them from 3.14 on."""
     program = (
         "import multiprocessing, runpy; multiprocessing.set_start_method('forkserver'); "
-        "runpy.run_module('patroni_clone.simulate', run_name='__main__', alter_sys=True)"
+        "runpy.run_module('testbed.simulation', run_name='__main__', alter_sys=True)"
     )
     command = [sys.executable, "-c", program, "--seeds", "2", "--jobs", "2"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)

@@ -20,7 +20,7 @@ from patroni_clone.reports.events.failover_summary import Story
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rules.observation import Answers, Observation, RunningAction
 from patroni_clone.rules.steps import ClearFailover, ask, done
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support import rules
 from tests.support.rules import PRIMARY, observation
 from tests.support.simulation.cluster import others, settled, submit, until_led

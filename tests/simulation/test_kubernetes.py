@@ -22,13 +22,13 @@ from patroni_clone.dcs.kubernetes.lock import LockObserver, Record
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.batch import Plan
-from patroni_clone.simulate.events import leader_of
-from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.kubernetes import store, virtual
-from patroni_clone.simulate.kubernetes.member import SimKubernetes
-from patroni_clone.simulate.machine import SimNode, SimNote
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import Plan
+from testbed.simulation.events import leader_of
+from testbed.simulation.invariants import Violation
+from testbed.simulation.kubernetes import store, virtual
+from testbed.simulation.kubernetes.member import SimKubernetes
+from testbed.simulation.machine import SimNode, SimNote
+from testbed.simulation.world import World
 from tests.support.book import TOP
 from tests.support.simulation.cluster import led, others, renewed, until_led
 from tests.support.simulation.histories import check_history
@@ -47,7 +47,7 @@ def test_no_invariant_breaks(seed: int, mode: str) -> None:
 
 def test_a_seed_gives_the_same_history_in_every_process() -> None:
     def digests(hash_seed: str) -> list[str]:
-        command = [sys.executable, "-m", "patroni_clone.simulate", "--kubernetes", "--seeds=3", "--jobs=1", "--digests"]
+        command = [sys.executable, "-m", "testbed.simulation", "--kubernetes", "--seeds=3", "--jobs=1", "--digests"]
         environment = {"PYTHONHASHSEED": hash_seed}
         output = subprocess.run(command, cwd=TOP, env=environment, capture_output=True, text=True, check=True).stdout
         return [line for line in output.splitlines() if line.startswith("seed ")]

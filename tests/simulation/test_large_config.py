@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from patroni_clone.domain.node import ChangeConfig
-from patroni_clone.simulate.world import World
+from testbed.simulation.world import World
 from tests.support.simulation.loop import leader, loop, world
 
 __all__ = ["world"]

@@ -15,8 +15,8 @@ from patroni_clone.loop.log import DEFECT
 from patroni_clone.rules import steps
 from patroni_clone.rules.observation import Answers, Observation
 from patroni_clone.rules.steps import Decision
-from patroni_clone.simulate import machine
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation import machine
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import paused, renewed, settled
 from tests.support.simulation.inside import call, carry_out, state_of
 from tests.support.simulation.port_calls import record_calls

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import LEADER, MEMBERS
 from patroni_clone.domain.server import PgState
-from patroni_clone.simulate import machine
-from patroni_clone.simulate.world import World
+from testbed.simulation import machine
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import led, paused
 
 

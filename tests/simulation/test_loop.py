@@ -34,11 +34,11 @@ from patroni_clone.rules.memory import promotion_memory
 from patroni_clone.rules.memory.promotion_memory import Checkpoint
 from patroni_clone.rules.observation import RunningAction
 from patroni_clone.rules.steps import AnnouncePromotion, DeleteSync, RewindFrom, StartCheckpoint, WriteSync
-from patroni_clone.simulate.data import FIRST
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.upgrades import SimUpgrader
-from patroni_clone.simulate.watchdogs import Kind
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import FIRST
+from testbed.simulation.machine import SimNode
+from testbed.simulation.upgrades import SimUpgrader
+from testbed.simulation.watchdogs import Kind
+from testbed.simulation.world import World
 from tests.support.simulation import short_lease, upgrades
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.loop import leader, loop, world

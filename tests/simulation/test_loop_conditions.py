@@ -25,7 +25,7 @@ from patroni_clone.loop.shutdown import Shutdown
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.observation import upstream_of
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, settled, until_led
 from tests.support.simulation.inside import (
     begin_step_down,

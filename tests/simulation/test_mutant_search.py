@@ -3,8 +3,8 @@
 import pytest
 
 from patroni_clone.rules import leading
-from patroni_clone.simulate.__main__ import Plan
-from patroni_clone.simulate.world import World
+from testbed.simulation.__main__ import Plan
+from testbed.simulation.world import World
 
 from . import search
 

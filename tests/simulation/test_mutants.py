@@ -37,9 +37,9 @@ from patroni_clone.rules.replication import quorum, sync, sync_standbys
 from patroni_clone.rules.replication.quorum import Published, Required
 from patroni_clone.rules.startup import divergence
 from patroni_clone.rules.steps import Decision, GracefulDemote, Promote, done
-from patroni_clone.simulate.__main__ import Plan
-from patroni_clone.simulate.process import SimProcess
-from patroni_clone.simulate.watchdogs import SimWatchdog
+from testbed.simulation.__main__ import Plan
+from testbed.simulation.process import SimProcess
+from testbed.simulation.watchdogs import SimWatchdog
 from tests.support.simulation.mutants import Case, Mutant, Patch
 
 from .search import LOST_COMMIT, TWO_PRIMARIES, assert_detected

@@ -14,7 +14,7 @@ from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.step_down import assessment
 from patroni_clone.rules.step_down import unable_primary as rules
 from patroni_clone.rules.steps import Decision
-from patroni_clone.simulate.__main__ import Plan
+from testbed.simulation.__main__ import Plan
 from tests.support.simulation.mutants import Case, Patch
 
 from .search import assert_detected

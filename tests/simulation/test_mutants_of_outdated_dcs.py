@@ -4,7 +4,7 @@ import pytest
 
 from patroni_clone.rules.failover import outdated_dcs
 from patroni_clone.rules.startup import bootstrap
-from patroni_clone.simulate.__main__ import Plan
+from testbed.simulation.__main__ import Plan
 
 from .search import assert_detected
 

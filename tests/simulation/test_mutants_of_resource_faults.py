@@ -15,9 +15,9 @@ from patroni_clone.rules.failover import clean_stop
 from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import Decision, done
-from patroni_clone.simulate import world
-from patroni_clone.simulate.__main__ import Plan
-from patroni_clone.simulate.commits import Commits
+from testbed.simulation import world
+from testbed.simulation.__main__ import Plan
+from testbed.simulation.commits import Commits
 from tests.support.simulation.mutants import Case, Patch
 
 from .search import LOST_COMMIT, TWO_PRIMARIES, assert_detected

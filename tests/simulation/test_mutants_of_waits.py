@@ -16,8 +16,8 @@ from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.remote_cluster import remote
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.startup import reason_to_keep
-from patroni_clone.simulate import excuses, world
-from patroni_clone.simulate.__main__ import Plan
+from testbed.simulation import excuses, world
+from testbed.simulation.__main__ import Plan
 
 from .search import assert_detected
 

@@ -14,8 +14,8 @@ from patroni_clone.loop.observer import with_current_state
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import rewind_memory
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.simulate import machine
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation import machine
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import others, settled
 from tests.support.simulation.inside import call, carry_out, failing, state_of
 from tests.support.simulation.port_calls import record_calls

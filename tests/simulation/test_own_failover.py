@@ -13,8 +13,8 @@ from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.waiver import Waiver
 from patroni_clone.rules.failover import own_failover
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import candidate, leader, others, submit, until_led
 from tests.support.simulation.crashes import RECOVERY, assert_recovers, cluster, commit_locally, replicate
 from tests.support.simulation.faults import returning

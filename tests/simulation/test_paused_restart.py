@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, WriteFailover
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, settled
 
 

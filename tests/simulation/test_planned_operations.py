@@ -21,8 +21,8 @@ from patroni_clone.domain.node import ChangeConfig, Restart, WriteFailover
 from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.state import LoopState
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, settled, submit, until_led
 
 

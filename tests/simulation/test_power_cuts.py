@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.node import ChangeConfig
-from patroni_clone.simulate.data import Commit
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import Commit
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, settled, until_led
 
 

@@ -20,8 +20,8 @@ from patroni_clone.rules import steps
 from patroni_clone.rules.memory import bootstrap_memory, promotion_memory
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.remote_cluster import remote
-from patroni_clone.simulate.data import RECORD
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.data import RECORD
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused
 from tests.support.simulation.inside import call, failing, settings, shut_down, state_of
 from tests.support.simulation.interruptions import after_call

@@ -9,8 +9,8 @@ import pytest
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER
 from patroni_clone.domain.failover_time import CHOICES
 from patroni_clone.domain.syncnames import parse_standby_names
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import led
 
 STRICT = {"synchronous_mode_strict": True}

@@ -12,11 +12,11 @@ from patroni_clone.domain.cluster import CONFIG, LEADER, STATUS, SYNC, RawKey, p
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.simulate import excuses
-from patroni_clone.simulate.events import crash_server, full_disk
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.sequences import done_by_hand, trouble_under_the_lock
-from patroni_clone.simulate.world import World
+from testbed.simulation import excuses
+from testbed.simulation.events import crash_server, full_disk
+from testbed.simulation.machine import SimNode
+from testbed.simulation.sequences import done_by_hand, trouble_under_the_lock
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, paused, submit, until_led
 from tests.support.simulation.failover import TIMERS, cluster, commits
 from tests.support.simulation.faults import record_removals
@@ -26,7 +26,7 @@ from tests.support.simulation.waits import only_candidate_has_diverged
 
 @pytest.fixture(autouse=True)
 def without_watchdog(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("patroni_clone.simulate.world._WATCHDOGS", ("none",))
+    monkeypatch.setattr("testbed.simulation.world._WATCHDOGS", ("none",))
 
 
 def fix_choices(monkeypatch: pytest.MonkeyPatch, world: World, *wanted: object) -> None:

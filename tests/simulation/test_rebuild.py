@@ -23,8 +23,8 @@ from patroni_clone.postgresql.directory.sidecar_notes import stamp
 from patroni_clone.postgresql.server.connection import QueryError
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.postgresql.streaming_diagnosis import Segment
-from patroni_clone.simulate import machine
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
+from testbed.simulation import machine
 from tests.support.simulation.cluster import others, settled, until_led
 from tests.support.simulation.faults import raising, record_removals, returning
 

@@ -9,8 +9,8 @@ from patroni_clone.domain.cluster import FAILOVER, INITIALIZE, STATUS, SYNC, par
 from patroni_clone.domain.node import Reinitialize, WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.values import compact_json
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, submit, until_led
 from tests.support.simulation.failover import cluster, commits
 from tests.support.simulation.faults import raising, record_removals

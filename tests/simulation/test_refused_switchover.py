@@ -11,9 +11,9 @@ from msgspec.structs import force_setattr
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.replay import REPLAY_REFUSED
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.batch import TIMERS
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import TIMERS
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, settled, submit, until_led
 
 

@@ -29,9 +29,9 @@ from patroni_clone.features.rebuild.procedure import rebuild
 from patroni_clone.postgresql.streaming_diagnosis import Segment
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.steps import Clone, Reclone, ReinitializeFromMember, ReinitializeFromRemote, RewindFrom
-from patroni_clone.simulate import restores
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation import restores
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.actions import (
     call_on,
     cancelled_task,

@@ -13,7 +13,7 @@ from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.replay import published_wait
 from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.loop.demotion.replay_wait import SwitchoverWait, wait_before_shutdown
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, renewed, submit, until_led
 from tests.support.simulation.inside import call, settings, shut_down, state_of
 

@@ -13,8 +13,8 @@ from patroni_clone.domain.node import CancelSwitchover, WriteFailover
 from patroni_clone.domain.replay import REPLAY_REFUSED, published_wait
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.demotion.hooks import Hooks
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.rules import mentions
 from tests.support.simulation.cluster import leader, others, settled, submit, until_led
 from tests.support.simulation.hooks import Observed

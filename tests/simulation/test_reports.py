@@ -12,13 +12,13 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.reports.events import outcome
 from patroni_clone.reports.forecast import replay_times, risks
 from patroni_clone.reports.state import overview, prognosis, timers, verdict
-from patroni_clone.simulate import excuses
-from patroni_clone.simulate.batch import Plan
-from patroni_clone.simulate.events import leader_of
-from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.reports import Auditor
-from patroni_clone.simulate.world import World
+from testbed.simulation import excuses
+from testbed.simulation.batch import Plan
+from testbed.simulation.events import leader_of
+from testbed.simulation.invariants import Violation
+from testbed.simulation.machine import SimNode
+from testbed.simulation.reports import Auditor
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, paused, renewed, settled, until_led
 
 Fault = Callable[[World, Auditor, SimNode, list[SimNode]], None]

@@ -23,7 +23,7 @@ from patroni_clone.domain.node import (
 from patroni_clone.domain.server import Role
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.startup import divergence
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import others, paused, renewed, until_led
 from tests.support.simulation.faults import raising, returning
 from tests.support.simulation.inside import shut_down, state_of

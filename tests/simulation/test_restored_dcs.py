@@ -3,7 +3,7 @@
 import pytest
 
 from patroni_clone.domain.node import WriteFailover
-from patroni_clone.simulate.batch import TIMERS
+from testbed.simulation.batch import TIMERS
 from tests.support.simulation.cluster import candidate, leader, others, settled, submit, until_led
 
 

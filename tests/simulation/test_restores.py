@@ -19,12 +19,12 @@ from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.requests import CancelRestore, CommitRestore, PrepareRestore
 from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.rules.step_down import leader_changes
-from patroni_clone.simulate import restores
-from patroni_clone.simulate.batch import MODES, TIMERS, Plan
-from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.restorer import SimRestorer
-from patroni_clone.simulate.world import World
+from testbed.simulation import restores
+from testbed.simulation.batch import MODES, TIMERS, Plan
+from testbed.simulation.invariants import Violation
+from testbed.simulation.machine import SimNode
+from testbed.simulation.restorer import SimRestorer
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, settled, submit, until_led
 from tests.support.simulation.faults import raising, record_removals, returning
 from tests.support.simulation.histories import check_history

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.simulate.world import World
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled
 
 

@@ -14,8 +14,8 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.values import compact_json
 from patroni_clone.rest.health_checks import health, liveness, readiness
 from patroni_clone.rest.status import Facts
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import candidate, leader, others, paused, settled, submit, until_led
 
 

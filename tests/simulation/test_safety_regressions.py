@@ -8,8 +8,8 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.actions import state_of
 from tests.support.simulation.cluster import leader, until_led
 from tests.support.simulation.failover import cluster, commits
@@ -17,7 +17,7 @@ from tests.support.simulation.failover import cluster, commits
 
 @pytest.fixture(autouse=True)
 def without_watchdog(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("patroni_clone.simulate.world._WATCHDOGS", ("none",))
+    monkeypatch.setattr("testbed.simulation.world._WATCHDOGS", ("none",))
 
 
 def cut_from_dcs(world: World, node: SimNode) -> None:

@@ -14,8 +14,8 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.features.backup.restore.requests import CommitRestore
 from patroni_clone.rules.memory import promotion_memory, recovery_memory, rewind_memory
 from patroni_clone.rules.steps import UpdateMemory
-from patroni_clone.simulate import restores
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation import restores
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, renewed
 from tests.support.simulation.faults import raising
 from tests.support.simulation.inside import settings, state_of

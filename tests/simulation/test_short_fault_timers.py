@@ -14,9 +14,9 @@ from patroni_clone.domain.failover_time import CHOICES
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.reports.forecast import outages
 from patroni_clone.rules.step_down import leader_changes
-from patroni_clone.simulate.disks import Kind
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.disks import Kind
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import candidate, leader, settled, submit, until_led
 
 FAULTS: dict[Kind, tuple[str, int]] = {

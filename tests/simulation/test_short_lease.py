@@ -7,10 +7,10 @@ import pytest
 from patroni_clone.domain.failover_time import CHOICES, steps
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.failover.failsafe import CONTINUE
-from patroni_clone.simulate.kernel import Kernel
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.store import Store
-from patroni_clone.simulate.world import World
+from testbed.simulation.dcs import Store
+from testbed.simulation.kernel import Kernel
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.short_lease import SHORT, cluster, stays_primary
 
 

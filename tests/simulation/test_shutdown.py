@@ -7,8 +7,8 @@ import pytest
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import INITIALIZE, SYNC
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, settled
 
 

@@ -11,7 +11,7 @@ from patroni_clone.domain.cluster import STATUS, SYNC, Status, parse_status
 from patroni_clone.domain.election_note import parse_election_note
 from patroni_clone.domain.server import ShutdownLsns
 from patroni_clone.rules import steps
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, renewed, until_led
 from tests.support.simulation.inside import begin_step_down, call, carry_out, settings, shut_down, state_of
 from tests.support.simulation.port_calls import record_calls

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.failover import candidates, leader_race, precedence
 from patroni_clone.rules.replication import cross_site
-from patroni_clone.simulate.__main__ import Plan
-from patroni_clone.simulate.world import World
+from testbed.simulation.__main__ import Plan
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import until_led
 from tests.support.simulation.histories import check_history
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.node import Reinitialize, WriteFailover
 from patroni_clone.domain.server import RewindResult
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, settled, until_led
 from tests.support.simulation.faults import returning
 from tests.support.simulation.loop import loop

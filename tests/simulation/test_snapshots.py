@@ -9,9 +9,9 @@ import pytest
 from patroni_clone.domain.cluster import STATUS, parse_status
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.rules.failover import lost_wal
-from patroni_clone.simulate.archive import Archive
-from patroni_clone.simulate.batch import TIMERS, Plan
-from patroni_clone.simulate.snapshots import Snapshot
+from testbed.simulation.archive import Archive
+from testbed.simulation.batch import TIMERS, Plan
+from testbed.simulation.snapshots import Snapshot
 from tests.support.simulation.cluster import candidate, others, settled, submit, until_led
 
 from .search import LOST_COMMIT, assert_detected

@@ -17,8 +17,8 @@ from patroni_clone.rules import steps
 from patroni_clone.rules.memory import rewind_memory
 from patroni_clone.rules.reason_codes import Code
 from patroni_clone.rules.replication import sync_standbys
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others
 from tests.support.simulation.inside import call, carry_out, settings, state_of
 from tests.support.simulation.port_calls import leader_as_upstream, record_calls, standby_of

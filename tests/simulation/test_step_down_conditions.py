@@ -15,7 +15,7 @@ from patroni_clone.domain.upgrading import Phase, Upgrade
 from patroni_clone.loop.demotion import catchup
 from patroni_clone.loop.demotion.stepping_down import run_step_down
 from patroni_clone.rules.steps import Decision, StepDown
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import others
 from tests.support.simulation.crashes import commit_locally, replicate
 from tests.support.simulation.faults import returning

@@ -19,7 +19,7 @@ from patroni_clone.loop.demotion.planned import _is_replaceable
 from patroni_clone.loop.demotion.stepping_down import run_step_down
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory.promotion_memory import CHECKPOINT_NEEDED
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import leader, others, submit, until_led
 from tests.support.simulation.inside import (
     begin_step_down,

@@ -8,8 +8,8 @@ import pytest
 
 from patroni_clone.domain.cluster import LEADER
 from patroni_clone.rules.replication.sync import DELAYED
-from patroni_clone.simulate import history
-from patroni_clone.simulate.world import World
+from testbed.simulation import history
+from testbed.simulation.world import World
 
 
 @pytest.mark.parametrize("mode", [True, "quorum"])

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.node import WriteFailover
-from patroni_clone.simulate.__main__ import Plan
+from testbed.clusters.released import released_tree
+from testbed.simulation.__main__ import Plan
 from tests.support import two_releases
-from tests.support.released import released_tree
 from tests.support.simulation.cluster import candidate, others, paused, settled, submit, until_led
 from tests.support.simulation.histories import check_history
 

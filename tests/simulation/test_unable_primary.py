@@ -12,8 +12,8 @@ from patroni_clone.domain.node import ChangeConfig, Request, Restart, WriteFailo
 from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.steps import Step, StepDown
-from patroni_clone.simulate import disks
-from patroni_clone.simulate.world import World
+from testbed.simulation import disks
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import led, submit, until_led
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from patroni_clone.simulate.invariants import Violation
+from testbed.simulation.invariants import Violation
 from tests.support.simulation.unlisted_primary import acquired_within, misconfigure_a_standby
 
 

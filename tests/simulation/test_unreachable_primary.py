@@ -9,10 +9,10 @@ from patroni_clone.domain.failover_time import for_new_cluster
 from patroni_clone.domain.reporting.incidents import CANCELLED
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.demotion import wal_tail
-from patroni_clone.simulate.batch import Plan, run
-from patroni_clone.simulate.disks import SimDisk
-from patroni_clone.simulate.machine import SimNode, SimPeers
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import Plan, run
+from testbed.simulation.disks import SimDisk
+from testbed.simulation.machine import SimNode, SimPeers
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, settled, until_led
 from tests.support.simulation.crashes import commit_locally
 from tests.support.simulation.interruptions import after_call

@@ -19,10 +19,10 @@ from patroni_clone.features.upgrade.finalizing import finalize
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade, reverse
 from patroni_clone.features.upgrade.steps import FollowUpgrade, Rollback, UpgradeReplica, UpgradeServer
-from patroni_clone.simulate.data import Commit
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.upgrades import SimUpgrader
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import Commit
+from testbed.simulation.machine import SimNode
+from testbed.simulation.upgrades import SimUpgrader
+from testbed.simulation.world import World
 from tests.support.simulation.actions import call_on, carry_out, occupy, record_calls, state_of, upstream
 from tests.support.simulation.cluster import others, settled
 from tests.support.simulation.faults import raising, record_removals, returning

@@ -8,8 +8,8 @@ from patroni_clone.domain.cluster import INITIALIZE
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, StartUpgrade
-from patroni_clone.simulate.upgrades import SimUpgrader, converted
-from patroni_clone.simulate.world import World
+from testbed.simulation.upgrades import SimUpgrader, converted
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.upgrades import answer, begun, key, leader, upgrade_all
 

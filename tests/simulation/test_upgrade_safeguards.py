@@ -12,9 +12,9 @@ from patroni_clone.domain.server import Consent
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, reverse
-from patroni_clone.simulate.machine import SimNode, SimNote, SimPeers
-from patroni_clone.simulate.store import SimBackend, Store
-from patroni_clone.simulate.world import World
+from testbed.simulation.dcs import SimBackend, Store
+from testbed.simulation.machine import SimNode, SimNote, SimPeers
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.upgrades import answer, begun, key, leader, upgrade_all
 

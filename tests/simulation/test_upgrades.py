@@ -12,12 +12,12 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade import primary as loop_upgrade
 from patroni_clone.features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
-from patroni_clone.simulate.history import _remove_nofailover_if_needed
-from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.server import SimServer
-from patroni_clone.simulate.upgrades import SimUpgrader
-from patroni_clone.simulate.world import World
+from testbed.simulation.history import _remove_nofailover_if_needed
+from testbed.simulation.invariants import Violation
+from testbed.simulation.machine import SimNode
+from testbed.simulation.server import SimServer
+from testbed.simulation.upgrades import SimUpgrader
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.upgrades import answer, begun, key, leader, upgrade_all
 

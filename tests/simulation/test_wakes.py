@@ -12,8 +12,8 @@ from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.ha import HaLoop
 from patroni_clone.rules.replication.sync_standbys import joining
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, submit
 from tests.support.simulation.inside import shut_down, state_of
 

@@ -6,9 +6,9 @@ import pytest
 
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.demotion import wal_tail
-from patroni_clone.simulate.disks import SimDisk
-from patroni_clone.simulate.machine import SimNode, SimPeers
-from patroni_clone.simulate.world import World
+from testbed.simulation.disks import SimDisk
+from testbed.simulation.machine import SimNode, SimPeers
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import leader, others, until_led
 from tests.support.simulation.crashes import CRASHES, assert_recovers, cluster, commit_locally, write
 from tests.support.simulation.interruptions import after_call

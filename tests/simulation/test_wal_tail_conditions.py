@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.wal_tail import TAIL_SECONDS, WalPiece
 from patroni_clone.loop.demotion.wal_tail import TailSender
-from patroni_clone.simulate.data import RECORD
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.data import RECORD
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import others, until_led
 from tests.support.simulation.crashes import cluster, commit_locally, replicate
 from tests.support.simulation.faults import raising, returning

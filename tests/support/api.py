@@ -26,7 +26,7 @@ from patroni_clone.features.upgrade.rest import UPGRADE
 from patroni_clone.rest.events import NO_EVENTS, EventSource
 from patroni_clone.rest.overview import Reporter
 from patroni_clone.rest.status import LogLoad
-from tests.support.ports import free_ports
+from testbed.machine.ports import free_ports
 
 MB = 1 << 20
 

@@ -18,12 +18,11 @@ import pytest
 from patroni_clone.demo.members import Member
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import Repository
-
-from . import layout
-from .cluster import TestCluster
-from .postgres import bin_dir
-from .setup_cluster import SetupMember, setup_cluster
-from .versions import BINARIES
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.setup_cluster import SetupMember, setup_cluster
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import bin_dir
+from testbed.postgresql.versions import BINARIES
 
 SCHEDULE = {"every": "365d", "full_every": "365d"}
 """A section `backup` with which only the required and the requested backups are taken."""

@@ -12,9 +12,9 @@ import yaml
 
 from patroni_clone.dcs import Dcs
 from patroni_clone.domain.cluster import Cluster, Status
-from tests.support.etcd import EtcdFixture
+from testbed.dcs.etcd import EtcdFixture
+from testbed.machine.ports import free_ports
 from tests.support.patronictl import MemberApi, run
-from tests.support.ports import free_ports
 
 SYSID = "7123456789012345678"
 

@@ -15,8 +15,8 @@ import pytest
 from patroni_clone.dcs import Dcs, DcsError, Vacant
 from patroni_clone.domain.cluster import Cluster
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.contract import Changes, at_once
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.stopwatch import Stopwatch
 from tests.support.stores import KINDS, Kind, Server
 

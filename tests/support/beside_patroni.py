@@ -17,10 +17,10 @@ from typing import Any
 
 import urllib3
 
-from tests.support.cluster import AUTHORIZATION, TestCluster, foreign_launcher, running_cluster
-from tests.support.etcd import etcdctl
-from tests.support.postgres import SUPERUSER
-from tests.support.programs import needed
+from testbed.clusters.cluster import AUTHORIZATION, TestCluster, foreign_launcher, running_cluster
+from testbed.dcs.etcd import etcdctl
+from testbed.machine.programs import needed
+from testbed.postgresql.postgres import SUPERUSER
 
 PROGRAMS = os.environ.get("PATRONI_TEST_REFERENCE", "")
 """The directory with the programs of Patroni 4.1.6, which `scripts/test` installs."""

@@ -16,7 +16,7 @@ from selenium import webdriver
 from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 
-from tests.support.programs import needed
+from testbed.machine.programs import needed
 
 # It talks to nobody but the page: no updates, no lists, no synchronization.
 FLAGS = (

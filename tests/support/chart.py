@@ -17,10 +17,10 @@ from patroni_clone.config.checks.unused import unused_keys
 from patroni_clone.dcs.kubernetes import rights
 from patroni_clone.dcs.kubernetes.layout import Layout
 from patroni_clone.dcs.kubernetes.settings import KubernetesSettings
+from testbed.dcs.etcd import wait_until
+from testbed.dcs.kube_apiserver import shared_server
+from testbed.machine.programs import needed
 from tests.support.book import TOP
-from tests.support.etcd import wait_until
-from tests.support.kube_apiserver import shared_server
-from tests.support.programs import needed
 
 CHART, MANIFESTS = TOP / "extras/kubernetes/chart", TOP / "extras/kubernetes/manifests.yaml"
 RELEASED_CHART = TOP / "tests/released/chart-1.1.0"

@@ -16,10 +16,9 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member, NotInTime, wait_until
-
-from .cluster import Stored, TestCluster, cluster_directory, foreign_launcher, running_etcd
-from .etcd import EtcdServer
-from .postgres import SUPERUSER
+from testbed.clusters.cluster import Stored, TestCluster, cluster_directory, foreign_launcher, running_etcd
+from testbed.dcs.etcd import EtcdServer
+from testbed.postgresql.postgres import SUPERUSER
 
 T = TypeVar("T")
 Row = tuple[int, str, str, int]

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from patroni_clone.dcs import ChangeKind, Dcs, DcsError, Vacant
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import wait_until
+from testbed.dcs.etcd import wait_until
 
 T = TypeVar("T")
 SHORT = Timing(ttl=3, loop_wait=1, retry_timeout=1)

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.support.postgres import NO_SLOTS, Member, wheel_bin
-from tests.support.versions import BINARIES
+from testbed.postgresql.postgres import NO_SLOTS, Member, wheel_bin
+from testbed.postgresql.versions import BINARIES
 
 NEW = BINARIES.get("18") or wheel_bin("pginstall18")
 PLAIN = {"shared_preload_libraries": ""}

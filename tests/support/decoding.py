@@ -11,7 +11,7 @@ from typing import Any
 import psycopg2
 from psycopg2.extras import LogicalReplicationConnection
 
-from .postgres import SUPERUSER, eventually
+from testbed.postgresql.postgres import SUPERUSER, eventually
 
 TABLE, PUBLICATION, SLOT = "followed", "followed_pub", "cdc"
 WANTED = {"database": "postgres", "plugin": "pgoutput"}

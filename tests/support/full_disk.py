@@ -6,7 +6,7 @@ import os
 import subprocess
 from typing import Any
 
-from tests.support.cluster import TestCluster
+from testbed.clusters.cluster import TestCluster
 
 _OWN_MOUNTS = ("unshare", "--user", "--map-current-user", "--keep-caps", "--mount", "--")
 

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 import psycopg2
 
-from tests.support.cluster import SUPERUSER, TestCluster
+from testbed.clusters.cluster import SUPERUSER, TestCluster
+from testbed.machine.ports import free_ports
+from testbed.machine.programs import needed
 from tests.support.poolers import haproxy_sample
-from tests.support.ports import free_ports
-from tests.support.programs import needed
 
 
 @dataclass(frozen=True)

@@ -22,9 +22,9 @@ from patroni_clone.postgresql.directory.tablespace_use import record_tablespaces
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import eventually, member_config, settings_of, with_limits
 from tests.support.data_files import write, write_program
-from tests.support.ports import free_ports
-from tests.support.postgres import eventually, member_config, settings_of, with_limits
 
 SEGMENT_BYTES = 1 << 20
 SYSTEM_IDENTIFIER = 4711

@@ -23,14 +23,14 @@ from patroni_clone.demo.members import Member, wait_until
 from patroni_clone.demo.writer import Writer
 from patroni_clone.features.setup import bundle, record
 from patroni_clone.peers.httpclient import ApiClient, password_header
+from testbed.clusters.cluster import cluster_directory
+from testbed.clusters.setup_cluster import SetupCluster, SetupMember
+from testbed.machine.network import Network, address
+from testbed.machine.own_disks import INTO, OWN_MOUNTS
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import bin_dir
 
 from .book import TOP
-from .cluster import cluster_directory
-from .network import Network, address
-from .own_disks import INTO, OWN_MOUNTS
-from .ports import free_ports
-from .postgres import bin_dir
-from .setup_cluster import SetupCluster, SetupMember
 
 NAMES = ("db1", "db2", "db3")
 _OPERATOR, _DOMAIN, _DISK_MB = "operator", "corp.test", 2000

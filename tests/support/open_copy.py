@@ -11,7 +11,7 @@ from typing import Any
 import psutil
 import psycopg2
 
-from .cluster import TestCluster
+from testbed.clusters.cluster import TestCluster
 
 
 class OpenCopy:

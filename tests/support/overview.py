@@ -13,9 +13,9 @@ from patroni_clone.dcs import Dcs
 from patroni_clone.demo.members import Member
 from patroni_clone.log.remarks import Remarks
 from patroni_clone.reports.inspector import lasting_errors as _lasting_errors
+from testbed.clusters.cluster import TestCluster
 
 from .book import TOP
-from .cluster import TestCluster
 
 EXIT_STATUS = {"healthy": 0, "degraded": 1, "paused": 1, "failing over": 2, "no primary": 2, "unknown": 3}
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from patroni_clone.demo.programs import find_bin_dir
 from patroni_clone.demo.writer import Writer
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER, bin_dir
 
-from .postgres import REPLICATION, SUPERUSER, bin_dir
 from .sites import SitedCluster, sited_clusters, until_following
 
 

@@ -15,10 +15,9 @@ from msgspec.structs import replace
 from patroni_clone.features.poolers.pgbouncer import Console
 from patroni_clone.features.poolers.settings import Pooler
 from patroni_clone.features.setup import plan
-
-from .cluster import running_cluster
-from .ports import free_ports
-from .setup_cluster import SetupCluster
+from testbed.clusters.cluster import running_cluster
+from testbed.clusters.setup_cluster import SetupCluster
+from testbed.machine.ports import free_ports
 
 
 class PooledCluster(SetupCluster):

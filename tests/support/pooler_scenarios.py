@@ -16,11 +16,11 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import Member, wait_until
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.dcs.etcd import etcdctl
 
 from . import poolers as p
-from .cluster import TestCluster
-from .etcd import etcdctl
-from .setup_cluster import setup_cluster
 
 SHORT_HOLD = 5
 MOMENTS = ("after PAUSE", "during the shutdown", "after the release")

@@ -23,13 +23,12 @@ import psycopg2
 from psycopg2.extras import RealDictCursor
 
 from patroni_clone.demo.members import Member, wait_until
-
-from .cluster import TestCluster
-from .etcd import etcdctl
-from .ports import free_ports
-from .postgres import SUPERUSER, bin_dir
-from .programs import needed
-from .setup_cluster import SetupCluster
+from testbed.clusters.cluster import TestCluster
+from testbed.clusters.setup_cluster import SetupCluster
+from testbed.dcs.etcd import etcdctl
+from testbed.machine.ports import free_ports
+from testbed.machine.programs import needed
+from testbed.postgresql.postgres import SUPERUSER, bin_dir
 
 EXTRAS = Path(__file__).parents[2] / "extras"
 ADMIN = ("holder", "holder-pass")

@@ -7,7 +7,7 @@ import threading
 from patroni_clone.domain.health import Probe, ProbeState, Vitals, Watch
 from patroni_clone.postgresql.health import HealthChecker
 from patroni_clone.watchdog.guardian_client import Guard
-from tests.support.postgres import Member
+from testbed.postgresql.postgres import Member
 
 LEADER = Watch(leads=True, after=10.0)
 

@@ -17,9 +17,9 @@ from patroni_clone.dcs.raft import Raft
 from patroni_clone.dcs.raft.node import RaftNode
 from patroni_clone.dcs.raft.settings import RaftSettings
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
-from tests.support.kubernetes import patroni_program
-from tests.support.ports import free_ports
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
+from testbed.dcs.kubernetes import patroni_program
+from testbed.machine.ports import free_ports
 
 QUICK: Mapping[str, float] = {
     "append_entries_period": 0.05,

@@ -18,7 +18,7 @@ from unittest.mock import patch
 from patroni_clone.dcs import Dcs, DcsSettings
 from patroni_clone.dcs.raft import Raft
 from patroni_clone.domain.timing import Timing
-from tests.support.etcd import LONG_TIMEOUTS, wait_until
+from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
 from tests.support.raft import addresses, section
 
 

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from typing import Any
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.cluster import TestCluster
 
 from .backup import Backups
-from .cluster import TestCluster
 
 _numbers = itertools.count()
 

@@ -14,9 +14,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, wait_until
-
-from .certificates import CertificateAuthority
-from .ports import free_ports
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
 
 SECRET_KEY, PASSPHRASE = "s3-secret-of-the-test", "passphrase-of-the-test"
 HOST = "storage"

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.postgresql import PgSettings, Postgresql
+from testbed.postgresql.postgres import member_config, settings_of, with_limits
 from tests.support.data_files import create_cluster, write, write_program
-from tests.support.postgres import member_config, settings_of, with_limits
 
 SEGMENT_SIZE, PAGE_SIZE = 1 << 20, 8192
 STATE, TIMELINE = "Database cluster state", "Latest checkpoint's TimeLineID"

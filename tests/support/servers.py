@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from patroni_clone.domain.server import Role, StartResult
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 
 @contextmanager

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.watchdog import guardian
+from testbed.clusters.cluster import end_guardian
+from testbed.dcs.etcd import wait_until
+from testbed.machine.network import Network
+from testbed.postgresql.postgres import bin_dir
 from tests.support.book import TOP
-from tests.support.cluster import end_guardian
-from tests.support.etcd import wait_until
-from tests.support.network import Network
-from tests.support.postgres import bin_dir
 
 NAMES = ("db1", "db2", "db3", "db4")
 CTL = (sys.executable, "-m", "patroni_clone.ctl")

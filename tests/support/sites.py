@@ -12,12 +12,11 @@ from typing import Any
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
 from patroni_clone.features.setup import plan
-
-from .cluster import TestCluster, cluster_directory
-from .etcd import EtcdCluster
-from .network import Network, address
-from .postgres import REPLICATION, SUPERUSER
-from .setup_cluster import SetupCluster
+from testbed.clusters.cluster import TestCluster, cluster_directory
+from testbed.clusters.setup_cluster import SetupCluster
+from testbed.dcs.etcd import EtcdCluster
+from testbed.machine.network import Network, address
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER
 
 OPERATOR = "operator"
 Layout = Mapping[str, Mapping[str, Any]]

@@ -7,8 +7,7 @@ import subprocess
 from pathlib import Path
 
 from patroni_clone.demo.members import Member, wait_until
-
-from .own_disks import OWN_MOUNTS
+from testbed.machine.own_disks import OWN_MOUNTS
 
 _MOUNTS = """
 set -e

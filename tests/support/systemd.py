@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 from typing_extensions import Self
 
-from tests.support.loop_disk import discard_unflushed
+from testbed.machine.loop_disk import discard_unflushed
 
 _SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "machines"
 _TIMEOUT = 270.0

@@ -22,10 +22,10 @@ from typing import Any
 import pytest
 from msgspec import Struct
 
-from patroni_clone.simulate import world as world_module
-from patroni_clone.simulate.machine import SimElectionNote, SimNode, SimPeers, SimVerdict
-from patroni_clone.simulate.restorer import SimRestorer
-from patroni_clone.simulate.world import REMOTE, World
+from testbed.simulation import world as world_module
+from testbed.simulation.machine import SimElectionNote, SimNode, SimPeers, SimVerdict
+from testbed.simulation.restorer import SimRestorer
+from testbed.simulation.world import REMOTE, World
 
 TODAY, RELEASED = "patroni_clone", "patroni_released"
 _RELEASED_SHARE = 0.5  # of the members at the start

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.postgres import REPLICATION, Member, eventually, member_config, primary
+from testbed.postgresql.postgres import REPLICATION, Member, eventually, member_config, primary
 
 
 def receiver(member: Member, tmp_path: Path) -> subprocess.Popen[bytes]:

@@ -15,12 +15,13 @@ import psutil
 
 from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.watchdog import guardian
+from testbed.clusters.cluster import TestCluster, cluster_directory, end_guardian, merged
+from testbed.clusters.setup_cluster import setup_cluster
+from testbed.machine import standstill
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER, bin_dir, ended, eventually, with_word
 
-from . import decoding, standstill
-from .cluster import TestCluster, cluster_directory, end_guardian, merged
-from .ports import free_ports
-from .postgres import REPLICATION, SUPERUSER, bin_dir, ended, eventually, with_word
-from .setup_cluster import setup_cluster
+from . import decoding
 
 _DYNAMIC = {
     "loop_wait": 1,

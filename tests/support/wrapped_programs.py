@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import TestCluster
-from tests.support.postgres import bin_dir
+from testbed.clusters.cluster import TestCluster
+from testbed.postgresql.postgres import bin_dir
 
 _PROGRAMS = ("initdb", "pg_basebackup", "pg_rewind", "postgres")
 _WRAPPER = """#!/bin/sh

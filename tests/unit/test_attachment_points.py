@@ -23,7 +23,7 @@ from patroni_clone.features.upgrade.cli.attachments import UPGRADE
 from patroni_clone.loop.feature import Feature
 from patroni_clone.rest.feature import RestFeature
 from patroni_clone.rules.cycle import FeatureRules
-from patroni_clone.simulate.world import World
+from testbed.simulation.world import World
 from tests.support.api import LivingNode, call, free_ports, node_status, view
 from tests.support.memory_dcs import InMemory
 

@@ -15,7 +15,7 @@ from patroni_clone.config.checks.unused import unused_keys
 from patroni_clone.config.schema import FOREIGN_SECTIONS
 from patroni_clone.config.validation import validate_dynamic, validate_local
 from patroni_clone.ctl import ctl
-from patroni_clone.simulate.__main__ import main as simulate
+from testbed.simulation.__main__ import main as simulate
 from tests.support.book import TOP, configurations, pages, patronictl_commands, shell_commands
 
 
@@ -143,7 +143,7 @@ def test_quoted_commands_have_these_options(command: str) -> None:
         assert not arguments, command  # else it is just the command that is spoken of
 
 
-@pytest.mark.parametrize("command", [c for c in shell_commands() if "patroni_clone.simulate" in c])
+@pytest.mark.parametrize("command", [c for c in shell_commands() if "testbed.simulation" in c])
 def test_quoted_simulations(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     """With one short history each."""
     arguments = shlex.split(command.partition("simulate ")[2])

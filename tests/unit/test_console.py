@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.etcd import wait_until
+from testbed.dcs.etcd import wait_until
 
 ROOT = Path(__file__).parents[2]
 COMMANDS = {
@@ -24,7 +24,7 @@ COMMANDS = {
     "patronictl help": ["-m", "patroni_clone.ctl", "--help"],
     "raft": ["-m", "patroni_clone.scripts.raft_controller", "--help"],
     "replay": ["-m", "patroni_clone.replay", "--help"],
-    "simulate": ["-m", "patroni_clone.simulate", "--focus", "list"],
+    "simulate": ["-m", "testbed.simulation", "--focus", "list"],
     "demo": ["-m", "patroni_clone.demo", "--help"],
 }
 

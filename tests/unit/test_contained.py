@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.etcd import wait_until
+from testbed.dcs.etcd import wait_until
 
 CONTAINED = Path(__file__).parents[2] / "scripts/lib/contained.py"
 TESTS = """

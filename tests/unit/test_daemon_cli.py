@@ -24,8 +24,8 @@ from patroni_clone import RELEASE, __version__
 from patroni_clone.daemon.main import Fatal, check_driver, set_stack_size
 from patroni_clone.demo.members import wait_until
 from patroni_clone.system.notify import Notifier
+from testbed.machine.ports import free_ports
 from tests.support.pipes import fill
-from tests.support.ports import free_ports
 
 COMMAND = [sys.executable, "-m", "patroni_clone"]
 BLOCKED = "import sys; sys.modules[{!r}] = None\nfrom patroni_clone.__main__ import main\nsys.exit(main())"

@@ -22,8 +22,8 @@ from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.system.data_directory_lock import Claim
 from patroni_clone.system.notify import Notifier
 from patroni_clone.watchdog.guardian_client import Guard
+from testbed.dcs.etcd import wait_until
 from tests.support.config_files import load, postgresql
-from tests.support.etcd import wait_until
 
 
 def begun(config: Config) -> _Daemon:

@@ -11,9 +11,9 @@ import pytest
 
 from patroni_clone.demo.members import wait_until
 from patroni_clone.system.files import memory_file
-from tests.support.loop_disk import discard_unflushed
-from tests.support.networked import NetworkedCluster
-from tests.support.postgres import member_config, primary
+from testbed.clusters.networked import NetworkedCluster
+from testbed.machine.loop_disk import discard_unflushed
+from testbed.postgresql.postgres import member_config, primary
 from tools.chaos.catalog import EVENTS, operations
 from tools.chaos.deployment import apply_setup
 from tools.chaos.experiment import Experiment

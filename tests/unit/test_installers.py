@@ -13,8 +13,8 @@ from patroni_clone.config import Config
 from patroni_clone.configtool.check import validate
 from patroni_clone.domain.node import Answer
 from patroni_clone.domain.parameter import Parameter
+from testbed.postgresql.postgres import bin_dir
 from tests.support.api import GivenNode, call, node_status, running
-from tests.support.postgres import bin_dir
 
 PIGSTY_LABELS = {"pg_version": 17, "pg_cluster": "pg-shop", "pg_shard": "pg-shop", "pg_group": 0}
 

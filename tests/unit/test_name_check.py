@@ -14,7 +14,7 @@ from patroni_clone.daemon.name_check import is_in_use, may_be_in_use, wait_until
 from patroni_clone.dcs import DcsError, create_dcs
 from patroni_clone.domain.cluster import Cluster
 from patroni_clone.system.prerequisites import Fatal
-from tests.support.ports import free_ports
+from testbed.machine.ports import free_ports
 from tests.support.rules import cluster, member
 
 

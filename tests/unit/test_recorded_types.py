@@ -12,7 +12,7 @@ from patroni_clone.features.backup.restore import attachments as restore
 from patroni_clone.features.upgrade import attachments as upgrade
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry, registry
 from patroni_clone.loop.recording_codec import WireError, decode
-from tests.support.released import RELEASES
+from testbed.clusters.released import RELEASES
 
 FEATURES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)
 RELEASED = Path(__file__).parents[1] / "released"

@@ -23,7 +23,7 @@ from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.replay import journals, replay
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rules.steps import Decision, Reason, UpdateMemory
-from tests.support.released import releases_since
+from testbed.clusters.released import releases_since
 
 RELEASED = Path(__file__).parents[1] / "released"
 RECORDINGS = [f"n{number}.{kind}" for number in (1, 2, 3) for kind in ("flight", "idle", "journal")]

@@ -16,8 +16,8 @@ from patroni_clone.features.warm_cache.ranges import Segment, decode
 from patroni_clone.postgresql.directory import kept_copies
 from patroni_clone.postgresql.directory.kept_listing import KeptListing
 from patroni_clone.postgresql.directory.sidecar_notes import parse_stamp
+from testbed.postgresql.postgres import member_config, settings_of
 from tests.released.record_notes import ROOT
-from tests.support.postgres import member_config, settings_of
 
 RECORDS = Path(__file__).parents[1] / "released" / "1.6.0"
 FILES = json.loads((RECORDS / "kept-data.json").read_text())

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import patroni_clone
-from tests.support.released import released_tree
+from testbed.clusters.released import released_tree
 
 _PACKAGE = Path(patroni_clone.__file__).parent
 _RUN_AS_MAIN = '__name__ == "__main__"'

@@ -32,9 +32,9 @@ from patroni_clone.log.writer import Logs
 from patroni_clone.reports.state.overview import Overview, State
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
+from testbed.machine.programs import needed
 from tests.support.api import node_status
 from tests.support.backup_views import served_metrics, with_report
-from tests.support.programs import needed
 
 pytestmark = pytest.mark.slow
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.simulate.__main__ import main
-from patroni_clone.simulate.stories import STORIES, told
+from testbed.simulation.__main__ import main
+from testbed.simulation.stories import STORIES, told
 
 KEPT = Path(__file__).resolve().parents[2] / "docs" / "development" / "histories"
-REWRITE = "python -m patroni_clone.simulate --stories docs/development/histories"
+REWRITE = "python -m testbed.simulation --stories docs/development/histories"
 
 
 @pytest.mark.parametrize("name", STORIES)

@@ -14,7 +14,7 @@ from patroni_clone.log.log_once import LogOnce
 from patroni_clone.system.backoff import Backoff
 from patroni_clone.system.files import memory_file, replace_file, replacing
 from patroni_clone.system.tls import client_context
-from tests.support.programs import needed
+from testbed.machine.programs import needed
 
 logger = logging.getLogger("test.once")
 

@@ -18,8 +18,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.support.bridged import ROOT, create_switch
-from tests.support.postgres import bin_dir, programs_in
+from testbed.clusters.bridged import ROOT, create_switch
+from testbed.postgresql.postgres import bin_dir, programs_in
 
 from .backups import BackupCluster
 from .cluster import MODES, OURS, PATRONI, Cluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 
-from tests.support.bridged import Machine, own_directory
+from testbed.clusters.bridged import Machine, own_directory
 
 from .setup_cluster import SetupCluster
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import psycopg2
 
-from tests.support.bridged import CLIENT, TOP, Machine
+from testbed.clusters.bridged import CLIENT, TOP, Machine
 
 from .cluster import PATRONI, Cluster, pgbench, wait
 

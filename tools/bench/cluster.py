@@ -19,9 +19,9 @@ import urllib3
 from pysyncobj.utility import TcpUtility, UtilityException
 
 from patroni_clone.demo.members import NotInTime, current_leader, wait_until
-from tests.support.bridged import TOP, BridgedCluster, Machine, own_directory, run
-from tests.support.cluster import foreign_launcher
-from tests.support.postgres import bin_dir
+from testbed.clusters.bridged import TOP, BridgedCluster, Machine, own_directory, run
+from testbed.clusters.cluster import foreign_launcher
+from testbed.postgresql.postgres import bin_dir
 
 T = TypeVar("T")
 OURS, PATRONI = "patroni_clone", "patroni"

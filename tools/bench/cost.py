@@ -14,8 +14,8 @@ from contextlib import ExitStack
 from statistics import mean
 
 from patroni_clone.features.setup import configuration
-from tests.support.bridged import Machine, create_switch
-from tests.support.postgres import bin_dir, programs_in
+from testbed.clusters.bridged import Machine, create_switch
+from testbed.postgresql.postgres import bin_dir, programs_in
 
 from .cluster import DEFAULT_TIMERS, MODES, PATRONI, Cluster, replication
 from .options import add_common, parse, run_isolated

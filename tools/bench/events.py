@@ -15,7 +15,7 @@ import psutil
 import psycopg2
 
 from patroni_clone.demo.members import current_leader
-from tests.support.bridged import CLIENT, Machine, run
+from testbed.clusters.bridged import CLIENT, Machine, run
 
 from .clients import LOGIN, background, load
 from .cluster import Cluster, rest, sql, wait

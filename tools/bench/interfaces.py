@@ -20,8 +20,8 @@ from functools import partial
 import click
 
 from patroni_clone.ctl import ctl
-from tests.support.bridged import AS_USER, Machine, create_switch
-from tests.support.postgres import bin_dir, programs_in
+from testbed.clusters.bridged import AS_USER, Machine, create_switch
+from testbed.postgresql.postgres import bin_dir, programs_in
 
 from .cluster import DEFAULT_TIMERS, OURS, PATRONI, Cluster, rest, sql, wait
 from .options import add_common, parse, run_isolated

@@ -16,8 +16,8 @@ from statistics import median
 from typing import Any
 
 from patroni_clone.demo.members import Member
-from tests.support.kube_apiserver import stop_shared_server
-from tests.support.kubernetes import KubernetesCluster, kubernetes_cluster
+from testbed.dcs.kube_apiserver import stop_shared_server
+from testbed.dcs.kubernetes import KubernetesCluster, kubernetes_cluster
 
 from .cluster import MODES
 

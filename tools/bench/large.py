@@ -14,7 +14,7 @@ from typing import Any
 
 import psycopg2
 
-from tests.support.bridged import USER, Machine
+from testbed.clusters.bridged import USER, Machine
 
 from .clients import LOGIN, Writer
 from .cluster import Cluster, rest, sql, wait

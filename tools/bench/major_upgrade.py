@@ -27,8 +27,9 @@ import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member, streaming
 from patroni_clone.demo.writer import Writer
-from tests.support.ports import free_ports
-from tests.support.postgres import (
+from testbed.clusters.upgrades import Upgrading, programs, upgradable
+from testbed.machine.ports import free_ports
+from testbed.postgresql.postgres import (
     REPLICATION,
     SUPERUSER,
     eventually,
@@ -37,7 +38,6 @@ from tests.support.postgres import (
     programs_in,
     short_directory,
 )
-from tests.support.upgrades import Upgrading, programs, upgradable
 
 Case = Callable[[Upgrading], None]
 ALLOWED_SECONDS = 5.0

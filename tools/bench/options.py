@@ -6,7 +6,7 @@ import argparse
 import os
 from pathlib import Path
 
-from tests.support.bridged import isolate
+from testbed.clusters.bridged import isolate
 
 from .cluster import OURS, PATRONI
 from .results import tables

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.bridged import CLIENT, Machine
+from testbed.clusters.bridged import CLIENT, Machine
 
 from .cluster import Cluster, replication
 

@@ -23,8 +23,8 @@ import psycopg2
 import urllib3
 
 from patroni_clone.demo.members import current_leader, wait_until
-from tests.support.bridged import AS_USER, CLIENT, USER, BridgedCluster, Machine, create_switch, isolate, run
-from tests.support.postgres import bin_dir
+from testbed.clusters.bridged import AS_USER, CLIENT, USER, BridgedCluster, Machine, create_switch, isolate, run
+from testbed.postgresql.postgres import bin_dir
 
 _CASES = [f"{role}-{fault}" for role in ("primary", "standby") for fault in ("off", "isolated", "full")]
 _WRITE = "SELECT txid_current()"

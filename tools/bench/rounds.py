@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 
 from patroni_clone.demo.members import NotInTime
-from tests.support.bridged import AS_USER, Machine, run
+from testbed.clusters.bridged import AS_USER, Machine, run
 
 from .clients import UPDATES, Commit, Writer, background, load, routed_writers
 from .cluster import KEYS, PATRONI, Cluster, rest, sql, wait

@@ -10,8 +10,8 @@ import urllib3
 import yaml
 
 from patroni_clone.features.setup import certificates, configuration, plan
-from tests.support.bridged import CLIENT, USER, Machine, own_directory
-from tests.support.postgres import bin_dir
+from testbed.clusters.bridged import CLIENT, USER, Machine, own_directory
+from testbed.postgresql.postgres import bin_dir
 
 from .cluster import BOOTSTRAP_TIMERS, PATRONI, Cluster
 

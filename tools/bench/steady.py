@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 import psycopg2
 
-from tests.support.bridged import Machine, run
+from testbed.clusters.bridged import Machine, run
 
 from .clients import background
 from .cluster import Cluster, pgbench, rest, sql, wait

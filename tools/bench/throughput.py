@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from patroni_clone.features.setup.host import sizing
 from patroni_clone.system import capacity
-from tests.support.bridged import Machine, run
+from testbed.clusters.bridged import Machine, run
 
 from .cluster import Cluster, pgbench, rest, sql, wait
 from .large import add_spare_wal, checkpoint_everywhere, future_segments

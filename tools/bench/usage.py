@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support.bridged import Machine
+from testbed.clusters.bridged import Machine
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.support.bridged import Machine, run
+from testbed.clusters.bridged import Machine, run
 
 _RELAY = bytes.fromhex("020000000008")
 _SOL_PACKET, _PACKET_VNET_HDR, _ETH_P_ALL, _SYN, _SO_RCVBUFFORCE = 263, 15, 3, 2, 33

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 
 from patroni_clone.demo.members import Member, wait_until
-from tests.support.cluster import merged
-from tests.support.network import Network, address
-from tests.support.networked import NetworkedCluster
-from tests.support.own_disks import INTO, OWN_MOUNTS
-from tests.support.postgres import bin_dir, programs_in
-from tests.support.versions import BINARIES, OLDER, ONLY
+from testbed.clusters.cluster import merged
+from testbed.clusters.networked import NetworkedCluster
+from testbed.machine.network import Network, address
+from testbed.machine.own_disks import INTO, OWN_MOUNTS
+from testbed.postgresql.postgres import bin_dir, programs_in
+from testbed.postgresql.versions import BINARIES, OLDER, ONLY
 
 TIMING = {"ttl": 20, "loop_wait": 5, "retry_timeout": 5}
 START_MODE = "quorum-strict"

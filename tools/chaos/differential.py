@@ -31,9 +31,9 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import current_leader
-from tests.support.cluster import LOOP_WAIT, TTL, foreign_launcher
-from tests.support.networked import NetworkedCluster, networked_cluster
-from tests.support.postgres import bin_dir
+from testbed.clusters.cluster import LOOP_WAIT, TTL, foreign_launcher
+from testbed.clusters.networked import NetworkedCluster, networked_cluster
+from testbed.postgresql.postgres import bin_dir
 from tools.chaos import deployment
 from tools.chaos.catalog import EVENTS
 from tools.chaos.deployment import MODES, START_MODE

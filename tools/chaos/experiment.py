@@ -16,8 +16,8 @@ from contextlib import suppress
 import psycopg2
 
 from patroni_clone.demo.members import Member
-from tests.support import standstill
-from tests.support.networked import DcsServer, NetworkedCluster
+from testbed.clusters.networked import DcsServer, NetworkedCluster
+from testbed.machine import standstill
 from tools.chaos.workload import Workload
 
 HEALTHY_SECONDS = 300

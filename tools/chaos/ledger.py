@@ -18,8 +18,8 @@ import psycopg2
 
 from patroni_clone.demo.members import NotInTime, wait_until
 from patroni_clone.demo.writer import Writer
-from tests.support.networked import NetworkedCluster
-from tests.support.primaries import one_primary
+from testbed.clusters.networked import NetworkedCluster
+from testbed.postgresql.primaries import one_primary
 from tools.chaos.catalog.definition import Cost, Event
 from tools.chaos.deployment import TIMING
 from tools.chaos.experiment import HEALTHY_SECONDS, Experiment

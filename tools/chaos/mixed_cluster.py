@@ -23,10 +23,10 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import Member
-from tests.support.cluster import foreign_launcher
-from tests.support.networked import NetworkedCluster, networked_cluster
-from tests.support.primaries import one_primary
-from tests.support.released import released_tree
+from testbed.clusters.cluster import foreign_launcher
+from testbed.clusters.networked import NetworkedCluster, networked_cluster
+from testbed.clusters.released import released_tree
+from testbed.postgresql.primaries import one_primary
 from tools.chaos.catalog import EVENTS, faults, operations
 from tools.chaos.catalog.definition import Cost, Event
 from tools.chaos.deployment import MODES, TIMING

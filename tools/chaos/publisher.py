@@ -14,7 +14,7 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import wait_until
-from tests.support.postgres import bin_dir
+from testbed.postgresql.postgres import bin_dir
 
 _INSERT_SECONDS = 0.25
 _PARAMETERS = ("wal_level=logical", "max_wal_senders=90", "max_replication_slots=90", "wal_sender_timeout=15s")

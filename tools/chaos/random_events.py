@@ -10,8 +10,8 @@ import os
 import random
 import sys
 
-from tests.support import machine_disks
-from tests.support.networked import DCS_KINDS, networked_cluster
+from testbed.clusters.networked import DCS_KINDS, networked_cluster
+from testbed.machine import machine_disks
 from tools.chaos import deployment
 from tools.chaos.catalog import EVENTS
 from tools.chaos.deployment import MODES, START_MODE, TIMING

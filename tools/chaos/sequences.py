@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from patroni_clone.demo.members import Member, cluster_view
-from tests.support.networked import NetworkedCluster
+from testbed.clusters.networked import NetworkedCluster
 from tools.chaos.catalog import EVENTS
 from tools.chaos.catalog.definition import BOTH, CLUSTER, FIRST, PRIMARY, SECOND, Cost, Event
 from tools.chaos.catalog.faults import power_failure

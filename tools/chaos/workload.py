@@ -24,8 +24,8 @@ from typing_extensions import Self
 
 from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.demo.writer import Writer
-from tests.support.networked import NetworkedCluster
-from tests.support.postgres import SUPERUSER, bin_dir
+from testbed.clusters.networked import NetworkedCluster
+from testbed.postgresql.postgres import SUPERUSER, bin_dir
 from tools.chaos.deployment import configure
 from tools.chaos.publisher import Publisher
 

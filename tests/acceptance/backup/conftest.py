@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.postgres import programs_in
-from tests.support.versions import BINARIES, OLDER, ONLY
+from testbed.postgresql.postgres import programs_in
+from testbed.postgresql.versions import BINARIES, OLDER, ONLY
 
 
 @pytest.fixture(autouse=True, scope="module")

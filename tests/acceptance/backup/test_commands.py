@@ -10,10 +10,10 @@ from contextlib import contextmanager
 import pytest
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.cluster import foreign_launcher, running_cluster
+from testbed.dcs.kubernetes import patroni_program
+from testbed.postgresql.postgres import bin_dir
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.cluster import foreign_launcher, running_cluster
-from tests.support.kubernetes import patroni_program
-from tests.support.postgres import bin_dir
 
 pytestmark = pytest.mark.timeout(600)
 

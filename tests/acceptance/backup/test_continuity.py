@@ -6,8 +6,8 @@ import pytest
 
 from patroni_clone.demo.members import LOCALHOST
 from patroni_clone.features.setup.plan import Member
+from testbed.clusters.upgrades import install, programs
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.upgrades import install, programs
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -14,9 +14,9 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import Member
+from testbed.clusters.released import released_tree, run_from
 from tests.support.backup import Backups, backed_up_cluster
 from tests.support.open_copy import OpenCopy, open_copy
-from tests.support.released import released_tree, run_from
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from testbed.clusters.upgrades import Upgrading, install, programs
+from testbed.machine.own_disks import OWN_MOUNTS
 from tests.support.backup import backed_up_cluster
 from tests.support.open_copy import open_copy
-from tests.support.own_disks import OWN_MOUNTS
-from tests.support.upgrades import Upgrading, install, programs
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, wait_until
+from testbed.clusters.released import released_tree, run_from
+from testbed.postgresql.postgres import bin_dir
+from testbed.postgresql.versions import BINARIES, ONLY
 from tests.support.backup import SCHEDULE, Backups, backed_up_cluster
-from tests.support.postgres import bin_dir
-from tests.support.released import released_tree, run_from
 from tests.support.setup_site import CTL, Site, site
-from tests.support.versions import BINARIES, ONLY
 
 __all__ = ["site"]
 

@@ -9,10 +9,10 @@ from contextlib import suppress
 import psutil
 import pytest
 
-from tests.support import layout
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql import layout
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.etcd import etcdctl
-from tests.support.postgres import SUPERUSER
 from tests.support.s3 import PASSPHRASE, SECRET_KEY, S3Server, s3_server
 
 pytestmark = [pytest.mark.needs("s3"), pytest.mark.timeout(600)]

@@ -12,12 +12,12 @@ import psutil
 import pytest
 
 from patroni_clone.demo.members import Member, end_all
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql.postgres import SUPERUSER, ended
+from testbed.postgresql.versions import BINARIES, ONLY
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.etcd import etcdctl
 from tests.support.patronictl import Terminal
-from tests.support.postgres import SUPERUSER, ended
 from tests.support.restores import Mistake, request, restore_key, single_primary
-from tests.support.versions import BINARIES, ONLY
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -8,9 +8,9 @@ import pytest
 
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import SetupError
+from testbed.clusters.setup_directory import CREATE, USER, install_files, read, run
 from tests.support.backup import backed_up_cluster
 from tests.support.s3 import PASSPHRASE, SECRET_KEY, s3_server
-from tests.support.setup_directory import CREATE, USER, install_files, read, run
 
 pytestmark = [pytest.mark.needs("s3"), pytest.mark.timeout(600)]
 

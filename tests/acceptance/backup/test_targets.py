@@ -18,8 +18,8 @@ import pytest
 from patroni_clone.demo.members import Member
 from patroni_clone.features.backup.pgbackrest import archive_command
 from patroni_clone.features.backup.settings import read_settings
+from testbed.clusters.cluster import SUPERUSER, TestCluster, bin_dir, etcdctl, free_ports
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.cluster import SUPERUSER, TestCluster, bin_dir, etcdctl, free_ports
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from testbed.clusters.upgrades import Upgrading, install, programs
 from tests.support.backup import Backups, backed_up_cluster
-from tests.support.upgrades import Upgrading, install, programs
 
 pytestmark = pytest.mark.timeout(900)
 

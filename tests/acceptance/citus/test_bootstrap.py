@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from testbed.dcs.etcd import etcdctl
 from tests.support.citus import running_formation, sql, table
-from tests.support.etcd import etcdctl
 
 PASSWORD = 'it\'s a \\ "hidden" %s word'
 

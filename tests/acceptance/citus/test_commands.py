@@ -12,11 +12,11 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.features.citus.cli import checks
+from testbed.dcs.kubernetes import BOTH_KINDS, kubernetes_cluster, patroni_program, their_ctl
+from testbed.postgresql.postgres import SUPERUSER
+from testbed.postgresql.versions import BINARIES
 from tests.support.citus import DATABASE, Formation, citus_bin, connect, running_formation, sql, table
-from tests.support.kubernetes import BOTH_KINDS, kubernetes_cluster, patroni_program, their_ctl
 from tests.support.patronictl import run
-from tests.support.postgres import SUPERUSER
-from tests.support.versions import BINARIES
 
 pytestmark = pytest.mark.timeout(1200)
 

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from testbed.clusters.cluster import TTL
+from testbed.dcs.etcd import etcdctl
 from tests.support.citus import Formation, running_formation, sql
-from tests.support.cluster import TTL
-from tests.support.etcd import etcdctl
 
 from . import scenarios
 

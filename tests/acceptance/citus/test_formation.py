@@ -11,9 +11,9 @@ from typing import Any
 import psycopg2
 import pytest
 
+from testbed.clusters.cluster import RETRY_TIMEOUT, TTL
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.citus import Formation, connect, running_formation, sql, table
-from tests.support.cluster import RETRY_TIMEOUT, TTL
-from tests.support.postgres import SUPERUSER
 
 from . import scenarios
 

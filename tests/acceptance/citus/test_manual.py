@@ -10,9 +10,9 @@ import psycopg2
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member
+from testbed.postgresql.postgres import SUPERUSER
 from tests.support.book import fenced_blocks
 from tests.support.citus import DATABASE, Formation, connect, running_formation, sql, table
-from tests.support.postgres import SUPERUSER
 
 
 @pytest.fixture(scope="module")

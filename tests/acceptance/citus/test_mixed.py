@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from testbed.dcs.kubernetes import patroni_program
 from tests.support.citus import running_formation
-from tests.support.kubernetes import patroni_program
 
 from . import scenarios
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import LOCALHOST
+from testbed.machine.ports import free_ports
 from tests.support.citus import Formation, citus_bin, running_formation
-from tests.support.ports import free_ports
 from tests.support.stores import KINDS
 
 SIZES = {0: 1, 1: 2}

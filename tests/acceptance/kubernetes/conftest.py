@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kubernetes import KubernetesFixture
+from testbed.dcs.kubernetes import KubernetesFixture
 
 
 @pytest.fixture(params=[False, True], ids=["configmaps", "endpoints"])

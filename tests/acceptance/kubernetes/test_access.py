@@ -16,8 +16,8 @@ import pytest
 
 from patroni_clone.dcs import Dcs, DcsConfigError
 from patroni_clone.dcs.kubernetes import credentials
-from tests.support.etcd import wait_until
-from tests.support.kubernetes import KubernetesFixture, patronictl, patronis_rights
+from testbed.dcs.etcd import wait_until
+from testbed.dcs.kubernetes import KubernetesFixture, patronictl, patronis_rights
 
 
 @contextmanager

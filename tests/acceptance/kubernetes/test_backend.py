@@ -13,9 +13,9 @@ import pytest
 from patroni_clone.dcs import Dcs, DcsError, Vacant
 from patroni_clone.domain.cluster import CleanStop, Status
 from patroni_clone.domain.timing import Timing
+from testbed.dcs.etcd import wait_until
+from testbed.dcs.kubernetes import KubernetesFixture
 from tests.support.contract import BRIEF, Changes, leads
-from tests.support.etcd import wait_until
-from tests.support.kubernetes import KubernetesFixture
 
 PRIMARY, REPLICA = {"state": "running", "role": "primary"}, {"state": "running", "role": "replica"}
 

@@ -19,9 +19,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from patroni_clone.dcs import create_dcs
-from tests.support.etcd import LONG_TIMEOUTS
-from tests.support.kubernetes import KubernetesFixture
-from tests.support.programs import needed
+from testbed.dcs.etcd import LONG_TIMEOUTS
+from testbed.dcs.kubernetes import KubernetesFixture
+from testbed.machine.programs import needed
 
 SERVICE, FIRST, SECOND = "127.0.0.1", "198.51.100.1", "198.51.100.2"
 UNSHARE = ["unshare", "--user", "--map-root-user", "--net", "--mount"]

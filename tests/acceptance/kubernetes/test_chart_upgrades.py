@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.dcs.kubernetes.members import ROLLOUT
+from testbed.dcs.kube_apiserver import shared_server
 from tests.support.chart import (
     CHART,
     RELEASED_CHART,
@@ -19,7 +20,6 @@ from tests.support.chart import (
     namespace_fixture,  # noqa: F401
     run_fixture,  # noqa: F401
 )
-from tests.support.kube_apiserver import shared_server
 
 
 @pytest.mark.parametrize("server_side", ["true", "false"])

@@ -13,8 +13,8 @@ import pytest
 
 from patroni_clone.demo.members import Member
 from patroni_clone.demo.writer import Writer
-from tests.support.cluster import LOOP_WAIT, SUPERUSER, TTL
-from tests.support.kubernetes import BOTH_KINDS, KubernetesCluster, kubernetes_cluster, patronictl, patronis_rights
+from testbed.clusters.cluster import LOOP_WAIT, SUPERUSER, TTL
+from testbed.dcs.kubernetes import BOTH_KINDS, KubernetesCluster, kubernetes_cluster, patronictl, patronis_rights
 
 pytestmark = [BOTH_KINDS, pytest.mark.timeout(900)]
 

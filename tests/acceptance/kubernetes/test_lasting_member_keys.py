@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.kubernetes import kubernetes_cluster
+from testbed.dcs.kubernetes import kubernetes_cluster
 
 SLOTS = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'n2'"
 

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from patroni_clone.demo.members import Member
-from tests.support.kubernetes import BOTH_KINDS, kubernetes_cluster, patroni_program, patronis_rights, their_ctl
+from testbed.dcs.kubernetes import BOTH_KINDS, kubernetes_cluster, patroni_program, patronis_rights, their_ctl
 
 pytestmark = [BOTH_KINDS, pytest.mark.timeout(900)]
 

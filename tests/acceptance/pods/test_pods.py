@@ -19,9 +19,9 @@ from typing import Any
 import psutil
 import pytest
 
+from testbed.dcs.etcd import wait_until
+from testbed.machine.programs import needed
 from tests.support.book import TOP
-from tests.support.etcd import wait_until
-from tests.support.programs import needed
 
 pytestmark = pytest.mark.timeout(1800)
 

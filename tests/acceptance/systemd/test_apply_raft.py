@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from testbed.clusters.released import released_tree
 from tests.support.applied_cluster import APPLY, POSTMASTER, Cluster
 from tests.support.book import shell_blocks
-from tests.support.released import released_tree
 from tests.support.systemd import Machines
 
 pytestmark = pytest.mark.timeout(1500)

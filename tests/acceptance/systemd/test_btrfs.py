@@ -9,7 +9,7 @@ import pytest
 from patroni_clone.domain.kept_data import UNCOMPARED
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories, write_label
 from patroni_clone.system.free_space import disk_space
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 pytestmark = pytest.mark.needs("btrfs")
 

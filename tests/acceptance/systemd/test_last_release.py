@@ -18,11 +18,11 @@ import yaml
 
 from patroni_clone import RELEASE
 from patroni_clone.demo.members import wait_until
+from testbed.clusters.released import RELEASES, released_tree
 from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, VIRTUAL_IP
 from tests.support.life.assertions import assert_fails_over, assert_healthy, assert_intact
 from tests.support.life.cluster import OPTIONS, SCHEMA, Cluster, blocks, build_template
 from tests.support.life.operations import OPERATIONS
-from tests.support.released import RELEASES, released_tree
 from tests.support.systemd import PACKAGE, Machine, Machines, on_all
 
 pytestmark = pytest.mark.needs("released-packages", "newer-servers")

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from testbed.postgresql.versions import BINARIES
 from tests.support.book import shell_blocks
 from tests.support.systemd import Machine, Machines, on_all
 from tests.support.systemd_site import Site
-from tests.support.versions import BINARIES
 
 pytestmark = [pytest.mark.needs("newer-servers"), pytest.mark.timeout(900)]
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from testbed.dcs.etcd import wait_until
 from tests.support.book import shell_blocks, shell_commands
-from tests.support.etcd import wait_until
 from tests.support.readme import sample_commands, sample_script
 from tests.support.systemd import POSTMASTER_PID, Machine, Machines, on_all, python_version
 from tests.support.toml import tomllib
@@ -36,7 +36,7 @@ ELSEWHERE = {
     "scripts/": "the first of them runs this test",
     "python -m tests.": "measures, or goes on for minutes",
     "python -m tools.": "the same",
-    "python -m patroni_clone.simulate": "test_quoted_simulations in unit/test_book.py",
+    "python -m testbed.simulation": "test_quoted_simulations in unit/test_book.py",
     "apt install ": "test_smoke.py",
     "curl -s --cacert ": "test_setup.py runs them on the cluster of start.md, which has TLS",
     'echo "user = admin:': "the same",

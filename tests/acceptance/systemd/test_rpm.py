@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from testbed.machine.programs import needed
 from tests.support.book import TOP
-from tests.support.programs import needed
 from tests.support.systemd import MAIN_PID, Machines, on_all
 
 pytestmark = pytest.mark.timeout(1200)

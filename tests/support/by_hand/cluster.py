@@ -15,10 +15,10 @@ from typing import Any, TypeVar
 
 from patroni_clone.demo.members import Member, wait_until
 from patroni_clone.watchdog import guardian
-from tests.support.cluster import TestCluster, end_guardian
-from tests.support.etcd import EtcdServer, etcdctl
-from tests.support.postgres import REPLICATION, SUPERUSER
-from tests.support.versions import BINARIES
+from testbed.clusters.cluster import TestCluster, end_guardian
+from testbed.dcs.etcd import EtcdServer, etcdctl
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER
+from testbed.postgresql.versions import BINARIES
 
 T = TypeVar("T")
 NEW_VERSION = "18"

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import cast
 
 from patroni_clone.demo.members import NotInTime, wait_until
+from testbed.clusters.cluster import merged, running_cluster
+from testbed.postgresql.postgres import programs_in
+from testbed.postgresql.versions import BINARIES
 from tests.support.beside_patroni import PROGRAMS
-from tests.support.cluster import merged, running_cluster
-from tests.support.postgres import programs_in
-from tests.support.versions import BINARIES
 
 from .cluster import SETTINGS, TIMEOUT, ManualCluster
 from .table import Outcome, Procedure, worse

@@ -14,7 +14,7 @@ import psycopg2
 import urllib3
 
 from patroni_clone.demo.members import Member
-from tests.support.etcd import EtcdServer
+from testbed.dcs.etcd import EtcdServer
 
 Facts = Iterator[tuple[str, Any]]
 HOOK = r"""#!/bin/sh

@@ -19,10 +19,10 @@ import yaml
 
 from patroni_clone.demo.members import Member, end_all
 from patroni_clone.watchdog import guardian
-from tests.support.cluster import end_guardian
-from tests.support.etcd import EtcdCluster, EtcdServer
-from tests.support.ports import free_ports
-from tests.support.versions import BINARIES
+from testbed.clusters.cluster import end_guardian
+from testbed.dcs.etcd import EtcdCluster, EtcdServer
+from testbed.machine.ports import free_ports
+from testbed.postgresql.versions import BINARIES
 
 from . import facts
 from .table import Outcome, Variant, changes, comparable, leads

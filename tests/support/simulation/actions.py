@@ -10,7 +10,7 @@ from patroni_clone.domain.server import Upstream
 from patroni_clone.loop.procedures import run
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules.steps import Procedure
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 
 Result = TypeVar("Result")
 

@@ -7,8 +7,8 @@ from typing import Any
 from patroni_clone.domain.cluster import LEADER, SYNC, parse_sync
 from patroni_clone.domain.node import ChangeConfig, WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 
 
 def leader(world: World) -> SimNode | None:

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.simulate.batch import MODES
-from patroni_clone.simulate.data import Commit
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import MODES
+from testbed.simulation.data import Commit
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 
 from .cluster import leader, settled, until_led
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from patroni_clone.simulate.data import Commit
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import Commit
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled
 
 TIMERS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from patroni_clone.simulate.data import Data
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.data import Data
+from testbed.simulation.machine import SimNode
 
 
 def returning(result: object) -> Callable[..., Any]:

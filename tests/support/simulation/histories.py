@@ -7,8 +7,8 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from patroni_clone.simulate.batch import Plan, Run, runs
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import Plan, Run, runs
+from testbed.simulation.world import World
 from tests.support.simulation.restored_dcs import UnawareLeader
 
 _MOST_FURTHER_SEEDS = 100

@@ -10,8 +10,8 @@ from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.node import Request, WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.demotion.hooks import Hooks
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 
 
 class Observed:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from patroni_clone.loop.demotion.stepping_down import run_step_down
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules import steps
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 
 
 def settings(**dynamic: Any) -> pytest.MarkDecorator:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 
 from .inside import state_of
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import LEADER
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from patroni_clone.rest import operations
 from patroni_clone.rest.http import HttpRequest, Reply
 from patroni_clone.rest.status import Facts
 from patroni_clone.rest.unknown_fields import REMARKS
-from patroni_clone.simulate.kernel import EPOCH
+from testbed.simulation.kernel import EPOCH
 
 
 def _is_reachable(node):

@@ -12,7 +12,7 @@ from patroni_clone.domain.server import Upstream
 from patroni_clone.loop import procedures
 from patroni_clone.rules.observation import upstream_of
 from patroni_clone.rules.steps import Procedure
-from patroni_clone.simulate.machine import SimNode
+from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import others
 from tests.support.simulation.inside import call, state_of
 

@@ -6,8 +6,8 @@ from functools import partial
 
 from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.steps import AnnouncePromotion, Decision
-from patroni_clone.simulate.ports import Node
-from patroni_clone.simulate.world import World
+from testbed.simulation.ports import Node
+from testbed.simulation.world import World
 
 
 class UnawareLeader:

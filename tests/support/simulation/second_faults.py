@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.batch import MODES
-from patroni_clone.simulate.history import _log_to_timeline
-from patroni_clone.simulate.invariants import Violation
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.batch import MODES
+from testbed.simulation.history import _log_to_timeline
+from testbed.simulation.invariants import Violation
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 
 from .cluster import leader, others
 from .crashes import commit_locally

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from patroni_clone.domain.node import ChangeConfig
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import settled
 
 OUTSIDE = {"host": "outside", "port": 5432}

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from patroni_clone.domain.cluster import CONFIG, INITIALIZE, LEADER
 from patroni_clone.domain.tags import Tags
-from patroni_clone.simulate.machine import SimNode, SimNote
-from patroni_clone.simulate.store import Store
-from patroni_clone.simulate.world import World
+from testbed.simulation.dcs import Store
+from testbed.simulation.machine import SimNode, SimNote
+from testbed.simulation.world import World
 
 
 def misconfigure_a_standby(

@@ -6,8 +6,8 @@ from patroni_clone.domain.cluster import LEADER, UPGRADE, parse_upgrade
 from patroni_clone.domain.node import Answer, Request
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.requests import StartUpgrade
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 
 
 def leader(world: World) -> SimNode:

@@ -10,12 +10,12 @@ from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.domain.restoring import RestorePhase
 from patroni_clone.domain.tags import Tags
 from patroni_clone.features.backup.restore.requests import CommitRestore
-from patroni_clone.simulate import restores
-from patroni_clone.simulate.batch import TIMERS
-from patroni_clone.simulate.machine import SimNote
-from patroni_clone.simulate.snapshots import Snapshot
-from patroni_clone.simulate.store import Store
-from patroni_clone.simulate.world import World
+from testbed.simulation import restores
+from testbed.simulation.batch import TIMERS
+from testbed.simulation.dcs import Store
+from testbed.simulation.machine import SimNote
+from testbed.simulation.snapshots import Snapshot
+from testbed.simulation.world import World
 
 from .cluster import candidate, leader, others, submit, until_led
 from .unlisted_primary import misconfigure_a_standby

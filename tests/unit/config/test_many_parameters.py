@@ -14,10 +14,10 @@ from patroni_clone.config import Config
 from patroni_clone.config.validation import validate_request
 from patroni_clone.postgresql.configuration.guc import GucCheck
 from patroni_clone.postgresql.configuration.parameters import changes
+from testbed.postgresql.postgres import bin_dir
 from tests.support.api import GivenNode, call, node_status, running
 from tests.support.config_files import MINIMAL, write
 from tests.support.effort import in_proportion
-from tests.support.postgres import bin_dir
 
 RIGHT = {"work_mem": "5MB", "pg_stat_statements.max": "1000", "zoo.flag": "on"}
 

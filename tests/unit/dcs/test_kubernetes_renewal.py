@@ -13,8 +13,8 @@ from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.kubernetes import credentials
 from patroni_clone.dcs.kubernetes.client import Client, Request
 from patroni_clone.dcs.kubernetes.settings import KubernetesSettings
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.api import GivenNode, node_status, running
-from tests.support.certificates import CertificateAuthority
 
 
 @pytest.mark.parametrize("pod", [True, False])

@@ -21,7 +21,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.features.swap import handshake, rules
 from patroni_clone.features.swap.rules import Snapshot, WalEnd
 from patroni_clone.features.swap.side import Side
-from tests.support.ports import free_ports
+from testbed.machine.ports import free_ports
 from tests.support.rules import POSITION, cluster, member, peer, peers, switchover
 
 SECTION = {"host": "elsewhere"}

@@ -17,10 +17,10 @@ from patroni_clone.domain.server import Consent, FailsafePing
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.peers.requests import Peers
 from patroni_clone.rest.waiting import WaitingApi
+from testbed.dcs.etcd import wait_until
+from testbed.machine.ports import free_ports
 from tests.support.api import MB, GivenNode, call, node_status, running, view
-from tests.support.etcd import wait_until
 from tests.support.listeners import at, listening
-from tests.support.ports import free_ports
 from tests.support.stopwatch import Stopwatch
 
 PING = FailsafePing("n0", "postgres://127.0.0.1:5432/postgres", "http://127.0.0.1:8008/patroni", {"n0": 5, "n1": 4}, 30)

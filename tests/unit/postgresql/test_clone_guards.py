@@ -20,8 +20,8 @@ from patroni_clone.postgresql.directory import links, reuse, unfinished
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
 from patroni_clone.postgresql.server import orphans, processes
 from patroni_clone.postgresql.server.child_programs import Commands
+from testbed.postgresql.postgres import eventually, with_limits
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
-from tests.support.postgres import eventually, with_limits
 from tests.support.scripted_member import ScriptedMember, member
 
 __all__ = ["member"]

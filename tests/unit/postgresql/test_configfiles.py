@@ -13,7 +13,7 @@ from patroni_clone.postgresql.configuration.configfiles import HEADER, ConfigErr
 from patroni_clone.postgresql.configuration.recovery import recovery_settings
 from patroni_clone.postgresql.permissions import write_atomically
 from patroni_clone.postgresql.server.runtime import ServerRuntime
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 
 @pytest.fixture

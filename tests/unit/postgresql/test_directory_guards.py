@@ -14,8 +14,8 @@ from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missi
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.server.wal_budget import Share, WalBudget
 from patroni_clone.postgresql.wal import incomplete_record
+from testbed.postgresql.postgres import member_config, settings_of
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write
-from tests.support.postgres import member_config, settings_of
 
 SUFFIX = ".kept-20300101T000000Z"
 

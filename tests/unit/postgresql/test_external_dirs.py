@@ -16,7 +16,7 @@ from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missi
 from patroni_clone.postgresql.directory.removal import vacate
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.time_limits import TimeLimits
-from tests.support.postgres import eventually
+from testbed.postgresql.postgres import eventually
 
 
 def data(where: Path, **links: Path) -> Path:

@@ -16,8 +16,8 @@ from patroni_clone.postgresql.configuration.guc import GucCheck
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.postgresql.server.settings import PgSettings
 from patroni_clone.postgresql.server.time_limits import TimeLimits
+from testbed.postgresql.postgres import bin_dir
 from tests.support.config_files import MINIMAL, write
-from tests.support.postgres import bin_dir
 
 POSTGRES = os.path.join(bin_dir(), "postgres")
 

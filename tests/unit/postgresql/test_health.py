@@ -35,8 +35,8 @@ from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.watchdog import Watchdog
 from patroni_clone.watchdog.guardian_client import Guard
+from testbed.postgresql.postgres import eventually, member_config, settings_of
 from tests.support.devices import directory_on_a_device
-from tests.support.postgres import eventually, member_config, settings_of
 
 
 def test_a_late_answer_is_a_silence_that_counts_from_the_beginning_and_ends_with_the_success() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from patroni_clone.postgresql.server.installed import InstalledVersion
 from patroni_clone.postgresql.server.time_limits import TimeLimits
-from tests.support.postgres import eventually
+from testbed.postgresql.postgres import eventually
 
 
 def install(path: Path, version: str, before: str = "") -> None:

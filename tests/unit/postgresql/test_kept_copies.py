@@ -23,7 +23,7 @@ from patroni_clone.postgresql.server.kept_inventory import Inventory
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.system.free_space import DiskSpace
 from patroni_clone.system.threads import start_thread
-from tests.support.postgres import eventually, member_config, settings_of
+from testbed.postgresql.postgres import eventually, member_config, settings_of
 
 UNIT, WHY = 1 << 14, "it has diverged"
 SIZE = 100 * UNIT

@@ -11,7 +11,7 @@ from patroni_clone.domain.server import DataDir, Unfinished
 from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server import postmaster
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 
 @pytest.mark.parametrize("kind", [Unfinished.COPY, Unfinished.BOOTSTRAP])

@@ -19,7 +19,7 @@ from patroni_clone.postgresql.configuration.parameters import (
     server_parameters,
     shown,
 )
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 
 def given_parameters(tmp_path, local=None, dynamic=None, major=150000, more=None, **options):

@@ -11,8 +11,8 @@ from patroni_clone.postgresql.configuration import Configuration
 from patroni_clone.postgresql.lifecycle.promote import end_slot_sync, promote
 from patroni_clone.postgresql.lifecycle.promotion_attempt import PromotionAttempt
 from patroni_clone.postgresql.server.postmaster import Postmaster
+from testbed.postgresql.postgres import eventually
 from tests.support.imitated_server import ImitatedServer, awaiting_threads
-from tests.support.postgres import eventually
 
 TITLES = ("postgres: demo: slotsync worker ", "postgres: slotsync worker waiting", "postgres: demo: startup recovering")
 

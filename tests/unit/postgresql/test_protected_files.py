@@ -13,8 +13,8 @@ from patroni_clone.postgresql.directory import links, note_names, other_files, r
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.health.wal_end import has_record_after
+from testbed.postgresql.postgres import member_config, settings_of
 from tests.support.data_files import SEGMENT, create_cluster, rows_of, write
-from tests.support.postgres import member_config, settings_of
 
 FIRST, SECOND = ".kept-20300101T000000Z", ".kept-20300102T000000Z"
 

@@ -31,7 +31,7 @@ from patroni_clone.postgresql.configuration.recovery import (
     write_signal,
 )
 from patroni_clone.postgresql.server.runtime import ServerRuntime
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 LEADER = Upstream("n2", {"host": "10.0.0.2", "port": 5433, "dbname": "app"})
 TEXT = st.text(st.characters(exclude_characters="\0", exclude_categories=("Cs",)))

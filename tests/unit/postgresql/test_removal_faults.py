@@ -20,7 +20,7 @@ from patroni_clone.postgresql.directory.external_dirs import ExternalDirs
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import parse_control_data
-from tests.support.postgres import Member, member_config, settings_of
+from testbed.postgresql.postgres import Member, member_config, settings_of
 
 SEGMENT = "000000010000000000000001"
 Protect = Callable[[Path], None]

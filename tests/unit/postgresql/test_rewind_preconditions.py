@@ -13,8 +13,8 @@ from patroni_clone.domain.server import RewindResult
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import parse_control_data, read_control_data
+from testbed.postgresql.postgres import Member, member_config, primary, settings_of
 from tests.support.data_files import write
-from tests.support.postgres import Member, member_config, primary, settings_of
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from patroni_clone.domain.kept_data import PROTECTED, Disposal
 from patroni_clone.domain.server import StopMode
 from patroni_clone.postgresql.directory import removal
 from patroni_clone.postgresql.directory.kept_copies import Keeper, write_label
-from tests.support.postgres import Member, member_config, primary, settings_of
+from testbed.postgresql.postgres import Member, member_config, primary, settings_of
 
 KEPT = "data.kept-20200101T000000Z"
 

@@ -17,8 +17,8 @@ from patroni_clone.postgresql.lifecycle.stop import Stopping
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
+from testbed.postgresql.postgres import eventually, member_config, settings_of, with_limits
 from tests.support.data_files import create_cluster
-from tests.support.postgres import eventually, member_config, settings_of, with_limits
 
 SHUT_DOWN, SHUT_DOWN_IN_RECOVERY, SHUTTING_DOWN, IN_CRASH_RECOVERY = 1, 2, 3, 4  # DBState in pg_control.h
 POSTMASTER = """trap 'kill $!; wait; exit' QUIT; (exec -a "$0" sleep 600) & wait"""

@@ -12,7 +12,7 @@ import pytest
 
 from patroni_clone.domain.server import Upstream
 from patroni_clone.postgresql.copies.tablespaces import TablespaceCopies
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 
 def copies(tmp_path: Path) -> TablespaceCopies:

@@ -19,7 +19,7 @@ from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.directory.kept_verdict import NotedVerdict
 from patroni_clone.postgresql.server.wal_budget import Share, WalBudget, usable_space
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 PLENTY = 1 << 40
 

@@ -13,8 +13,8 @@ from patroni_clone.config import Config
 from patroni_clone.config.programs import command_obstacle
 from patroni_clone.domain.reporting.diagnosis import CheckResult, encode_finding
 from patroni_clone.reports.probes import programs, promotion
+from testbed.postgresql.postgres import member_config, settings_of
 from tests.support.evidence import inspected, seen, standby
-from tests.support.postgres import member_config, settings_of
 
 MISSING = "/missing/program --password secret"
 

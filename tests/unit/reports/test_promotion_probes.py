@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.domain.reporting.inspection import Outcome
 from patroni_clone.reports.probes import local, promotion
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ from patroni_clone.reports.inspector.schedule import Check, Intervals, Schedule
 from patroni_clone.reports.probes import successors
 from patroni_clone.reports.probes.addresses import Keepalived
 from patroni_clone.reports.probes.dcs import last_write, probe_results
-from tests.support.postgres import eventually
+from testbed.postgresql.postgres import eventually
 
 
 class Scripted:

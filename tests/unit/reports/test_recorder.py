@@ -26,11 +26,11 @@ from patroni_clone.reports.recording.recorder import REMEMBERED, Lines, Recorder
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.observation import CRASH_RECOVERY, Answers, Observation
 from patroni_clone.rules.steps import Decision, Reason, ReloadView, SetRole, Step, done
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.world import World
 from patroni_clone.system.data_directory_lock import Claim
+from testbed.dcs.etcd import wait_until
+from testbed.simulation.machine import SimNode
+from testbed.simulation.world import World
 from tests.support.api import member, snapshot, view
-from tests.support.etcd import wait_until
 from tests.support.rules import decide, memory_with
 
 SECRETS = ("hunter2", "s3cr3t", "t0k3n")

@@ -31,9 +31,9 @@ from patroni_clone.rest.listener import bind
 from patroni_clone.rest.routes import routes
 from patroni_clone.rest.settings import RestConfigError, advertised_url, read_settings
 from patroni_clone.system.tls import trusting
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
 from tests.support.api import GivenNode, call, exchange, member, node_status, parse, running, view
-from tests.support.certificates import CertificateAuthority
-from tests.support.ports import free_ports
 from tests.support.stopwatch import Stopwatch
 
 CREDENTIALS = {"username": "admin", "password": "s:cret"}

@@ -25,8 +25,8 @@ from patroni_clone.peers.httpclient import Response
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rest.events import EventSource
 from patroni_clone.rules.steps import Decision, Reason, done
+from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, view
-from tests.support.ports import free_ports
 
 RELEASED = Path(__file__).parents[2] / "released"
 START = datetime(2026, 1, 1, tzinfo=UTC)

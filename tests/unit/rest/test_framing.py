@@ -13,8 +13,8 @@ import urllib3
 from patroni_clone.domain.node import Answer, Request
 from patroni_clone.domain.server import Role
 from patroni_clone.rest import server as server_module
+from testbed.dcs.etcd import wait_until
 from tests.support.api import GivenNode, LivingNode, call, exchange, node_status, parse, running
-from tests.support.etcd import wait_until
 
 ESTABLISHED = b"\1"
 """The state of a connection, as the kernel tells it."""

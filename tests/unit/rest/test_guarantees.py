@@ -18,8 +18,8 @@ from patroni_clone.features.upgrade import rest as upgrade
 from patroni_clone.rest.access import ORIGIN
 from patroni_clone.rest.feature import RestFeature
 from patroni_clone.rest.routes import endpoints
+from testbed.machine.ports import free_ports
 from tests.support.api import GivenNode, exchange, node_status, parse, running
-from tests.support.ports import free_ports
 
 OF_FEATURES = (*backup.ENDPOINTS, *restore.ENDPOINTS, *poolers.ENDPOINTS, *upgrade.ENDPOINTS)
 

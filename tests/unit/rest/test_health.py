@@ -16,8 +16,8 @@ from patroni_clone.domain.node import NodeStatus, ScheduledRestart
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.server import PendingChange, PgState, Role, WalSender
 from patroni_clone.domain.upgrading import Upgrade
+from testbed.dcs.etcd import wait_until
 from tests.support.api import MB, GivenNode, call, node_status, running, snapshot, view
-from tests.support.etcd import wait_until
 
 STANDBY = {"standby_cluster": {"host": "10.0.0.1"}}
 SYNC, QUORUM = {"synchronous_mode": True}, {"synchronous_mode": "quorum"}

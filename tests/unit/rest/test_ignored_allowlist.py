@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.rest.waiting import WaitingApi
+from testbed.machine.ports import free_ports
 from tests.support.api import GivenNode, call, member, node_status, running, view
-from tests.support.ports import free_ports
 
 _HERE, _ELSEWHERE = "http://127.0.0.1:8008/patroni", "http://127.0.0.5:8008/patroni"
 _BODY = json.dumps({"name": "n0", "conn_url": "postgres://127.0.0.1/x", "api_url": _HERE, "candidate": "n0"}).encode()

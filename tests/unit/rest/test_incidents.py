@@ -23,8 +23,8 @@ from patroni_clone.peers import event_poll
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rest.events import EventSource
 from patroni_clone.rules.steps import Decision, done
+from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, view
-from tests.support.ports import free_ports
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 

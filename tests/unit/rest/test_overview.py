@@ -23,9 +23,9 @@ from patroni_clone.reports.state.overview import State
 from patroni_clone.rest import overview
 from patroni_clone.rest.overview import Ask, Reporter
 from patroni_clone.system.worker_pool import map_in_parallel
+from testbed.dcs.etcd import wait_until
+from testbed.machine.ports import free_ports
 from tests.support.api import GivenNode, LivingNode, call, node_status, running, snapshot, view
-from tests.support.etcd import wait_until
-from tests.support.ports import free_ports
 
 LOGIN = {"username": "admin", "password": "right"}
 

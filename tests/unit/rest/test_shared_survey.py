@@ -21,9 +21,9 @@ from patroni_clone.domain.server import Role
 from patroni_clone.peers import httpclient, survey
 from patroni_clone.rest import overview
 from patroni_clone.rest.overview import Reporter
+from testbed.dcs.etcd import wait_until
+from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, running, view
-from tests.support.etcd import wait_until
-from tests.support.ports import free_ports
 
 NAMES = "n0", "n1", "n2"
 

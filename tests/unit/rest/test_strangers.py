@@ -17,8 +17,8 @@ from patroni_clone.domain.node import Answer
 from patroni_clone.domain.server import Role
 from patroni_clone.peers.httpclient import basic_credentials
 from patroni_clone.rest.feature import RestFeature
+from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, running, view
-from tests.support.ports import free_ports
 
 _MEMBER, _STRANGER = "192.0.2.1", "192.0.2.7"
 _LOGIN = {"username": "admin", "password": "pw"}

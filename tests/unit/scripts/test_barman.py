@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.scripts.barman_api import BarmanApi, Unreachable
-from tests.support.certificates import CertificateAuthority
+from testbed.machine.certificates import CertificateAuthority
 
 READY, STARTED = (200, "OK"), (202, {"operation_id": "20260101T000000"})
 RUNNING, DONE, FAILED = ((200, {"status": state}) for state in ("IN_PROGRESS", "DONE", "FAILED"))

@@ -16,7 +16,7 @@ from patroni_clone.postgresql.server.connection import Connection, Unreachable
 from patroni_clone.rest.listener import bind
 from patroni_clone.rest.settings import RestConfigError, read_settings
 from patroni_clone.system.addresses import Names, UnknownAddress
-from tests.support.ports import free_ports
+from testbed.machine.ports import free_ports
 
 BUSY = 30  # seconds: more than any of the times given, less than the resolver takes
 

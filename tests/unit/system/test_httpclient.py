@@ -15,7 +15,7 @@ import pytest
 
 from patroni_clone.peers.httpclient import MAX_ANSWER_BYTES, ApiClient, ApiUnreachable
 from patroni_clone.system.worker_pool import map_in_parallel
-from tests.support.certificates import CertificateAuthority
+from testbed.machine.certificates import CertificateAuthority
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CLOSED = "the connection was closed without an answer"

@@ -20,7 +20,7 @@ import pytest
 
 from patroni_clone.log.remarks import Remarks
 from patroni_clone.log.writer import Logs
-from tests.support.etcd import wait_until
+from testbed.dcs.etcd import wait_until
 
 log = logging.getLogger("patroni_clone.test")
 LOCK_OWNER = "Lock owner: n1; I am n1"

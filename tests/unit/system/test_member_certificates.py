@@ -23,11 +23,11 @@ from patroni_clone.domain.server import FailsafePing
 from patroni_clone.peers.requests import Peers
 from patroni_clone.peers.survey import Survey
 from patroni_clone.reports.probes import machine
+from testbed.clusters.released import released_tree, releases_since
+from testbed.clusters.setup_directory import CREATE, LAYOUT
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import eventually
 from tests.support.api import LivingNode, call, member, node_status, running, view
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import eventually
-from tests.support.released import released_tree, releases_since
-from tests.support.setup_directory import CREATE, LAYOUT
 
 _ROOT = Path(__file__).parents[3]
 _LOGIN = {"username": "admin", "password": "secret"}

@@ -16,9 +16,9 @@ import pytest
 from patroni_clone.domain.server import FailsafePing
 from patroni_clone.peers.httpclient import ApiClient
 from patroni_clone.peers.requests import Peers
+from testbed.machine.certificates import CertificateAuthority
+from testbed.postgresql.postgres import eventually
 from tests.support.api import member, view
-from tests.support.certificates import CertificateAuthority
-from tests.support.postgres import eventually
 
 _LOGIN = {"username": "admin", "password": "secret"}
 _PING = FailsafePing("n0", "postgres://127.0.0.1/postgres", "https://127.0.0.1/patroni", {}, 30)

@@ -22,11 +22,11 @@ from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable, endpoint_u
 from patroni_clone.peers.requests import Peers, daemon_answers, name_taken, parse_answer
 from patroni_clone.rest.waiting import WaitingApi
 from patroni_clone.rules.failover.missing_peers import comes_back
+from testbed.dcs.etcd import wait_until
+from testbed.machine.certificates import CertificateAuthority
+from testbed.machine.ports import free_ports
 from tests.support.api import MB, GivenNode, node_status, running, snapshot
-from tests.support.certificates import CertificateAuthority
-from tests.support.etcd import wait_until
 from tests.support.listeners import at, http, listening, read_request
-from tests.support.ports import free_ports
 from tests.support.stopwatch import Stopwatch
 
 

@@ -12,8 +12,8 @@ import pytest
 from patroni_clone.domain.server import FailsafePing
 from patroni_clone.peers.requests import Peers
 from patroni_clone.system.reachable import is_silent
+from testbed.machine.ports import free_ports
 from tests.support.listeners import at, http, listening, read_request
-from tests.support.ports import free_ports
 
 
 @contextmanager

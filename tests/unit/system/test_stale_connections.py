@@ -21,7 +21,7 @@ from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.peers.requests import Peers
 from patroni_clone.postgresql.server.connection import Unreachable, run_once
 from patroni_clone.system.worker_pool import map_in_parallel
-from tests.support.certificates import CertificateAuthority
+from testbed.machine.certificates import CertificateAuthority
 
 STATUS = b'{"role": "replica", "xlog": {"received_location": 7}}'
 

@@ -15,8 +15,8 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from tests.support.bridged import ROOT, create_switch, isolate
-from tests.support.postgres import programs_in
+from testbed.clusters.bridged import ROOT, create_switch, isolate
+from testbed.postgresql.postgres import programs_in
 
 from ..cluster import OURS, PATRONI, sql
 from ..results import ROW, record, tables

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import psycopg2
 
-from tests.support.bridged import Machine
+from testbed.clusters.bridged import Machine
 
 from ..cluster import OURS, rest, sql, wait
 from ..setup_cluster import SetupCluster

@@ -12,7 +12,7 @@ from functools import partial
 
 import psutil
 
-from tests.support.bridged import Machine, run
+from testbed.clusters.bridged import Machine, run
 
 from ..cluster import OURS, pgbench, sql, wait
 from ..rounds import Figures

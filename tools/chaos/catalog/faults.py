@@ -11,8 +11,8 @@ from operator import attrgetter
 import psutil
 
 from patroni_clone.demo.members import Member
-from tests.support import standstill
-from tests.support.networked import DCS_HOST
+from testbed.clusters.networked import DCS_HOST
+from testbed.machine import standstill
 from tools.chaos.catalog.definition import CLUSTER, Cost, event
 from tools.chaos.experiment import Experiment, Undo, together
 

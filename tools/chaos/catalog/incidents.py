@@ -20,7 +20,7 @@ from pathlib import Path
 import psycopg2
 
 from patroni_clone.demo.members import Member, streaming
-from tests.support.cluster import TTL
+from testbed.clusters.cluster import TTL
 from tools.chaos.catalog.definition import CLUSTER, FIRST, PRIMARY, SECOND, Cost, event
 from tools.chaos.deployment import delay_lookups
 from tools.chaos.experiment import Experiment, Undo, together

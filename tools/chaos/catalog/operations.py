@@ -19,8 +19,8 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import LOCALHOST, Member
-from tests.support.etcd import etcdctl
-from tests.support.postgres import REPLICATION, SUPERUSER, bin_dir
+from testbed.dcs.etcd import etcdctl
+from testbed.postgresql.postgres import REPLICATION, SUPERUSER, bin_dir
 from tools.chaos.catalog.definition import CLUSTER, FIRST, SECOND, Cost, event
 from tools.chaos.experiment import Experiment, Undo
 from tools.chaos.workload import connect

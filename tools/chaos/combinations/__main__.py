@@ -20,8 +20,8 @@ from pathlib import Path
 
 import msgspec
 
-from tests.support.postgres import bin_dir
-from tests.support.released import RELEASES
+from testbed.clusters.released import RELEASES
+from testbed.postgresql.postgres import bin_dir
 from tools.chaos.deployment import chosen_postgresql
 from tools.chaos.experiment import note
 

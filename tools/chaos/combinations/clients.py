@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg2
 
-from tests.support.bridged import CLIENT, Machine
+from testbed.clusters.bridged import CLIENT, Machine
 from tools.bench.clients import LOGIN, Writer, background
 from tools.bench.cluster import wait
 

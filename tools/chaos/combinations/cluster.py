@@ -15,10 +15,10 @@ import psycopg2
 import urllib3
 import yaml
 
-from tests.support import minor_update
-from tests.support.bridged import AS_USER, CLIENT, BridgedCluster, Machine, own_directory, run
-from tests.support.cluster import LOOP_WAIT, TTL, foreign_launcher
-from tests.support.postgres import bin_dir
+from testbed.clusters.bridged import AS_USER, CLIENT, BridgedCluster, Machine, own_directory, run
+from testbed.clusters.cluster import LOOP_WAIT, TTL, foreign_launcher
+from testbed.postgresql import minor_update
+from testbed.postgresql.postgres import bin_dir
 from tools.bench.cluster import wait
 from tools.chaos.experiment import note
 

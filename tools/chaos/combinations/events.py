@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 
 from patroni_clone.demo.members import NotInTime, wait_until
-from tests.support.bridged import AS_USER, Machine, own_directory, run
+from testbed.clusters.bridged import AS_USER, Machine, own_directory, run
 from tools.chaos.experiment import note
 
 from .cluster import DISK_MEGABYTES, SEGMENT_BYTES, Cluster, connect, query, streaming_standbys, switch_segment

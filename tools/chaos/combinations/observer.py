@@ -8,7 +8,7 @@ from typing import Any
 
 import psycopg2
 
-from tests.support.bridged import Machine
+from testbed.clusters.bridged import Machine
 from tools.chaos.experiment import note
 
 from .cluster import connect

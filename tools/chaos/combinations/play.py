@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from tests.support.bridged import create_switch, isolate
-from tests.support.postgres import programs_in
+from testbed.clusters.bridged import create_switch, isolate
+from testbed.postgresql.postgres import programs_in
 from tools.bench.cluster import wait
 from tools.chaos.experiment import note
 

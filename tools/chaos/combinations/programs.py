@@ -8,7 +8,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.bridged import TOP, run
+from testbed.clusters.bridged import TOP, run
 
 CHECKOUT, PATRONI = "checkout", "patroni"
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from tests.support.cluster import foreign_launcher
-from tests.support.networked import networked_cluster
+from testbed.clusters.cluster import foreign_launcher
+from testbed.clusters.networked import networked_cluster
 from tools.chaos import deployment
 from tools.chaos.experiment import Experiment
 from tools.chaos.reports.contract import STATEMENTS, Round, judge

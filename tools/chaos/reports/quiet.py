@@ -16,8 +16,8 @@ from typing import Any
 import urllib3
 
 from patroni_clone.demo.members import LOCALHOST
-from tests.support.networked import NetworkedCluster, networked_cluster
-from tests.support.ports import free_ports
+from testbed.clusters.networked import NetworkedCluster, networked_cluster
+from testbed.machine.ports import free_ports
 from tools.chaos import deployment
 from tools.chaos.deployment import START_MODE
 from tools.chaos.publisher import publishing

@@ -12,7 +12,7 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import Member
-from tests.support.networked import NetworkedCluster
+from testbed.clusters.networked import NetworkedCluster
 from tools.chaos.catalog.definition import BOTH, PRIMARY
 from tools.chaos.experiment import HEALTHY_SECONDS, Experiment
 from tools.chaos.reports.contract import LAG_SECONDS, Fault, Round, Sample, promise_deadline

@@ -30,8 +30,8 @@ from patroni_clone.features.backup.verify.verification import Refused
 from patroni_clone.features.backup.verify.verifier import Verifier
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.server.runtime import ServerRuntime
+from testbed.postgresql.postgres import eventually
 from tests.support.backup_views import with_report
-from tests.support.postgres import eventually
 
 NOW, DAY = 1_800_000_000, 86400
 RESTORING = Copy(started=NOW - 100, target="0/3000000")

@@ -20,7 +20,7 @@ from patroni_clone.postgresql.archiving.archive_gap import ArchiveGap
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.housekeeping import Housekeeper
 from patroni_clone.postgresql.server.runtime import ServerRuntime
-from tests.support.postgres import eventually
+from testbed.postgresql.postgres import eventually
 
 GIGABYTE = 1 << 30
 

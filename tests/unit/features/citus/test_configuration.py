@@ -19,9 +19,9 @@ from patroni_clone.features.citus.server import required_parameters
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.configuration.parameters import server_parameters
 from patroni_clone.rest.feature import RestFeature
+from testbed.machine.ports import free_ports
 from tests.support.api import GivenNode, call, member, node_status, view
 from tests.support.book import TOP
-from tests.support.ports import free_ports
 
 SECTION = {"group": 1, "database": "app"}
 

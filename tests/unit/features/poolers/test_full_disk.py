@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from testbed.machine.own_disks import OWN_MOUNTS
 from tests.support.book import TOP
-from tests.support.own_disks import OWN_MOUNTS
 
 _SCRIPT = """
 mount -t tmpfs -o size=4k disk "$0" && cd "$0" && echo host=db1 >leader.ini && ! echo >filler && echo full || exit

@@ -22,8 +22,8 @@ from patroni_clone.features.poolers.inspection import inspect
 from patroni_clone.features.poolers.probe import Address, Servers
 from patroni_clone.features.poolers.settings import Pooler, Target, read_settings
 from patroni_clone.rest.privileged_settings import new_commands
+from testbed.machine.ports import free_ports
 from tests.support.book import TOP
-from tests.support.ports import free_ports
 
 GOOD = {"name": "a", "conn": "host=127.0.0.1 user=holder"}
 

@@ -16,8 +16,8 @@ from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report
 from patroni_clone.features.setup.plan import Follow, OtherSite, Plan
 from patroni_clone.features.setup.planning.directory import publish
 from patroni_clone.features.setup.printing import NextStep
+from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, files, read, run
 from tests.support.patronictl import COMMAND
-from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, files, read, run
 
 DB1, DB2, DB3 = V4
 PLAN = Plan("batman", V4)

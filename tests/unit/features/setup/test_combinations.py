@@ -28,7 +28,7 @@ from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
 from patroni_clone.features.setup.record import Record
 from patroni_clone.postgresql.directory import links
-from tests.support.setup_directory import CREATE, run
+from testbed.clusters.setup_directory import CREATE, run
 
 DB1, DB2 = Member("db1", "127.0.0.1", "127.0.0.1"), Member("db2", "127.0.0.2", "127.0.0.2")
 PLAN = Plan("batman", (DB1, DB2))

@@ -20,8 +20,8 @@ from patroni_clone.features.setup.plan import OtherSite, SetupError
 from patroni_clone.features.setup.pooler import files as pooler
 from patroni_clone.features.setup.record import Record
 from patroni_clone.features.setup.settings import validation
+from testbed.clusters.setup_directory import DIRECTORY, LAYOUT, USER, read, run, write_files
 from tests.support.company_pki import CompanyCa, settings
-from tests.support.setup_directory import DIRECTORY, LAYOUT, USER, read, run, write_files
 
 COMPANY, PKI = CompanyCa(), Path("pki")
 

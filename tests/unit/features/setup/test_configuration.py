@@ -10,7 +10,7 @@ from patroni_clone.domain.failover_time import CHOICES, for_new_cluster
 from patroni_clone.features.setup import configuration
 from patroni_clone.features.setup.installing import founding
 from patroni_clone.features.setup.plan import Member, Plan, parse_member
-from tests.support.setup_directory import ADDED, LAYOUT, V4, generated
+from testbed.clusters.setup_directory import ADDED, LAYOUT, V4, generated
 
 V6 = tuple(parse_member(f"00{n}=[2001:db8::{n}]") for n in (1, 2, 3))
 NAMED = tuple(Member(f"db{n}", f"db{n}.example.com", f"192.0.2.{n}") for n in (1, 2, 3))

@@ -23,9 +23,9 @@ from patroni_clone.domain.python310 import UTC
 from patroni_clone.features.setup import bundle, certificates, configuration
 from patroni_clone.features.setup.installing import trust
 from patroni_clone.features.setup.plan import SetupError
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, MEMBERS, files, install_files, read, run, secrets
+from testbed.machine.programs import needed
 from tests.support.book import TOP
-from tests.support.programs import needed
-from tests.support.setup_directory import CREATE, DIRECTORY, MEMBERS, files, install_files, read, run, secrets
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,7 @@ import yaml
 
 from patroni_clone.features.setup import configuration, plan
 from patroni_clone.features.setup.installing.etcd_servers import EtcdServers, _names_from_dns
-from tests.support.setup_directory import DIRECTORY, LAYOUT, read, run
+from testbed.clusters.setup_directory import DIRECTORY, LAYOUT, read, run
 
 CREATE = ("create", "--other-machine", "batman", *(f"db{n}=db{n}.test" for n in (1, 2, 3)))
 

@@ -17,7 +17,7 @@ from patroni_clone.features.setup.plan import Follow, OtherSite, Plan, Pooler, R
 from patroni_clone.features.setup.planning import directory, rollout
 from patroni_clone.postgresql.configuration.conninfo import source_conn
 from patroni_clone.postgresql.server.settings import Credentials
-from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
+from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
 
 SOURCE = Follow("192.0.2.9", 5432, "patroni_batman", "prefer", system_identifier="7", md5=True)
 PLAN = Plan("batman", V4, version=15, replication="quorum-strict", roles=Roles("patroni"), follow=SOURCE)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.setup_directory import CREATE, DIRECTORY, files, install_files, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, files, install_files, run
 
 HEADER = "# Carried over from the source by patronictl setup. After an edit, run: patronictl setup apply\n"
 SETTINGS = DIRECTORY / "settings.yml"

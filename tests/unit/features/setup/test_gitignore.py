@@ -9,8 +9,8 @@ import pytest
 
 from patroni_clone.features.setup.plan import Follow, Plan
 from patroni_clone.features.setup.planning.directory import publish
-from tests.support.programs import needed
-from tests.support.setup_directory import CREATE, DIRECTORY, V4, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, V4, read, run
+from testbed.machine.programs import needed
 
 IGNORE = DIRECTORY / ".gitignore"
 

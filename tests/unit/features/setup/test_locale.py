@@ -22,8 +22,8 @@ from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
 from patroni_clone.features.setup.planning import directory, sites
 from patroni_clone.features.setup.sites import link
 from patroni_clone.system import programs
-from tests.support.ports import free_ports
-from tests.support.setup_directory import CREATE, DIRECTORY, USER, V4, files, generated, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, V4, files, generated, read, run
+from testbed.machine.ports import free_ports
 
 INSTALLED, ABSENT = "xx_XX.utf8", "yy_YY.UTF-8"
 HERE = Member("db1", "127.0.0.1", "127.0.0.1")

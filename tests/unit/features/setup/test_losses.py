@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.installing.services import losses
-from tests.support.setup_directory import CREATE, DIRECTORY, USER, install_files, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, install_files, read, run
 
 FILES = {
     "settings.yml": "postgresql:\n  keep_data_directories:\n    count: 3\n    days: 90\n",

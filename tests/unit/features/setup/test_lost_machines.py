@@ -14,7 +14,7 @@ from patroni_clone.features.setup.apply.recovery import describe_loss
 from patroni_clone.features.setup.host.machine import check_addresses
 from patroni_clone.features.setup.installing import founding
 from patroni_clone.features.setup.plan import Plan, SetupError, check
-from tests.support.setup_directory import ADDED, CREATE, LAYOUT, V4, files, generated, read, run
+from testbed.clusters.setup_directory import ADDED, CREATE, LAYOUT, V4, files, generated, read, run
 
 ALL = ["db1", "db2", "db3"]
 LOSS = "are lost, even if they were acknowledged in a synchronous mode"

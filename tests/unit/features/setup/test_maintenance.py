@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from patroni_clone.features.setup import certificates, configuration
 from patroni_clone.features.setup.host import machine
 from patroni_clone.features.setup.plan import Plan
-from tests.support.released import released_tree, releases_since
-from tests.support.setup_directory import CREATE, DIRECTORY, V4, files, generated, read, run, secrets
+from testbed.clusters.released import released_tree, releases_since
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, V4, files, generated, read, run, secrets
 
 
 @pytest.fixture(autouse=True)

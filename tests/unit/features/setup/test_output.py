@@ -14,7 +14,7 @@ from patroni_clone.ctl import ctl
 from patroni_clone.features.setup.configuration import Layout
 from patroni_clone.features.setup.host import service
 from patroni_clone.features.setup.plan import SetupError
-from tests.support.setup_directory import CREATE, DIRECTORY, USER, files, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, files, run
 
 EVERYTHING = ("--dcs", "new-etcd", "--pooler", "--virtual-ip", "192.0.2.10", "--repository", "/backup")
 CHANGES = (

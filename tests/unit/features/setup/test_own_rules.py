@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import OtherSite, Plan, Pooler, Roles, SetupError
 from patroni_clone.features.setup.settings import merging, own_rules
-from tests.support.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
+from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
 
 LDAP = "hostssl all +staff 192.0.2.0/24 ldap ldapserver=ldap.test ldapprefix=uid="
 SHOP, EVERYBODY = "hostssl shop shop 10.1.0.0/16 scram-sha-256", "hostssl all all 10.2.0.0/16 scram-sha-256"

@@ -12,7 +12,7 @@ import yaml
 from patroni_clone.features.poolers.settings import read_settings
 from patroni_clone.features.setup.installing.services import pooler as member
 from patroni_clone.features.setup.plan import Pooler, SessionPool, SetupError
-from tests.support.setup_directory import CREATE, files, install_files, read, run
+from testbed.clusters.setup_directory import CREATE, files, install_files, read, run
 
 CONFIG = Path("etc/patroni.yml")
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from testbed.clusters.setup_directory import CREATE, run
 from tests.support.default_clients import CLIENTS, WRONG, table
-from tests.support.setup_directory import CREATE, run
 
 
 def test_the_manual_has_the_tested_table() -> None:

@@ -14,8 +14,8 @@ from msgspec.structs import astuple
 
 from patroni_clone.features.setup import bundle, configuration
 from patroni_clone.features.setup.installing import founding
-from tests.support.released import released_tree, releases_since
-from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, read
+from testbed.clusters.released import released_tree, releases_since
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, read
 
 _GENERATE = """
 import sys

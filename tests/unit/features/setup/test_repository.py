@@ -16,9 +16,9 @@ from patroni_clone.features.setup import printing
 from patroni_clone.features.setup.apply import command as apply_command
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import SetupError
-from tests.support.programs import needed
-from tests.support.released import released_tree, releases_since
-from tests.support.setup_directory import CREATE, DIRECTORY, USER, files, install_files, read, run
+from testbed.clusters.released import released_tree, releases_since
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, files, install_files, read, run
+from testbed.machine.programs import needed
 
 KEY_ID, SECRET, PASSPHRASE = "the-key-id", "the/secret+key", "a long #passphrase=1"
 S3 = ("s3://bucket/prod", "--s3-endpoint", "https://localhost:9000", "--s3-key-file", "key")

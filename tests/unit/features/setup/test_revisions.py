@@ -13,8 +13,8 @@ import pytest
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
-from tests.support.released import released_tree, releases_since
-from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, read, run
+from testbed.clusters.released import released_tree, releases_since
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, read, run
 
 ADMIT, PASSWORD, RENEW = ("add-clients", "10.1.0.0/16"), ("change-passwords", "rewind"), ("renew",)
 REPLACE = ("replace-member", "db1=192.0.2.14")

@@ -16,8 +16,8 @@ from patroni_clone.features.setup import revisions
 from patroni_clone.features.setup.installing import settings as member
 from patroni_clone.features.setup.planning.directory import publish
 from patroni_clone.features.setup.record import Record, read_record
-from tests.support.released import released_tree, releases_since
-from tests.support.setup_directory import CREATE, DIRECTORY, files, install_files, read, run
+from testbed.clusters.released import released_tree, releases_since
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, files, install_files, read, run
 
 SETTINGS, CONFIG = DIRECTORY / "settings.yml", Path("etc/patroni.yml")
 SHOP, REJECT = "hostssl shop shop 10.9.0.0/16 scram-sha-256", "host all all all reject"

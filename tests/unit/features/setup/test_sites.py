@@ -20,9 +20,9 @@ from patroni_clone.features.setup.plan import OtherSite, Plan, SetupError, parse
 from patroni_clone.features.setup.planning import sites as commands
 from patroni_clone.features.setup.planning.directory import publish, require_plan
 from patroni_clone.features.setup.sites import link
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, generated, install_files, read, run
+from testbed.machine.certificates import CertificateAuthority
 from tests.support.api import LivingNode, node_status, running, view
-from tests.support.certificates import CertificateAuthority
-from tests.support.setup_directory import CREATE, DIRECTORY, generated, install_files, read, run
 
 WEST = Path("west")
 MEMBERS = ("db4=192.0.2.24", "db5=192.0.2.25", "db6=192.0.2.26")

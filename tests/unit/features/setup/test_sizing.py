@@ -17,7 +17,7 @@ from patroni_clone.features.setup.host import sizing
 from patroni_clone.features.setup.plan import Plan
 from patroni_clone.reports.probes import machine
 from patroni_clone.system import capacity
-from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, read, run
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.system import programs
-from tests.support.setup_directory import CREATE, USER, read, run
+from testbed.clusters.setup_directory import CREATE, USER, read, run
 
 OWN, SOURCE = ("--repository",), ("--source-stanza", "prod", "--source-repository")
 

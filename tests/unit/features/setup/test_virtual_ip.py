@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from patroni_clone.features.setup import certificates
 from patroni_clone.features.setup.installing.services import keepalived
 from patroni_clone.features.setup.plan import Plan, VirtualIp
-from tests.support.programs import needed
-from tests.support.setup_directory import CREATE, LAYOUT, V4, files, generated, read, run
+from testbed.clusters.setup_directory import CREATE, LAYOUT, V4, files, generated, read, run
+from testbed.machine.programs import needed
 
 ADDRESS = "192.0.2.10"
 OWN_NAMES = ("192.0.2.11", "localhost", "127.0.0.1")

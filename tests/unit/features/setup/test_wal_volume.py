@@ -19,7 +19,7 @@ from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
 from patroni_clone.postgresql.server.child_programs import user_options
-from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, USER, install_files, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, USER, install_files, read, run
 
 CONFIG = Path("etc/patroni.yml")
 

@@ -18,7 +18,7 @@ from patroni_clone.features.setup.installing.services import witness
 from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
 from patroni_clone.features.setup.planning import rollout
 from patroni_clone.features.setup.record import Record
-from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, files, generated, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, files, generated, read, run
 
 SMALL = "small=192.0.2.20"
 TWO = CREATE[:-1]

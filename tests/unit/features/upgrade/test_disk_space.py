@@ -27,7 +27,7 @@ from patroni_clone.postgresql.directory.kept_listing import KeptListing
 from patroni_clone.postgresql.directory.sidecar_notes import Note, stamp
 from patroni_clone.postgresql.housekeeping import Housekeeper
 from patroni_clone.postgresql.server.runtime import ServerRuntime
-from tests.support.postgres import eventually, member_config, settings_of
+from testbed.postgresql.postgres import eventually, member_config, settings_of
 
 GIGABYTE = 1 << 30
 

@@ -34,8 +34,8 @@ from patroni_clone.features.upgrade.postgresql.target import PROGRAMS, Target, s
 from patroni_clone.postgresql.directory import removal, replaced_version
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.child_programs import Commands
+from testbed.postgresql.postgres import Member, bin_dir, member_config, settings_of
 from tests.support.data_files import SEGMENT, create_cluster, files_in, rows_of, write, write_program
-from tests.support.postgres import Member, bin_dir, member_config, settings_of
 from tests.support.simulation.faults import raising
 
 KEY = Upgrade("a", "15", "18", "n2", "follow", old="15", new="18", mark=0x100, timeline=1)

@@ -36,8 +36,8 @@ from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.controldata import read_head
 from patroni_clone.postgresql.server.orphans import marker_environment
-from patroni_clone.simulate.server import SimServer
-from patroni_clone.simulate.upgrades import SimUpgrader
+from testbed.simulation.server import SimServer
+from testbed.simulation.upgrades import SimUpgrader
 from tests.support.simulation.cluster import settled
 from tests.support.simulation.faults import raising
 from tests.support.simulation.upgrades import answer, begun, key, leader, upgrade_all

@@ -15,10 +15,10 @@ from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade import standby
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, StartUpgrade
 from patroni_clone.features.upgrade.steps import Rollback, UpgradeReplica
-from patroni_clone.simulate.data import RECORD
-from patroni_clone.simulate.machine import SimNode
-from patroni_clone.simulate.upgrades import SimUpgrader, converted
-from patroni_clone.simulate.world import World
+from testbed.simulation.data import RECORD
+from testbed.simulation.machine import SimNode
+from testbed.simulation.upgrades import SimUpgrader, converted
+from testbed.simulation.world import World
 from tests.support.simulation.cluster import others, paused, settled
 from tests.support.simulation.upgrades import answer, begun, key, upgrade_all
 

@@ -10,7 +10,7 @@ from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader
 from patroni_clone.postgresql.server.runtime import ServerRuntime
-from tests.support.postgres import member_config, settings_of
+from testbed.postgresql.postgres import member_config, settings_of
 
 KEY = Upgrade("a", "15", "18", "n1", "follow", old="1", new="2", stopped=5.0)
 

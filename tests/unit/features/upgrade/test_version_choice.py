@@ -17,8 +17,8 @@ from patroni_clone.domain.upgrading import Examination, Upgrade
 from patroni_clone.features.upgrade.comparison import CHECKSUMS, differences
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
 from patroni_clone.features.upgrade.versions import VersionSwitch
+from testbed.postgresql.postgres import member_config
 from tests.support.data_files import create_cluster, rows_of, write, write_program
-from tests.support.postgres import member_config
 from tests.support.scripted_member import ScriptedMember
 
 UPGRADED = Cluster(initialize="16", upgrade=Upgrade("a", "15", "16", "n1", "follow", old="15", new="16", archive="15"))

@@ -11,9 +11,9 @@ from patroni_clone.domain.server import HistoryLine, Role
 from patroni_clone.postgresql.archiving.archive_gap import ArchiveGap, close
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.wal import timelines
+from testbed.postgresql.postgres import eventually
 from tests.support.data_files import write
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, awaiting_threads, segment
-from tests.support.postgres import eventually
 
 
 def promote_in(server: ImitatedServer, last: int, timeline: int = 2) -> None:

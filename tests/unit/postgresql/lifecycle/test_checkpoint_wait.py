@@ -9,8 +9,8 @@ import psutil
 import pytest
 
 from patroni_clone.postgresql.lifecycle.checkpoint_wait import run_checkpoint
+from testbed.postgresql.postgres import eventually, short_directory
 from tests.support.imitated_server import ImitatedServer, awaiting_threads
-from tests.support.postgres import eventually, short_directory
 
 
 @pytest.fixture

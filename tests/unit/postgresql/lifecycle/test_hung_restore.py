@@ -10,8 +10,8 @@ from patroni_clone.domain.waiver import Waiver
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
 from patroni_clone.postgresql.lifecycle.hung_restore import RestoreWatch, enforce_waiver, unblock_promotion
 from patroni_clone.postgresql.lifecycle.restore_commands import give_up_archive, running_commands
+from testbed.postgresql.postgres import eventually
 from tests.support.imitated_server import ImitatedServer, awaiting_threads, segment, was_terminated
-from tests.support.postgres import eventually
 
 STARTUP = "postgres: demo: startup"
 RESTORE = f"sleep 60 # {segment(1)} pg_wal/RECOVERYXLOG"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.postgresql.lifecycle.start_diagnosis import awaited_segment, fatal_error
+from testbed.postgresql.postgres import eventually
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, segment
-from tests.support.postgres import eventually
 
 WAITING = f"postgres: demo: startup waiting for {segment(3)}"
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.postgresql.lifecycle.spare_wal import held_open
+from testbed.postgresql.postgres import eventually
 from tests.support.imitated_server import ImitatedServer, awaiting_threads
-from tests.support.postgres import eventually
 
 
 def open_segments(server: ImitatedServer) -> list[str]:

@@ -14,9 +14,9 @@ from patroni_clone.postgresql.directory import ballast
 from patroni_clone.postgresql.lifecycle.stop import Stopping, abort_start, client_backends, stop
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
+from testbed.postgresql.postgres import eventually
 from tests.support.data_files import write
 from tests.support.imitated_server import ImitatedServer, was_terminated
-from tests.support.postgres import eventually
 
 CLIENT, ARCHIVER, WALSENDER = (
     f"postgres: demo: {title}" for title in ("app app [local] CALL", "archiver", "walsender replicator [local]")

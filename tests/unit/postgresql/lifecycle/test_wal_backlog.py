@@ -9,9 +9,9 @@ import pytest
 from patroni_clone.domain.server import PgState, Role
 from patroni_clone.postgresql.archiving.saved_segments import gap_note
 from patroni_clone.postgresql.archiving.wal_backlog import WalBacklog, keep_before_following
+from testbed.postgresql.postgres import eventually
 from tests.support.data_files import write
 from tests.support.imitated_server import SEGMENT_BYTES, ImitatedServer, awaiting_threads, segment
-from tests.support.postgres import eventually
 
 FULL, PLENTY = 7 * SEGMENT_BYTES, 1 << 39
 Change = Callable[[ImitatedServer], object]

@@ -1,0 +1,1 @@
+"""Clusters of real daemons, PostgreSQL servers and DCS servers."""

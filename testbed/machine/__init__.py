@@ -1,0 +1,1 @@
+"""The disks, networks, ports, certificates and processes of a test machine."""

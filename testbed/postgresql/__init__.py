@@ -1,0 +1,1 @@
+"""Real PostgreSQL servers, and the versions that are installed."""
