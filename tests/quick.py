@@ -13,8 +13,8 @@ _TESTS = (  # The longest come first, so that all workers end at the same time.
     "tests/simulation/test_histories.py::test_no_invariant_breaks",
     "tests/unit",
     "tests/rest/test_spec_rows.py",
-    "tests/simulation/test_loop.py",
-    "tests/simulation/test_data_replacement.py",
+    "tests/simulation/loop/test_loop.py",
+    "tests/simulation/startup/test_data_replacement.py",
 )
 
 # These start many programs, read the whole source, or load earlier releases.

@@ -3,7 +3,7 @@
 Two of three are written to the DCS as other programs write it, without a check; the others are the member's own file.
 The member must go on as the leader, apply what can be applied, name in its log what it ignores, and its server must
 start again with it. It may refuse a file only for something wrong in it, and must name that. The tests try a few
-(`tests/cluster/test_typed_settings.py`).
+(`tests/cluster/daemon/test_typed_settings.py`).
 
 The daemon's own judge is not asked. Parameters and lines of pg_hba and pg_ident count as ignored if the server does not
 show them; other settings if nothing could be made of their value (`_senseless`).

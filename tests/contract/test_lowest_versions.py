@@ -22,12 +22,12 @@ TESTS = (
     "tests/contract/test_contract.py::test_only_the_owner_releases_the_lock",
     "tests/contract/test_contract.py::test_garbage_is_reported_and_nothing_else_suffers",
     "tests/cli/test_terminal.py::test_switchover_dialogue",
-    "tests/postgresql/test_health_checks.py",
+    "tests/postgresql/rest/test_health_checks.py",
     "tests/unit/config/test_storable.py",
     "tests/unit/cli/test_tables.py",
-    "tests/unit/system/test_log.py::test_json_has_one_object_a_line",
+    "tests/unit/log/test_writer.py::test_json_has_one_object_a_line",
     "tests/unit/domain/test_schedule_time.py",
-    "tests/unit/test_released.py",
+    "tests/unit/released/test_child_programs.py",
 )
 """Together they import every module and call every library."""
 

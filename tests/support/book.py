@@ -19,7 +19,7 @@ def pages() -> list[Path]:
 
 
 def _manual() -> str:
-    """Return the text of the pages without the README, for whose shell commands unit/test_readme.py accounts."""
+    """Return the text of the pages without the README, for whose shell commands unit/manual/test_readme.py accounts."""
     return "\n".join(page.read_text(encoding="utf-8") for page in pages() if page != TOP / "README.md")
 
 

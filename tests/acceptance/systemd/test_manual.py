@@ -36,7 +36,7 @@ ELSEWHERE = {
     "scripts/": "the first of them runs this test",
     "python -m tests.": "measures, or goes on for minutes",
     "python -m tools.": "the same",
-    "python -m testbed.simulation": "test_quoted_simulations in unit/test_book.py",
+    "python -m testbed.simulation": "test_quoted_simulations in unit/manual/test_pages.py",
     "apt install ": "test_smoke.py",
     "curl -s --cacert ": "test_setup.py runs them on the cluster of start.md, which has TLS",
     'echo "user = admin:': "the same",

@@ -1,4 +1,4 @@
-"""What `doctor` makes of given facts. What it finds on real servers: tests/cluster/test_ctl_cluster.py."""
+"""What `doctor` makes of given facts. What it finds on real servers: tests/cluster/cli/test_commands.py."""
 
 from __future__ import annotations
 

@@ -1,0 +1,122 @@
+"""What an installation needs to be complete."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from patroni_clone.dcs import BACK_ENDS
+from tests.support.toml import tomllib
+
+TOP = Path(__file__).parents[3]
+
+
+def project() -> dict[str, Any]:
+    return dict(tomllib.loads((TOP / "pyproject.toml").read_text())["project"])
+
+
+@pytest.mark.parametrize("name", sorted(project()["scripts"]))
+def test_every_command_leads_to_a_function(name: str) -> None:
+    module, _, function = project()["scripts"][name].partition(":")
+    assert callable(getattr(importlib.import_module(module), function))
+
+
+def test_no_directory_of_tests_is_left_out() -> None:
+    options = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+    directories = {str(path.parent.relative_to(TOP)) for path in TOP.glob("tests/*/test_*.py")}
+    directories.add("tests/acceptance")  # Its tests are in subfolders, too.
+    assert set(options["testpaths"]) == directories
+    with_servers = re.findall(r"on_servers < <\(marked ([\w ]+)", (TOP / ".ci" / "run").read_text())[0].split()
+    assert {f"tests/{name}" for name in (*with_servers, "simulation", "unit")} == directories
+
+
+def test_every_directory_of_modules_is_a_package() -> None:
+    directories = {path.parent for path in (TOP / "patroni_clone").rglob("*.py")}
+    assert [str(path) for path in directories if not (path / "__init__.py").exists()] == []
+
+
+def test_no_file_that_a_wheel_would_leave_out() -> None:
+    files = [path for path in (TOP / "patroni_clone").rglob("*") if path.is_file() and "__pycache__" not in path.parts]
+    data = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"]["setuptools"]["package-data"]
+    taken = {
+        path for name, globs in data.items() for glob in globs for path in (TOP / name.replace(".", "/")).glob(glob)
+    }
+    assert [str(path) for path in files if path.suffix != ".py" and path not in taken] == []
+
+
+def test_the_extra_all_has_every_dcs() -> None:
+    extras = project()["optional-dependencies"]
+    dcs_extras = {extra for _, _, extra in BACK_ENDS.values()}
+    assert extras["all"] == [f"patroni-clone[{','.join(name for name in extras if name in dcs_extras)}]"]
+
+
+@pytest.mark.parametrize(
+    ("asked", "found"),
+    [("pgbackrest", True), ("pgbackrest 2.4[1-9]", True), ("pgbackrest 2.5", False), ("nothing", False)],
+)
+def test_the_set_up_finds_a_package_however_much_apt_has_to_say(tmp_path: Path, asked: str, found: bool) -> None:
+    """A pipe to `grep -q` ended apt-cache in the middle, and on most new machines the package counted as missing."""
+    apt_cache = tmp_path / "apt-cache"
+    apt_cache.write_text(
+        '#!/bin/bash\n[ "$2" = pgbackrest ] || exit 0\nset -e\n'
+        "printf 'pgbackrest:\\n  Installed: (none)\\n  Candidate: 2.44-1\\n'\n"
+        "for i in {1..20000}; do echo '        500 mirror stable/main amd64 Packages'; done\n"
+    )
+    apt_cache.chmod(0o755)
+    script = f"set -euo pipefail; . {TOP}/scripts/lib/common.sh; apt_candidate {asked}"
+    path = f"{tmp_path}:{os.environ['PATH']}"
+    assert (subprocess.run(["bash", "-c", script], env={**os.environ, "PATH": path}).returncode == 0) is found
+
+
+@pytest.mark.parametrize(
+    ("arguments", "chosen"),
+    [
+        ("", False),
+        ("-q", False),
+        ("-n 0 -x --durations=5", False),
+        ("tests/unit -q", True),
+        ("-q tests/unit/manual/test_pages.py::test_the_book", True),
+        ("tests", True),
+        ("-n 0 -s -k switchover", True),
+    ],
+)
+def test_options_alone_do_not_choose_tests(arguments: str, chosen: bool) -> None:
+    """`scripts/test -q` runs the quick part, as `scripts/test` does."""
+    script = f"set -euo pipefail; . {TOP}/scripts/lib/common.sh; choose_tests {arguments}"
+    assert (subprocess.run(["bash", "-c", script]).returncode == 0) is chosen
+
+
+def test_the_scripts_keep_their_own_variables() -> None:
+    """`prepare` once set the one by which scripts/test remembered that the quick tests need no servers."""
+    functions = (TOP / "scripts/lib/common.sh").read_text() + (TOP / "scripts/lib/servers.sh").read_text()
+    taken = set[str]()
+    for body in re.findall(r"^\w+\(\) \{(?: #[^\n]*)?\n(.*?)^\}", functions, re.DOTALL | re.MULTILINE):
+        local = {name for names in re.findall(r"\blocal (.*)", body) for name in re.findall(r"(?<!\S)\w+", names)}
+        taken |= set(re.findall(r"^\s+(\w+)=", body, re.MULTILINE)) - local
+    assert {"cache", "servers", "venv", "tree"} <= taken
+    for script in ("test", "deb", "rpm", "stage", "release", "demo", "bench", "reference", "../.ci/run"):
+        own = re.findall(r"^\s*(\w+)=", (TOP / "scripts" / script).read_text(), re.MULTILINE)
+        assert not taken & set(own), script
+
+
+def test_the_daemon_starts_where_these_classes_take_no_type() -> None:
+    """As in Python 3.10, where `class X(logging.StreamHandler[TextIO])` is an error that no type checker finds."""
+    older = "import logging; del logging.StreamHandler.__class_getitem__, logging.LoggerAdapter.__class_getitem__"
+    modules = "import patroni_clone.daemon.main, patroni_clone.ctl, patroni_clone.scripts.raft_controller"
+    program = modules if sys.version_info < (3, 11) else f"{older}; {modules}"
+    subprocess.run([sys.executable, "-c", program], check=True, cwd=TOP)
+
+
+def test_nothing_installs_the_project_by_its_name() -> None:
+    """A package index may offer another project under that name."""
+    top = Path(__file__).parents[3]
+    scripts = [*top.glob("scripts/*"), *top.glob("scripts/lib/*")]
+    files = [*(top / "patroni_clone").rglob("*.py"), *filter(Path.is_file, scripts)]
+    assert [file for file in files if "patroni-clone[" in file.read_text()] == []
