@@ -23,7 +23,8 @@ from . import RELEASE
 from .features.backup.restore import attachments as restore
 from .features.upgrade import attachments as upgrade
 from .loop.recording_codec import WireError, decode, encode
-from .reports import ROUTINE, account
+from .reports.events.decision_log import account
+from .reports.recording.recorder import ROUTINE
 from .rules import cycle
 from .rules.observation import Observation
 from .rules.steps import Decision

@@ -18,7 +18,7 @@ from tests.time_log import TimeLog
 pytest.register_assert_rewrite("tests.support")
 
 # Tests run beside real servers on few cores: how long an example takes says nothing about the code.
-# The examples are seeded, so that a run is repeatable. tools/fuzz tries new ones.
+# The examples are seeded, so that a run is repeatable. tests/fuzz.py tries new ones.
 settings.register_profile(
     "shared", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True, derandomize=True
 )

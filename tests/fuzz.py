@@ -1,6 +1,6 @@
 """`python -m tests.fuzz`: the properties of the parsers, tried with new inputs for as long as wanted.
 
-They are the tests in `tests/unit/test_properties_*.py`, which CI runs with few inputs. Every round has a seed of its
+They are the tests in `tests/unit/**/test_properties_*.py`, which CI runs with few inputs. Every round has a seed of its
 own. A failure is shown with the smallest input that still fails, and with the command that repeats it.
 """
 
@@ -34,9 +34,11 @@ def properties(words: Sequence[str], examples: int) -> dict[str, Callable[[], No
     )
     settings.load_profile("fuzz")  # a test keeps the profile that is loaded when its module is imported
     found = {}
-    for file in sorted(HERE.glob("test_properties_*.py")):
+    for file in sorted(HERE.rglob("test_properties_*.py")):
         topic = file.stem.removeprefix("test_properties_")
-        for name, test in vars(importlib.import_module(f"tests.unit.{file.stem}")).items():
+        for name, test in vars(
+            importlib.import_module(".".join(file.relative_to(HERE.parents[1]).with_suffix("").parts))
+        ).items():
             if getattr(test, "is_hypothesis_test", False):
                 found[f"{topic}.{name.removeprefix('test_')}"] = test
     return {name: test for name, test in found.items() if not words or any(word in name for word in words)}

@@ -8,11 +8,11 @@ import re
 _ACCEPTED = (
     # Citus is optional, because no registry offers it.
     (r".*", r"PATRONI_TEST_CITUS does not name"),
-    (r"cluster/test_daemon_bad_input", r"this PostgreSQL has Citus"),
+    (r"cluster/daemon/test_bad_input", r"this PostgreSQL has Citus"),
     # These variants cannot exist. The same test runs with another DCS, Python, PostgreSQL or pgBackRest.
-    (r"unit/test_event_catalog", r"import-linter needs Python"),
+    (r"unit/tools/test_event_catalog", r"import-linter needs Python"),
     (r"contract/test_contract", r"Kubernetes has no arbitrary keys"),
-    (r"postgresql/test_backup_tools", r"this pgBackRest does not know this version"),
+    (r"postgresql/copies/test_backup_tools", r"this pgBackRest does not know this version"),
     (r"acceptance/backup/", r"this pgBackRest supports a repository host|setup uses the system's PostgreSQL"),
     (r"acceptance/backup/", r"release 1.2.0 does not support this pgBackRest"),
     # Debian has replaced the etcd that had this defect.

@@ -1,4 +1,4 @@
-"""Measurements and long searches that are run by hand. They build on `tests.support`.
+"""Measurements and long searches that are run by hand. They build on `testbed`.
 
 See docs/development/testing.md.
 """

@@ -48,7 +48,7 @@ def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, An
     """Add to each site whether the DCS survives its loss. Only the configuration shows that, so the member cannot."""
     if not document.get("sites"):
         return
-    from ..reports import dcs_majority
+    from ..reports.probes.sites import dcs_majority
 
     lines = []
     for loss in document["sites"]:

@@ -18,7 +18,9 @@ from ..domain.member_status import MemberStatus
 from ..domain.python310 import UTC
 from ..domain.timing import Deadline, Timing
 from ..domain.values import lookup, parse_int, slot_name
-from ..reports import DCS_ELECTION_SECONDS, expected_outages, outages_for_program
+from ..reports.forecast.outages import DCS_ELECTION_SECONDS
+from ..reports.forecast.outages import expected as expected_outages
+from ..reports.forecast.risks import for_program as outages_for_program
 from ..system.polling import polls
 from ..watchdog.settings import Settings as WatchdogSettings
 from .session import ApiError, Session, Store, loop_seconds, with_group

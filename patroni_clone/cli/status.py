@@ -22,16 +22,7 @@ from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.timing import Timing
 from ..domain.values import format_size
 from ..peers.survey import REQUEST_SECONDS, Survey
-from ..reports import (
-    Evidence,
-    MemberState,
-    Overview,
-    Problem,
-    State,
-    combined,
-    members_to_ask,
-    overview,
-)
+from ..reports.state.overview import Evidence, MemberState, Overview, Problem, State, combined, members_to_ask, overview
 from ..system.threads import try_start_thread
 from ..system.worker_pool import map_in_parallel
 from . import table

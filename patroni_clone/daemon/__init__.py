@@ -1,1 +1,1 @@
-"""What the daemon does before its loop begins."""
+"""The daemon: `main` assembles and runs it, and the other modules check or prepare its start."""

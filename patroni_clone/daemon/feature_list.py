@@ -26,7 +26,7 @@ from ..loop.demotion.hooks import Hooks
 from ..loop.feature import Feature
 from ..postgresql import PgSettings, Postgresql
 from ..postgresql.feature import ServerFeature
-from ..reports import Check
+from ..reports.inspector.schedule import Check
 from ..rest.feature import RestFeature
 
 
@@ -60,7 +60,6 @@ class VersionFeature(MemberFeature, Protocol):
 
 def import_features(config: Config) -> None:
     """Import all that the daemon still needs, before it waits for the DCS. An upgrade may then replace the files."""
-    from ..reports import Inspector, configuration_file_checks  # noqa: F401
 
     if config.effective.get("citus"):
         from ..features.citus import attachments, conversion  # noqa: F401

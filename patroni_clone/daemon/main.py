@@ -41,7 +41,11 @@ from ..peers.requests import Peers
 from ..peers.survey import Survey
 from ..postgresql.directory.election_file import ElectionFile
 from ..postgresql.directory.kept_verdict import NotedVerdict
-from ..reports import LeaderWatch, LoopReports, Recorder, guardian_kill, switchover_refusal
+from ..reports.events.incident_reports import guardian_kill
+from ..reports.inspector.switchover import refusal as switchover_refusal
+from ..reports.loop_reports import LoopReports
+from ..reports.probes.leader_watch import LeaderWatch
+from ..reports.recording.recorder import Recorder
 from ..rest.events import EventSource
 from ..rest.listener import wait_for_name_server
 from ..rest.overview import Reporter
@@ -347,7 +351,8 @@ class _Daemon:
         )
 
     def _make_rest(self) -> None:
-        from ..reports import Inspector, configuration_file_checks
+        from ..reports.inspector.collector import Inspector
+        from ..reports.inspector.configuration_file import checks as configuration_file_checks
 
         server, checks = self._server, [feature.checks for feature in self._features]
         checks.append(partial(configuration_file_checks, self._config))

@@ -1,8 +1,8 @@
 """The thread that renews the leader lock and the member key while the loop waits for a slow disk or name server.
 
 The loop itself waits for each flush, so a file is on disk before the step that relies on it. This thread acts only
-while a cycle is overdue and the loop is in a wait that `system/declared_waits.py` records. A loop that hangs anywhere else, or
-a disk that does not complete an operation, therefore still loses the lock. The thread never begins a lease.
+while a cycle is overdue and the loop is in a wait that `system/declared_waits.py` records. A loop that hangs anywhere
+else, or a disk that does not complete an operation, therefore still loses the lock. The thread never begins a lease.
 """
 
 from __future__ import annotations

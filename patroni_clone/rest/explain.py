@@ -19,8 +19,9 @@ from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.reporting.hints import without_commands
 from ..domain.reporting.inspection import Inspection
 from ..domain.server import PeerAnswer
-from ..reports import AwaitedLines, Explanation, Facts, site_loss_outcomes
-from ..reports import explain as explained
+from ..reports.forecast.explain import explain as explained
+from ..reports.forecast.explanation import AwaitedLines, Explanation, Facts
+from ..reports.forecast.site_loss import outcomes as site_loss_outcomes
 from ..rules.data_version import comparable
 from ..rules.replication import slot_copies
 from ..rules.step_down.unable_primary import describe_faults

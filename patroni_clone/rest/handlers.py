@@ -28,7 +28,7 @@ from ..domain.server import PgState
 from ..domain.timing import Deadline
 from ..log.log_once import LogOnce
 from ..peers.httpclient import ADDRESSEE, CLUSTER, ApiClient
-from ..reports import AwaitedLines
+from ..reports.forecast.explanation import AwaitedLines
 from ..system.worker_pool import WorkerPool
 from . import events, operations, unknown_fields, wal_tail
 from .documents import cluster_document, failsafe_ping, misdirected

@@ -15,7 +15,11 @@ from ..domain.cluster import Member
 from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.reporting.inspection import Inspection
 from ..domain.server import PgState, Role
-from ..reports import Overview, State, certificate_findings, fencing_findings, is_accepted, server_findings
+from ..reports.findings.root_causes import is_accepted
+from ..reports.findings.threats import certificates as certificate_findings
+from ..reports.findings.threats import fencing as fencing_findings
+from ..reports.findings.threats import server_findings
+from ..reports.state.overview import Overview, State
 from .overview import Summary
 from .status import Facts
 

@@ -44,7 +44,7 @@ from ..domain.replay import MAX_WAIT_SECONDS, REPLAY_REFUSED, REPLAY_WAIT, parse
 from ..domain.schedule_time import TwoReadings, read_moment
 from ..domain.server import PeerAnswer
 from ..domain.values import is_true, parse_bool, parse_int, patched
-from ..reports import requested_successors
+from ..reports.state.verdict import requested_successors
 from ..rules import config_changes
 from ..rules.failover import handover_readiness
 from ..rules.failover.eligibility import find_bar

@@ -22,7 +22,7 @@ from ..domain.ports import SwitchoverCheck
 from ..domain.python310 import UTC
 from ..domain.reporting.diagnosis import Contributor, MemberFacts
 from ..domain.reporting.inspection import Inspection, InspectionRequest
-from ..reports import Evidence, Overview, State, members_to_ask, overview
+from ..reports.state.overview import Evidence, Overview, State, members_to_ask, overview
 from ..system.worker_pool import WorkerPool
 from .status import Facts
 

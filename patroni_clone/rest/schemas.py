@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from ..domain.reporting.events import DEFAULT_LIMIT, KINDS, MAX_LIMIT
 from ..domain.reporting.incidents import STATUSES
 from ..domain.server import PgState, Role
-from ..reports import State
+from ..reports.state.overview import State
 from .endpoint import Schema
 
 TEXT: Schema = {"type": "string"}

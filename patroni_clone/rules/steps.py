@@ -541,8 +541,8 @@ class Decision(Struct, frozen=True):
     """Steps to carry out in order.
 
     A `message` ends the cycle. Without one, the rules are evaluated again. `idle` marks a message that only says that
-    this member is healthy and has nothing to do. `kind` is one of `domain.reporting.events.KINDS`, or empty if the steps and
-    reasons show the kind of event. Only `LoopState.report` sets `incident`."""
+    this member is healthy and has nothing to do. `kind` is one of `domain.reporting.events.KINDS`, or empty if the
+    steps and reasons show the kind of event. Only `LoopState.report` sets `incident`."""
 
     steps: tuple[Step, ...] = ()
     message: str | None = None

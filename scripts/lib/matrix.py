@@ -13,30 +13,24 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 DCS_KINDS = ("etcd3", "etcd", "consul", "zookeeper", "raft")
-_OF_DCS = {
-    "test_etcd2": "etcd",
-    "test_grpc_connection": "etcd3",
-    "test_cluster_etcd3": "etcd3",
-    "test_cluster_raft": "raft",
-}
-"""Modules for one DCS whose names do not begin with it."""
+_OF_DCS = {"etcd/grpc_connection": "etcd3"}
+"""Modules for one DCS whose paths do not name it."""
 
 _SUBJECTS = {
-    "start, stop, promotion": "lifecycle lifeline lost_lock stop_escalation waiting_stops",
-    "new clusters, copies": "bootstrap clone backup_tools unfinished_clone directory_layouts",
-    "return of a former primary": "rewind rewind_wal interrupted_rewind reserved_timelines",
-    "parameters, roles, libraries": "configuration versions parsers preloaded_libraries",
-    "replication slots": "slots slots_logical",
-    "archive, standby clusters": "archive_recovery standby_leader",
-    "what a server reports": "status status_shared progress",
+    "start, stop, promotion": "lifecycle",
+    "new clusters, copies, rewinds": "copies directory",
+    "parameters, roles, libraries": "configuration versions",
+    "replication slots": "slots",
+    "archive, standby clusters": "archiving standby_leader",
+    "what a server reports": "server rest",
     "the same suite for each store": "contract",
     "servers killed, frozen, cut off": "faults faults_majority",
     "a follower, proxy or agent between": "topologies",
-    "what only this store has": "terms new_settings",
-    "clusters of real daemons": "cluster_other_dcs cluster_etcd3 cluster_raft",
+    "what only this store has": "terms new_settings consul etcd kubernetes raft zookeeper",
+    "clusters of real daemons": "dcs",
 }
-_SUBJECT = {f"test_{module}": subject for subject, modules in _SUBJECTS.items() for module in modules.split()}
-"""Module -> its row. Others have rows of their own."""
+_SUBJECT = {name: subject for subject, names in _SUBJECTS.items() for name in names.split()}
+"""Maps a folder or module of tests to its row. Others have rows of their own."""
 
 Results = Mapping[str, Mapping[str, Counter[str]]]
 """Row -> column -> how many tests have passed and failed."""
@@ -80,12 +74,13 @@ def _cases(path: Path) -> Iterator[tuple[str, str, str]]:
     for case in ET.parse(path).iter("testcase"):
         failed = case.find("failure") is not None or case.find("error") is not None
         outcome = "failed" if failed else "passed" if case.find("skipped") is None else "skipped"
-        modules = [part for part in case.get("classname", "").split(".") if part.startswith("test_")]
-        yield "".join(modules[:1]), case.get("name", ""), outcome
+        folders, _, module = case.get("classname", "").partition(".test_")
+        yield "/".join([*folders.split(".")[2:], module.partition(".")[0]]), case.get("name", ""), outcome
 
 
 def _row(module: str) -> str:
-    return _SUBJECT.get(module) or module.removeprefix("test_").replace("_", " ")
+    name = module.partition("/")[0]
+    return _SUBJECT.get(name) or name.replace("_", " ")
 
 
 def _position(row: str) -> tuple[int, str]:
@@ -99,8 +94,8 @@ def _dcs_and_row(module: str, name: str) -> tuple[str, str]:
     for dcs in DCS_KINDS:
         if dcs in parameters:
             return dcs, _row(module)
-    own = _OF_DCS.get(module) or next((s for s in DCS_KINDS if module.startswith(f"test_{s}")), "")
-    return own, _SUBJECT.get(module, "what only this store has")
+    own = _OF_DCS.get(module) or next((s for s in DCS_KINDS if s in module), "")
+    return own, _SUBJECT.get(module.partition("/")[0], "what only this store has")
 
 
 def _table(corner: str, columns: Iterable[str], results: Results, *, comparable: bool = False) -> Iterator[str]:

@@ -10,7 +10,7 @@ import pytest
 from patroni_clone.demo.members import Member
 
 _TREES = os.environ.get("PATRONI_TEST_RELEASED", "")  # read early: a command that runs in this process may drop it
-_COMMITS = Path(__file__).parents[1] / "released" / "commits.txt"
+_COMMITS = Path(__file__).parents[2] / "tests" / "released" / "commits.txt"
 
 RELEASES = tuple(line.split()[0] for line in _COMMITS.read_text().splitlines() if not line.startswith("#"))
 """The versions of all releases, oldest first."""

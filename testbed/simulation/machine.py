@@ -21,7 +21,7 @@ from patroni_clone.features.upgrade.primary import settle_key
 from patroni_clone.ha import HaLoop
 from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.loop.parts import Parts
-from patroni_clone.reports import LoopReports
+from patroni_clone.reports.loop_reports import LoopReports
 from patroni_clone.rules.member_key import Identity
 
 from .dcs import SimDcs

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from patroni_clone.features.setup.installing import roles
 from patroni_clone.features.setup.record import Record
-from patroni_clone.reports import file_expiry_time
+from patroni_clone.reports.probes.tls import file_expiry_time
 from testbed.clusters.setup_directory import USER
 from testbed.dcs.etcd import release
 from tests.support.pooled_cluster import PooledCluster, pooled_cluster

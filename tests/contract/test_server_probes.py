@@ -14,7 +14,7 @@ from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.etcd_common.endpoints import EtcdSettings
 from patroni_clone.dcs.etcd_common.probe import probe_servers
 from patroni_clone.dcs.etcd_common.servers import Servers
-from patroni_clone.reports.probes.member import certificates
+from patroni_clone.reports.probes.member import examine_certificates
 from testbed.dcs.etcd import EtcdCluster, etcdctl, wait_until
 from testbed.machine.certificates import CertificateAuthority
 from testbed.machine.ports import free_ports
@@ -37,7 +37,9 @@ def test_expiry_is_read_from_etcd_and_from_the_files(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path / "etcd", 1, flags) as etcd:
         section = {"hosts": etcd.hosts, "protocol": "https", "cacert": ca.cafile, "cert": cert, "key": key}
         [server] = probe_servers(Servers(EtcdSettings.parse(section), 60), 60)
-    ends = certificates({"etcd3": section, "restapi": {"cafile": key, "certfile": "/missing"}}, None)
+    ends = examine_certificates(
+        {"etcd3": section, "restapi": {"cafile": key, "certfile": "/missing"}}, None
+    ).certificates
     assert (server.error, server.quota > 0, set(ends)) == ("", True, {"etcd3.cert", "etcd3.cacert"})
     assert server.certificate_expires == ends["etcd3.cert"] > time.time()
     assert server.certificate_lifetime == 25 * 3600

@@ -126,7 +126,7 @@ class ImperfectCluster(SetupCluster):
         own = str(self.where / name)
         return {
             **{key: value for key, value in os.environ.items() if not key.startswith(("PATRONI", "PG"))},
-            "PYTHONPATH": f"{TOP}:{Path(__file__).with_name('loop_watch')}",
+            "PYTHONPATH": f"{TOP}:{TOP}/testbed/clusters/loop_watch",
             "PGBACKREST_CONFIG_PATH": own,
             "PGBACKREST_LOCK_PATH": f"{own}/lock",
             "PGBACKREST_LOG_LEVEL_FILE": "off",

@@ -16,7 +16,7 @@ from ...loop.feature import Feature
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime
-from ...reports import Check
+from ...reports.inspector.schedule import Check
 from ...rest.feature import RestFeature
 from ...rules.observation import Observation
 from ...system.threads import Thread, try_start_thread

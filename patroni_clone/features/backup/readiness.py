@@ -12,7 +12,7 @@ from ...domain.node import NodeStatus
 from ...domain.reporting.diagnosis import Effect, Topic, encode_finding
 from ...domain.reporting.inspection import Inspection
 from ...domain.values import slot_name
-from ...reports import Check, Intervals
+from ...reports.inspector.schedule import Check, Intervals
 from .findings import BACKUP
 from .pgbackrest import PgBackRest
 from .report import leader_report

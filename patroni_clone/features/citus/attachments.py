@@ -17,7 +17,7 @@ from ...loop.state import LoopState
 from ...postgresql.feature import ServerFeature
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
-from ...reports import no_checks
+from ...reports.inspector.schedule import no_checks
 from ...rest.feature import RestFeature
 from . import events, server
 from .context import Context, Task, logger

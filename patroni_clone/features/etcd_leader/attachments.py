@@ -17,7 +17,7 @@ from ...loop.feature import Feature
 from ...loop.log import log_and_continue
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
-from ...reports import no_checks
+from ...reports.inspector.schedule import no_checks
 from ...rest.feature import RestFeature
 from ...system.threads import Thread, try_start_thread
 from . import rules

@@ -22,7 +22,7 @@ from ...loop.state import LoopState
 from ...postgresql.directory.kept_copies import Keeper
 from ...postgresql.server.runtime import ServerRuntime
 from ...postgresql.streaming_diagnosis import Segment
-from ...reports import Check, Intervals
+from ...reports.inspector.schedule import Check, Intervals
 from ...rest.feature import RestFeature
 from ...rules.memory import bootstrap_memory
 from ...rules.observation import Observation, upstream_of

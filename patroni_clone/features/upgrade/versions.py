@@ -15,7 +15,7 @@ from ...loop.demotion.hooks import Hooks
 from ...peers.requests import cluster_version
 from ...postgresql import PgSettings, Postgresql
 from ...postgresql.server.controldata import read_head
-from ...reports import no_checks
+from ...reports.inspector.schedule import no_checks
 from . import attachments, rest
 from .postgresql import Upgrader, settle, unsettled
 from .primary import settle_key

@@ -8,7 +8,7 @@ from ...loop.feature import Feature
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
 from ...postgresql.server.runtime import ServerRuntime
-from ...reports import no_checks
+from ...reports.inspector.schedule import no_checks
 from ...rules.observation import Observation
 from .publisher import Publisher
 from .rest import rest_feature

@@ -1,4 +1,4 @@
-"""The long action of a primary that cannot serve clients. `rules.step_down.unable_primary` decides when, and in which way.
+"""The long action of a primary that cannot serve clients. `rules.step_down` decides when, and in which way.
 
 Each way is a generator that first prepares the step-down, and yields before it stops or kills the server. Until then,
 it can be cancelled, and the server continues as if nothing had happened. `run_step_down` decides at that one point

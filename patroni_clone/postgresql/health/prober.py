@@ -11,7 +11,8 @@ When a probe fails or has no answer for 5 seconds, the disks and the postmaster 
 probes have succeeded for half a minute. A disk is also probed within a second after it has become full.
 
 Load can delay an answer for longer than the timeout. A late probe therefore counts as failed only if there is no sign
-of progress either: a disk that completes writes, or a postmaster that serves earlier connections (see `progress_signs`).
+of progress either: a disk that completes writes, or a postmaster that serves earlier connections (see
+`progress_signs`).
 """
 
 from __future__ import annotations

@@ -14,8 +14,7 @@ from ...domain.kept_data import KeptDirectory, parse_kept
 from ...domain.python310 import StrEnum
 from ...domain.reporting.diagnosis import CheckResult, Contribution, Effect, MemberFacts
 from ...domain.reporting.hints import fitted
-from ..findings import checks, failed_probes, gaps
-from ..findings import root_causes as findings
+from ..findings import checks, failed_probes, gaps, root_causes
 from ..findings.problems import all_findings, replay_lag
 from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation, missing_members, situation_of
 from ..findings.threats import waiting_commits
@@ -144,9 +143,9 @@ def overview_and_results(evidence: Evidence) -> tuple[Overview, list[CheckResult
     found = (*_results(now, state, judged), *scheduled.warnings(now, evidence.wall))
     everything = [fitted(result, evidence.facts, now.cluster.leader_name, pods=now.pods) for result in found]
     names = checks.settings_of(evidence.cluster).accepted_findings
-    accepted = [result for result in everything if findings.is_accepted(result, names)]
+    accepted = [result for result in everything if root_causes.is_accepted(result, names)]
     results = [result for result in everything if result not in accepted]
-    causes = findings.merged(findings.causes(results))
+    causes = root_causes.merged(root_causes.causes(results))
     writable = None if judged.writes.is_accepted(names) else judged.writes.works
     if state in (State.HEALTHY, State.PAUSED) and not now.dcs_error:
         cause, advice = _headline(now, judged, causes, names)
@@ -257,9 +256,11 @@ def failover_advice(now: Situation, wall: datetime) -> str:
 def faults_of(now: Situation, names: Collection[str]) -> list[str]:
     """Return the overview's messages that degrade the cluster and concern these members or connections to them."""
     accepted = checks.settings_of(now.cluster).accepted_findings
-    found = findings.causes([result for result in all_findings(now) if not findings.is_accepted(result, accepted)])
+    found = root_causes.causes(
+        [result for result in all_findings(now) if not root_causes.is_accepted(result, accepted)]
+    )
     faults = [result for result in found if result.is_degrading and (result.member in names or result.peer in names)]
-    return [_message(result).rstrip(".") for result in findings.merged(faults)]
+    return [_message(result).rstrip(".") for result in root_causes.merged(faults)]
 
 
 def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, str, str, int | None]:
@@ -317,7 +318,7 @@ def _results(now: Situation, state: State, judged: verdict.Verdict) -> list[Chec
     if now.leader_serves and now.facts and not judged.survives.results:
         results = prognosis.excuse_clones(now, results)
     accepted = checks.settings_of(now.cluster).accepted_findings
-    if not any(result.is_degrading and not findings.is_accepted(result, accepted) for result in results):
+    if not any(result.is_degrading and not root_causes.is_accepted(result, accepted) for result in results):
         kinds = {result.kind for result in results}  # No fault explains the verdict, so the layout is the cause.
         results += [result for result in behind_verdict if result.kind not in kinds]
     results.sort(
@@ -505,7 +506,7 @@ def _problems(results: Sequence[CheckResult], arguments: str) -> tuple[Problem, 
             _message(result),
             result.remedy_for(arguments),
             result.is_degrading,
-            findings.identifier(result),
+            root_causes.identifier(result),
             result.consequence,
         )
         for result in results

@@ -25,8 +25,7 @@ from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
 from ...rules.reason_codes import Code
 from ...rules.replication import cross_site
-from ..findings import failed_probes as probed
-from ..findings import gaps, root_causes, threats
+from ..findings import failed_probes, gaps, root_causes, threats
 from ..findings.checks import NO_CANDIDATE, settings_of
 from ..findings.problems import all_findings
 from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of, is_loopback, listed, situation_of
@@ -120,7 +119,7 @@ def _not_checked(what: str, why: str, works: bool | None = None) -> Answer:
 
 def _probe_passed(now: Situation, name: str, need: Need, target: str) -> Answer:
     """Return yes if a probe has passed, or else unknown. Each member probes only the likeliest successors."""
-    if probed.passed(now, name, need, target):
+    if failed_probes.passed(now, name, need, target):
         return _YES
     probes = now.inspection(name).probes
     if not probes or any((probe.need, probe.target) == (need, target) for probe in probes):
@@ -140,7 +139,7 @@ def _because_of(results: Sequence[CheckResult]) -> Answer:
 def _obstacles(now: Situation) -> list[CheckResult]:
     """Return the findings that affect writes by themselves. The rules below judge the symptoms and the connections."""
     found = (result for result in all_findings(now) if result.consequence.concerns_writes)
-    return [result for result in found if not (result.is_symptom or probed.is_about_connection(result))]
+    return [result for result in found if not (result.is_symptom or failed_probes.is_about_connection(result))]
 
 
 def _despite(obstacles: Sequence[CheckResult]) -> Answer:
@@ -171,14 +170,16 @@ def writes_now(now: Situation) -> Answer:
     if waiting := threats.waiting_commits(now):
         return _waiting_commits(now, primary, waiting[0])
     for need in (Need.PRIMARY_ADDRESS, Need.VIRTUAL_ADDRESS):
-        if not any(probed.passed(now, name, need) for name in now.facts):
-            stops += [result for name in now.facts for result in probed.failures(now, name, [need])]
+        if not any(failed_probes.passed(now, name, need) for name in now.facts):
+            stops += [result for name in now.facts for result in failed_probes.failures(now, name, [need])]
     if stops:
         answer = _despite(stops)
-        if all(map(probed.is_about_connection, stops)):
+        if all(map(failed_probes.is_about_connection, stops)):
             return replace(answer, effect=NO_CONNECTION)
         return answer if answer.works is False else replace(answer, effect="writes may fail")
-    return _YES if probed.passed(now, primary, Need.LOGIN) and not gaps.may_hide_outage(now, primary) else _UNKNOWN
+    return (
+        _YES if failed_probes.passed(now, primary, Need.LOGIN) and not gaps.may_hide_outage(now, primary) else _UNKNOWN
+    )
 
 
 def _waiting_commits(now: Situation, primary: str, wait: CheckResult) -> Answer:
@@ -312,11 +313,11 @@ def _streams(now: Situation, standby: Member, primary: Member, *, planned: bool)
         return Answer(False, f"{name} {'has diverged' if standby.diverged else 'is missing'}")
     if primary.name == leader and standby.running and standby.replication_state == "streaming":
         return _YES
-    failed = probed.failures(now, name, (Need.REPLICATION, Need.PRIMARY_ADDRESS), primary.name)
+    failed = failed_probes.failures(now, name, (Need.REPLICATION, Need.PRIMARY_ADDRESS), primary.name)
     if primary.name == leader and name in now.facts:
-        failed += [result for result in probed.refused_logins(standby, now.facts[name], now) if result.gist]
+        failed += [result for result in failed_probes.refused_logins(standby, now.facts[name], now) if result.gist]
     if name == leader or not standby.running:
-        failed += probed.failures(now, name, [Need.START])
+        failed += failed_probes.failures(now, name, [Need.START])
     if failed:
         return _because_of(failed)
     late = None if planned else False
@@ -380,7 +381,9 @@ def _as_successor(now: Situation, name: str, obstacles: Sequence[CheckResult]) -
     yield _despite([result for result in obstacles if result.member in (None, name)])
     sync = now.cluster.sync
     if settings_of(now.cluster).synchronous_mode == "quorum":
-        voters = {voter: probed.failures(now, name, [Need.REST_API], voter) for voter in sync.voters if voter != name}
+        voters = {
+            voter: failed_probes.failures(now, name, [Need.REST_API], voter) for voter in sync.voters if voter != name
+        }
         votes = [_probe_passed(now, name, Need.REST_API, voter) for voter, failed in voters.items() if not failed]
         if len(votes) < sync.quorum:
             yield _because_of([result for failed in voters.values() for result in failed])

@@ -6,9 +6,9 @@ postmaster begins recovery by itself. Recovery gets that much time, or none if i
 While there is an obstacle to the failover, recovery proceeds and the rule is evaluated again in each cycle. An unknown
 fact counts as an obstacle.
 
-`loop.demotion.stepping_down` searches the WAL of the crashed server for commits beyond the standby's position, kills the rest
-of the server, and releases the leader lock. One such commit prevents the failover, even in the synchronous modes: any
-session can lower synchronous_commit, and the WAL does not show whether a commit was acknowledged.
+`loop.demotion.stepping_down` searches the WAL of the crashed server for commits beyond the standby's position, kills
+the rest of the server, and releases the leader lock. One such commit prevents the failover, even in the synchronous
+modes: any session can lower synchronous_commit, and the WAL does not show whether a commit was acknowledged.
 
 With `crash_failover_send_wal`, the standbys are sent the rest of the WAL instead, and all candidates must replay
 every record.

@@ -1,7 +1,8 @@
 """Watches the daemons of the test clusters for a flush or a name lookup that would delay the renewal of the lock.
 
-The loop may flush or look up a name only inside `system.declared_waits.waiting`. Any other call leaves a traceback in the
-member's log, which fails the test. A test can also hold up the loop's calls; see `tests/cluster/failover/test_slow_machine.py`.
+The loop may flush or look up a name only inside `system.declared_waits.waiting`. Any other call leaves a traceback in
+the member's log, which fails the test. A test can also hold up the loop's calls; see
+`tests/cluster/failover/test_slow_machine.py`.
 """
 
 from __future__ import annotations

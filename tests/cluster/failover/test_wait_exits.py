@@ -1,4 +1,4 @@
-"""`patronictl status` names the exit of a wait on real servers. tests/simulation/failover/test_wait_exits.py has all waits."""
+"""`patronictl status` names the exit of a wait on real servers. The simulation tests all waits."""
 
 import re
 import signal

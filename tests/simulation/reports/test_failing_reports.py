@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from patroni_clone import reports
-from patroni_clone.reports import Recorder
+from patroni_clone.reports.recording.recorder import Recorder
 from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import settled, until_led
 
-PURE = ("_events", "_findings", "_forecast", "_state")
+PURE = ("events", "findings", "forecast", "state")
 
 
 def functions_of_the_reports() -> Iterator[tuple[object, str, FunctionType]]:

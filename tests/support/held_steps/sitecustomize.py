@@ -32,7 +32,7 @@ def _has_sent_a_piece(sender: Any) -> bool:
 
 
 if sys.orig_argv[1:3] == ["-m", "patroni_clone"]:
-    runpy.run_path(os.path.join(os.path.dirname(os.path.dirname(__file__)), "loop_watch", "sitecustomize.py"))
+    runpy.run_path(os.path.join(os.path.dirname(__file__), "../../../testbed/clusters/loop_watch/sitecustomize.py"))
 
     from patroni_clone.loop.demotion import stepping_down
     from patroni_clone.loop.demotion.wal_tail import TailSender

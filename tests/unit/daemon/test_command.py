@@ -171,9 +171,9 @@ def test_missing_client_library(tmp_path: Path, module: str, section: dict[str, 
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.parametrize("tool", ["simulate", "replay"])
+@pytest.mark.parametrize("tool", ["testbed.simulation", "patroni_clone.replay"])
 def test_a_tool_in_a_checkout_without_its_packages(tool: str) -> None:
-    command = [sys.executable, "-S", "-m", f"patroni_clone.{tool}"]
+    command = [sys.executable, "-S", "-m", tool]
     result = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
     assert result.returncode == 2
     assert "msgspec is not installed. In a checkout: pip install " in result.stderr

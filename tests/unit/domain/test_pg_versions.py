@@ -31,7 +31,7 @@ def raw_versions(source: str) -> list[int]:
 
 
 def test_no_other_module_has_a_raw_version_number() -> None:
-    paths = [path for path in PACKAGE.rglob("*.py") if path.name != "pg_versions.py" and "simulate" not in path.parts]
+    paths = [path for path in PACKAGE.rglob("*.py") if path.name != "pg_versions.py"]
     found = [f"{path}:{line}" for path in paths for line in raw_versions(path.read_text(encoding="utf-8"))]
     assert not found, "name the difference in domain/pg_versions.py"
 

@@ -1,7 +1,7 @@
 """Each command in the manual is run by a test, or is listed with the reason why not.
 
-cluster/cli/test_quoted_commands.py runs the `patronictl` commands and the queries, and acceptance/systemd/test_manual.py
-runs the common shell commands. This module accounts for the rest.
+cluster/cli/test_quoted_commands.py runs the `patronictl` commands and the queries, and
+acceptance/systemd/test_manual.py runs the common shell commands. This module accounts for the rest.
 """
 
 from __future__ import annotations

@@ -110,16 +110,20 @@ def _defined(name: str, *paths: Path) -> bool:
 
 def test_what_holds_a_hazard_exists() -> None:
     """Tests, the simulation's faults and mutants, and functions, as tests/hazards.md and the pages name them."""
-    tests, simulate = TOP / "tests", TOP / "patroni_clone" / "simulate"
+    tests, simulate = TOP / "tests", TOP / "testbed" / "simulation"
     hazards = (tests / "hazards.md").read_text(encoding="utf-8")
     text = "\n".join([hazards, *(page.read_text(encoding="utf-8") for page in pages())])
     named = [
         (name, [tests / path]) for path, name in re.findall(r"\b(?:tests/)?((?:\w+/)+test_\w+\.py)(?:::(\w+))?", text)
     ]
-    for kind, locations in ("fault", [*simulate.glob("*.py")]), ("mutant", [*(tests / "simulation").glob("*.py")]):
+    for kind, locations in ("fault", [*simulate.glob("*.py")]), ("mutant", [*(tests / "simulation").rglob("*.py")]):
         for listed in re.findall(rf"\b{kind}s? ((?:`\w+`(?:, | and )?)+)", text):
             named += [(name, locations) for name in re.findall(r"`(\w+)`", listed)]
-    program = {path: path.read_text(encoding="utf-8") for path in (TOP / "patroni_clone").rglob("*.py")}
+    program = {
+        path: path.read_text(encoding="utf-8")
+        for top in (TOP / "patroni_clone", simulate)
+        for path in top.rglob("*.py")
+    }
     for owner, name in re.findall(r"`(\w+)\.(?!py`)(\w+)`", hazards):
         owners = [path for path, source in program.items() if path.stem == owner or f"class {owner}" in source]
         named.append((name, owners))
@@ -146,7 +150,7 @@ def test_quoted_commands_have_these_options(command: str) -> None:
 @pytest.mark.parametrize("command", [c for c in shell_commands() if "testbed.simulation" in c])
 def test_quoted_simulations(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     """With one short history each."""
-    arguments = shlex.split(command.partition("simulate ")[2])
+    arguments = shlex.split(command.partition("testbed.simulation ")[2])
     if "--stories" not in arguments:  # test_histories.py
         assert simulate([*arguments, "--seeds", "1", "--minutes", "0.1", "--jobs", "1"]) == 0
         assert capsys.readouterr().out

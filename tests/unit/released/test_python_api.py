@@ -9,7 +9,6 @@ import sys
 import pytest
 
 import patroni_clone
-from patroni_clone import reports
 from tests.support.book import TOP
 
 PAGE = (TOP / "docs/reference/python-api.md").read_text(encoding="utf-8")
@@ -35,10 +34,3 @@ def test_importing_the_package_loads_none_of_them() -> None:
     code = "import sys, patroni_clone; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], cwd=TOP, capture_output=True, text=True, check=True).stdout
     assert {"msgspec", "patroni_clone.config", "patroni_clone.dcs", "patroni_clone.domain"}.isdisjoint(loaded.split())
-
-
-def test_the_reports_load_each_export_on_first_use() -> None:
-    code = "import sys, patroni_clone.reports; print(*(name for name in sys.modules if '.reports.' in name))"
-    assert subprocess.run([sys.executable, "-c", code], cwd=TOP, capture_output=True, check=True).stdout.split() == []
-    assert sorted(reports._DEFINED_IN) == sorted(reports.__all__)
-    assert all(getattr(reports, name) for name in reports.__all__)

@@ -32,7 +32,7 @@ _STARTED = {
 _IMPORTED_BY_1_8_1 = ("choice", "restore.private_server", "restore.inspection", "restore.copying")
 """The modules in `features.backup` that a daemon of 1.8.1 imports during its first restore."""
 _IMPORT_AFTER_REPLACEMENT = """
-import importlib, sys, patroni_clone.daemon.main, patroni_clone.daemon.feature_list
+import importlib, sys, patroni_clone.daemon, patroni_clone.feature_list
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.rest.http import Reply
 released, new, *names = sys.argv[1:]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -33,8 +34,16 @@ def test_each_form_of_import_is_recognized(statement: str) -> None:
 def test_no_module_imports_a_test_module() -> None:
     found = [
         f"{path.relative_to(TOP)}: {statement}"
-        for directory in ("tests", "tools", "scripts")
+        for directory in ("tests", "testbed", "tools", "scripts")
         for path in (TOP / directory).rglob("*.py")
         for statement in imported_test_modules(path.read_text(encoding="utf-8"))
     ]
     assert found == [], "move what these modules import to tests/support"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("package", "above"), [("testbed", "tests|tools"), ("tools", "tests")])
+def test_imports_point_from_the_tests_to_the_tools_to_the_testbed(package: str, above: str) -> None:
+    upward = re.compile(rf"^ *(from|import) ({above})\b", re.MULTILINE)
+    found = [path for path in (TOP / package).rglob("*.py") if upward.search(path.read_text(encoding="utf-8"))]
+    assert found == [], "move what these modules import to testbed"

@@ -10,7 +10,7 @@ from patroni_clone.dcs import Dcs
 
 OPERATIONS = {"acquire_lock", "renew_lock", "delete_leader", "limit_calls"}
 PACKAGE = Path(patroni_clone.__file__).parent
-EXEMPT = {"dcs", "cli", "simulate"}
+EXEMPT = {"dcs", "cli"}
 """The implementations of the DCS, and code that does not run in the daemon."""
 
 

@@ -11,11 +11,11 @@ import patroni_clone
 
 PACKAGE = Path(patroni_clone.__file__).parent
 OWNER = "postgresql/directory/removal.py"
-EXEMPT = {"cli", "dcs", "demo", "simulate", "watchdog"}
+EXEMPT = {"cli", "dcs", "demo", "watchdog"}
 """These packages do not handle a member's data."""
 OPERATION = re.compile(
     r"os\.(remove|removedirs|replace|renames)|shutil\.move|(.+\.)?(rmtree|empty_directory)"
-    r"|(?!directories\.).+\.(rename|unlink|rmdir)"
+    r"|(?!removal\.).+\.(rename|unlink|rmdir)"
 )
 """`empty_directory` counts, because it is the owner's only removal that checks nothing."""
 OTHERS = {

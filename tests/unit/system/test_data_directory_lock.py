@@ -9,7 +9,10 @@ from pathlib import Path
 
 from patroni_clone.system.data_directory_lock import Claim
 
-HOLD = "import sys; from patroni_clone.system.data_directory_lock import Claim; c = Claim(sys.argv[1]); print(c.holder); input()"
+HOLD = (
+    "import sys; from patroni_clone.system.data_directory_lock import Claim; "
+    "c = Claim(sys.argv[1]); print(c.holder); input()"
+)
 
 
 def test_a_directory_is_claimed_once_until_its_holder_is_gone(tmp_path: Path) -> None:

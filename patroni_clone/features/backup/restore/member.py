@@ -10,7 +10,7 @@ from ....loop.demotion.hooks import Hooks
 from ....loop.long_action import LongAction
 from ....loop.state import LoopState
 from ....postgresql import Postgresql
-from ....reports import no_checks
+from ....reports.inspector.schedule import no_checks
 from ....rest.feature import RestFeature
 from ....rules.observation import Observation
 from ..settings import is_enabled

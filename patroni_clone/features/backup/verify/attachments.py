@@ -13,7 +13,7 @@ from ....loop.demotion.hooks import Hooks
 from ....loop.feature import Feature
 from ....loop.state import LoopState
 from ....postgresql.server.runtime import ServerRuntime
-from ....reports import no_checks
+from ....reports.inspector.schedule import no_checks
 from ....rest.endpoint import STATUS, Answer, Body, Endpoint, text
 from ....rest.feature import RestFeature
 from ....rest.handlers import Handlers

@@ -22,7 +22,7 @@ from ....cli import local_daemons
 from ....config.secret_sources import resolved
 from ....dcs import DcsError
 from ....domain.values import lookup
-from ....reports import file_expiry_time, server_expiry_time
+from ....reports.probes.tls import file_expiry_time, server_expiry_time
 from ....system.polling import wait_until
 from .. import printing, probes
 from ..changes import read_text

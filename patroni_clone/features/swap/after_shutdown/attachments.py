@@ -18,7 +18,7 @@ from ....loop.log import log_and_continue, logger
 from ....loop.state import LoopState
 from ....postgresql.server.connection import QueryError
 from ....postgresql.server.runtime import ServerRuntime
-from ....reports import no_checks
+from ....reports.inspector.schedule import no_checks
 from ....rest.endpoint import OPERATION, Answer, Body, Endpoint, text
 from ....rest.feature import RestFeature
 from ....rest.handlers import Handlers

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ....domain.cluster import ClusterConfig
 from ....domain.dynamic import Dynamic
-from ....reports import commits_with
+from ....reports.state.verdict import commits_with
 from ..rules import Snapshot
 from .messages import Link, Source
 

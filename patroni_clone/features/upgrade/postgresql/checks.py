@@ -27,7 +27,7 @@ from ....postgresql.server.child_programs import Commands
 from ....postgresql.server.connection import QueryError, failure_of, run_once
 from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.temporary_server import scratch_options
-from ....reports import find_older_pg_dump
+from ....reports.probes.client_programs import find_older_pg_dump
 from . import archiving, layout
 from .carry_over import Places, of_others, plugins, slots
 from .collations import collation_versions

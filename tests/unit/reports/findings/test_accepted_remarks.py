@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.reporting.diagnosis import MemberFacts
 from patroni_clone.log.remarks import for_member_key
-from patroni_clone.reports import Overview
+from patroni_clone.reports.state.overview import Overview
 from tests.support.evidence import primary, seen, view
 
 CALLBACK, RULES = "The last callback, notify, exited with code 1", "postgresql.pg_hba was not applied"

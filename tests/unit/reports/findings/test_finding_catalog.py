@@ -21,12 +21,12 @@ from patroni_clone.domain.reporting.diagnosis import (
 )
 from patroni_clone.domain.reporting.inspection import Cause, Finding, Inspection, Need, ProbeResult
 from patroni_clone.postgresql.server.settings import Credentials
-from patroni_clone.reports import Problem
 from patroni_clone.reports.findings.problems import all_findings
 from patroni_clone.reports.findings.root_causes import is_accepted, not_among
 from patroni_clone.reports.findings.situation import situation_of
 from patroni_clone.reports.inspector.schedule import Check, Intervals, Schedule
 from patroni_clone.reports.probes import refusals, servers
+from patroni_clone.reports.state.overview import Problem
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
 from tests.support.api import node_status
@@ -74,7 +74,7 @@ def test_only_its_adapter_creates_a_released_form_of_a_finding() -> None:
         if vars(import_module(module)).get(form.__name__) is form
         for _ in re.finditer(rf"(?<!class )\b{form.__name__}\(", text)
     )
-    adapters = ("domain.diagnosis", "Finding"), ("reports._state.overview", "Problem")
+    adapters = ("domain.reporting.diagnosis", "Finding"), ("reports.state.overview", "Problem")
     assert created == Counter(adapters), "Create a CheckResult instead, and let the adapter convert it."
 
 

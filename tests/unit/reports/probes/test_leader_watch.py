@@ -12,7 +12,7 @@ from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.server import PgState, Role
 from patroni_clone.peers import httpclient
-from patroni_clone.reports import LeaderWatch
+from patroni_clone.reports.probes.leader_watch import LeaderWatch
 from patroni_clone.rules.observation import Observation
 from patroni_clone.system.polling import wait_until
 from tests.support.api import LivingNode, node_status, running, snapshot, view

@@ -1,27 +1,17 @@
-"""What a running daemon or a cluster of an earlier release relies on keeps working."""
+"""The dynamic settings that an earlier release has stored keep their effect."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
 
-import pytest
 from msgspec.json import encode
 
-import patroni_clone
 from patroni_clone.config.validation import validate_request
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.timing import LONGEST
 
 RECORDS = Path(__file__).parents[2] / "released"
-
-
-@pytest.mark.parametrize(
-    "program", ["postgresql/spawn.py", "postgresql/health/disk_program.py", "watchdog/guardian.py"]
-)
-def test_programs_that_a_running_daemon_starts_by_path_stay_there(program: str) -> None:
-    """A daemon whose package was upgraded after its start still has to start PostgreSQL and the guardian."""
-    assert (Path(patroni_clone.__file__).parent / program).is_file()
 
 
 def test_what_had_an_effect_in_the_cluster_configuration_has_the_same() -> None:
