@@ -65,7 +65,7 @@ from ..system.reload_result import ReloadListener
 from ..system.runtime import EventAlarm, SystemRuntime
 from ..system.threads import Thread
 from ..watchdog import Watchdog
-from ..watchdog.guardian_client import Guard
+from ..watchdog.guardian_client import GuardianClient
 from . import dcs_reading
 from .last_scope import LastScope
 
@@ -132,7 +132,7 @@ class _Daemon:
     _recorder: Recorder
     _rest: RestApi
     _watchdog: Watchdog
-    _guard: Guard
+    _guard: GuardianClient
 
     def __init__(self, config: Config, logs: Logs, notifier: Notifier, scripts: Mapping[str, str]) -> None:
         """`scripts` holds the environment variables that only the user's scripts get."""
@@ -304,7 +304,7 @@ class _Daemon:
             *directory, lambda: self._server.runtime.disk_silent(), scope, self._dcs.report_decision
         )
         program = os.path.basename(settings.program("postgres"))
-        self._guard = Guard(settings.data_dir, program, self._guardian_killed)
+        self._guard = GuardianClient(settings.data_dir, program, self._guardian_killed)
         self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guard)
         self._health_checker = HealthChecker(
             self._server.runtime, self._watchdog.execute, self._server_streams, self._watchdog.ready

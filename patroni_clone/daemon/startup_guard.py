@@ -31,7 +31,7 @@ from ..postgresql.server import controldata, postmaster
 from ..rest.settings import RestConfigError, advertised_url
 from ..rest.waiting import WaitingApi
 from ..system.threads import Thread
-from ..watchdog.guardian_client import Guard
+from ..watchdog.guardian_client import GuardianClient
 from .feature_list import server_features
 
 logger = logging.getLogger(__name__)
@@ -151,6 +151,6 @@ def runs_as_primary(settings: PgSettings) -> bool:
 def _disarm(server: Postgresql) -> None:
     """Disarm the previous daemon's guardian so that it does not kill the standby."""
     settings = server.settings
-    guard = Guard(settings.data_dir, os.path.basename(settings.program("postgres")))
+    guard = GuardianClient(settings.data_dir, os.path.basename(settings.program("postgres")))
     if guard.adopt():
         guard.disarm()

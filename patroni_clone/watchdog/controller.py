@@ -13,7 +13,7 @@ from ..domain.timing import Timing
 from ..log.log_once import LogOnce
 from ..system import pidfd
 from .devices import DRIVERS, Device, nowayout
-from .guardian_client import Guard
+from .guardian_client import GuardianClient
 from .settings import GUARDIAN, Mode, Settings, seconds_to_give
 
 logger = logging.getLogger(__name__)
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 class Watchdog:
     """Implements `ports.Watchdog`. Thread-safe, because the thread that stops PostgreSQL also disarms it."""
 
-    def __init__(self, section: Mapping[str, Any], timing: Timing, guard: Guard | None = None) -> None:
+    def __init__(self, section: Mapping[str, Any], timing: Timing, guard: GuardianClient | None = None) -> None:
         """Without a `guard`, no guardian is used. A guardian that a previous daemon has left is adopted at once."""
         self._guard = guard
         self._lock = threading.RLock()

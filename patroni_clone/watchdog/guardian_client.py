@@ -26,7 +26,7 @@ START_SECONDS = 5.0
 RETRY_SECONDS = 60.0
 
 
-class Guard:
+class GuardianClient:
     """Controls the guardian of one data directory. Deadlines are monotonic times in seconds.
 
     Errors with files or processes are logged, not raised. There is then no guardian.

@@ -25,7 +25,7 @@ from patroni_clone.domain.server import SlotPlan
 from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.server import processes
 from patroni_clone.watchdog import Watchdog, guardian
-from patroni_clone.watchdog.guardian_client import Guard
+from patroni_clone.watchdog.guardian_client import GuardianClient
 from testbed.postgresql.postgres import Member, connect, ended, eventually, member_config, primary, with_word
 from tests.support.pipes import fill
 
@@ -50,15 +50,15 @@ def unharmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 @pytest.fixture
-def guard(request: pytest.FixtureRequest) -> Iterator[Guard]:
+def guard(request: pytest.FixtureRequest) -> Iterator[GuardianClient]:
     """Of the server that the test uses."""
     used = request.getfixturevalue("member" if "member" in request.fixturenames else "unharmed")
-    made = Guard(used.settings.data_dir)
+    made = GuardianClient(used.settings.data_dir)
     yield made
     made.disarm()
 
 
-def process_of(guard: Guard) -> psutil.Process:
+def process_of(guard: GuardianClient) -> psutil.Process:
     pid = guard._read(guardian.PID)
     return psutil.Process(pid)
 
@@ -79,7 +79,7 @@ def in_(seconds: float) -> float:
     return time.monotonic() + seconds
 
 
-def test_an_order_to_kill_does_not_end_the_lease(member: Member, guard: Guard) -> None:
+def test_an_order_to_kill_does_not_end_the_lease(member: Member, guard: GuardianClient) -> None:
     """The fence goes by the deadline. It would stop the server, too, and report a lock that was not renewed."""
     due = in_(TIMEOUT)
     assert guard.arm(due)
@@ -90,7 +90,7 @@ def test_an_order_to_kill_does_not_end_the_lease(member: Member, guard: Guard) -
 
 
 def test_the_deadline_ends_the_server_with_everything_below_it(
-    member: Member, guard: Guard, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+    member: Member, guard: GuardianClient, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     busy = connect(member.settings)
     with busy.cursor() as cursor:
@@ -116,7 +116,7 @@ def test_the_deadline_ends_the_server_with_everything_below_it(
 
 @pytest.mark.parametrize("reader", ["gone", "stuck"])
 def test_it_ends_and_leaves_its_reason_when_nobody_reads_the_log(
-    member: Member, guard: Guard, caplog: pytest.LogCaptureFixture, reader: str
+    member: Member, guard: GuardianClient, caplog: pytest.LogCaptureFixture, reader: str
 ) -> None:
     """If the guardian blocked on the log after killing the server, the next daemon would mistake it for an active
     one."""
@@ -155,7 +155,7 @@ def test_nobody_escapes_by_the_death_of_its_parent() -> None:
                     process.kill()
 
 
-def test_it_lives_as_long_as_its_deadline_moves_and_sleeps_meanwhile(unharmed: Member, guard: Guard) -> None:
+def test_it_lives_as_long_as_its_deadline_moves_and_sleeps_meanwhile(unharmed: Member, guard: GuardianClient) -> None:
     assert guard.arm(in_(60))
     process = process_of(guard)
     before = process.num_ctx_switches().voluntary
@@ -175,7 +175,7 @@ def test_it_lives_as_long_as_its_deadline_moves_and_sleeps_meanwhile(unharmed: M
     assert os.getsid(process.pid) == process.pid
 
 
-def test_a_backup_by_the_group_reads_every_file(unharmed: Member, guard: Guard) -> None:
+def test_a_backup_by_the_group_reads_every_file(unharmed: Member, guard: GuardianClient) -> None:
     """After `initdb --allow-group-access`, one unreadable file of the daemon would make the backup fail."""
     directory = Path(unharmed.settings.data_dir)
     directory.chmod(0o750)
@@ -189,14 +189,14 @@ def test_a_backup_by_the_group_reads_every_file(unharmed: Member, guard: Guard) 
         directory.chmod(0o700)
 
 
-def test_an_earlier_deadline_counts_at_once(member: Member, guard: Guard) -> None:
+def test_an_earlier_deadline_counts_at_once(member: Member, guard: GuardianClient) -> None:
     assert guard.arm(in_(600))
     guard.move(in_(0.2))
     assert member.exited.wait(TIMEOUT)
 
 
 @pytest.mark.ci
-def test_armed_it_asks_nothing_of_the_data_directory(member: Member, guard: Guard) -> None:
+def test_armed_it_asks_nothing_of_the_data_directory(member: Member, guard: GuardianClient) -> None:
     """A volume that hangs freezes the daemon, and whoever asks it anything. A pipe that nobody writes to does the same
     to whoever opens it."""
     assert guard.arm(in_(600))
@@ -214,7 +214,7 @@ def test_armed_it_asks_nothing_of_the_data_directory(member: Member, guard: Guar
             Path(f"{path}.away").replace(path)
 
 
-def test_disarmed_it_ends_and_kills_nobody(unharmed: Member, guard: Guard) -> None:
+def test_disarmed_it_ends_and_kills_nobody(unharmed: Member, guard: GuardianClient) -> None:
     assert guard.arm(in_(60))
     process = process_of(guard)
     guard.disarm()
@@ -226,7 +226,7 @@ def test_disarmed_it_ends_and_kills_nobody(unharmed: Member, guard: Guard) -> No
     assert guard.alive
 
 
-def test_signals_for_everybody_do_not_end_it(unharmed: Member, guard: Guard) -> None:
+def test_signals_for_everybody_do_not_end_it(unharmed: Member, guard: GuardianClient) -> None:
     assert guard.arm(in_(60))
     process = process_of(guard)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
@@ -239,7 +239,7 @@ def test_signals_for_everybody_do_not_end_it(unharmed: Member, guard: Guard) -> 
     assert process_of(guard).pid != process.pid
 
 
-def test_a_later_server_of_the_same_directory_is_guarded_too(member: Member, guard: Guard) -> None:
+def test_a_later_server_of_the_same_directory_is_guarded_too(member: Member, guard: GuardianClient) -> None:
     assert guard.arm(in_(60))
     first = member.pid()
     member.server.restart()
@@ -249,7 +249,7 @@ def test_a_later_server_of_the_same_directory_is_guarded_too(member: Member, gua
     eventually(lambda: ended(second), TIMEOUT)
 
 
-def test_backends_that_outlived_their_postmaster(member: Member, guard: Guard) -> None:
+def test_backends_that_outlived_their_postmaster(member: Member, guard: GuardianClient) -> None:
     busy = psycopg2.connect(connect(member.settings).dsn, password="zalando", async_=True)
     psycopg2.extras.wait_select(busy)
     busy.cursor().execute("SELECT count(*) FROM (SELECT generate_series(1, 10000000000)) a")
@@ -272,7 +272,7 @@ def test_what_is_not_this_server_is_never_killed(
     try:
         pid = foreign.pid if program == "sleep" else unharmed.pid()
         (elsewhere / "postmaster.pid").write_text(f"{pid}\n{elsewhere}\n{int(time.time())}\n5432\n\n\n\nready\n")
-        guard = Guard(str(elsewhere))
+        guard = GuardianClient(str(elsewhere))
         assert guard.arm(in_(0.2))
         eventually(lambda: not guard.alive)
         assert foreign.poll() is None
@@ -304,12 +304,12 @@ def test_a_server_in_a_container_is_never_killed(unharmed: Member) -> None:
 # ------------------------------------------------------------------------------------------------ ahead of time
 
 
-def spare_of(guard: Guard) -> psutil.Process:
+def spare_of(guard: GuardianClient) -> psutil.Process:
     assert guard._spare is not None
     return psutil.Process(guard._spare.pid)
 
 
-def test_a_process_that_was_started_ahead_becomes_the_guardian(member: Member, guard: Guard) -> None:
+def test_a_process_that_was_started_ahead_becomes_the_guardian(member: Member, guard: GuardianClient) -> None:
     guard.prepare(True)
     spare = spare_of(guard)
     guard.prepare(True)
@@ -324,7 +324,7 @@ def test_a_process_that_was_started_ahead_becomes_the_guardian(member: Member, g
     assert member.exited.wait(TIMEOUT)
 
 
-def test_a_process_that_is_not_needed_leaves_nothing(unharmed: Member, guard: Guard) -> None:
+def test_a_process_that_is_not_needed_leaves_nothing(unharmed: Member, guard: GuardianClient) -> None:
     for end in (lambda: guard.prepare(False), guard.disarm):
         guard.prepare(True)
         spare = spare_of(guard)
@@ -339,8 +339,8 @@ def test_a_process_that_is_not_needed_leaves_nothing(unharmed: Member, guard: Gu
 def test_a_process_that_waits_ends_with_its_daemon(unharmed: Member) -> None:
     script = """
 import sys, time
-from patroni_clone.watchdog.guardian_client import Guard
-guard = Guard(sys.argv[1])
+from patroni_clone.watchdog.guardian_client import GuardianClient
+guard = GuardianClient(sys.argv[1])
 guard.prepare(True)
 print(guard._spare.pid, flush=True)
 time.sleep(600)
@@ -358,9 +358,9 @@ time.sleep(600)
 DAEMON = """
 import sys, time
 from patroni_clone.watchdog import guardian_client
-from patroni_clone.watchdog.guardian_client import Guard
+from patroni_clone.watchdog.guardian_client import GuardianClient
 guardian_client.START_SECONDS = 30.0
-assert Guard(sys.argv[1]).arm(time.monotonic() + float(sys.argv[2]))
+assert GuardianClient(sys.argv[1]).arm(time.monotonic() + float(sys.argv[2]))
 print("armed", flush=True)
 time.sleep(600)
 """
@@ -382,7 +382,7 @@ def test_it_outlives_its_daemon(member: Member) -> None:
 
 def test_the_next_daemon_takes_it_over(member: Member) -> None:
     died_daemon(member, 8.0)
-    guard = Guard(member.settings.data_dir)
+    guard = GuardianClient(member.settings.data_dir)
     assert guard.adopt()
     process = process_of(guard)
     guard.move(in_(60))
@@ -399,7 +399,7 @@ def test_what_it_did_is_reported_to_the_next_daemon(member: Member, caplog: pyte
     path = Path(member.settings.data_dir, guardian.FILE)
     eventually(lambda: b"killed" in path.read_bytes())
     told: list[str] = []
-    guard = Guard(member.settings.data_dir, on_kill=told.append)
+    guard = GuardianClient(member.settings.data_dir, on_kill=told.append)
     eventually(lambda: not guard.adopt() and not path.exists())
     assert ["before another member can be promoted" in text for text in told] == [True]
     assert "The guardian has killed PostgreSQL:" in caplog.text
@@ -409,7 +409,7 @@ def test_what_it_did_is_reported_to_the_next_daemon(member: Member, caplog: pyte
 def test_what_it_did_is_reported_once_though_its_file_outlives_it(member: Member) -> None:
     died_daemon(member, 60)
     told: list[str] = []
-    guard = Guard(member.settings.data_dir, on_kill=told.append)
+    guard = GuardianClient(member.settings.data_dir, on_kill=told.append)
     assert guard.adopt()
     guard.move(in_(0.5))
     assert member.exited.wait(TIMEOUT)
@@ -417,7 +417,7 @@ def test_what_it_did_is_reported_once_though_its_file_outlives_it(member: Member
     assert len(told) == 1
 
 
-def test_its_deadline_moves_without_a_write_to_the_disk(unharmed: Member, guard: Guard) -> None:
+def test_its_deadline_moves_without_a_write_to_the_disk(unharmed: Member, guard: GuardianClient) -> None:
     """A write to a memory-mapped file on a hung volume can block forever, so no disk backs the deadline."""
     assert guard.arm(in_(60))
     path = Path(unharmed.settings.data_dir, guardian.FILE)
@@ -426,11 +426,11 @@ def test_its_deadline_moves_without_a_write_to_the_disk(unharmed: Member, guard:
     assert path.read_bytes() == before
 
 
-def test_a_copy_of_its_file_is_nobodys(unharmed: Member, guard: Guard, tmp_path: Path) -> None:
+def test_a_copy_of_its_file_is_nobodys(unharmed: Member, guard: GuardianClient, tmp_path: Path) -> None:
     assert guard.arm(in_(60))
     path = Path(unharmed.settings.data_dir, guardian.FILE)
     (tmp_path / guardian.FILE).write_bytes(path.read_bytes())
-    copy = Guard(str(tmp_path))
+    copy = GuardianClient(str(tmp_path))
     assert not copy.adopt()
     copy.disarm()
     assert guard.alive
@@ -444,7 +444,7 @@ def test_a_copy_of_its_file_is_nobodys(unharmed: Member, guard: Guard, tmp_path:
 
 def watchdog(member: Member, mode: Any = "automatic", **more: Any) -> Watchdog:
     section = {"mode": mode, "device": "/nonexistent", **more}
-    return Watchdog(section, TIMING, Guard(member.settings.data_dir))
+    return Watchdog(section, TIMING, GuardianClient(member.settings.data_dir))
 
 
 def deadline_of(dog: Watchdog) -> float:
@@ -513,7 +513,7 @@ def test_a_timeout_below_loop_wait_is_refused(unharmed: Member, caplog: pytest.L
     assert caplog.text.count("The guardian cannot be used") == 1
 
 
-def test_a_daemon_with_many_connections_gets_its_guardian(guard: Guard, unharmed: Member) -> None:
+def test_a_daemon_with_many_connections_gets_its_guardian(guard: GuardianClient, unharmed: Member) -> None:
     """select() knows no descriptor beyond 1023, and a busy REST API has them all: nobody could be promoted."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 4096), hard))
@@ -530,7 +530,7 @@ def test_a_daemon_with_many_connections_gets_its_guardian(guard: Guard, unharmed
 
 
 def test_a_system_without_pidfds_starts_no_guardian(
-    guard: Guard, unharmed: Member, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    guard: GuardianClient, unharmed: Member, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Such a guardian could kill nothing, and the daemon could neither move its deadline nor disarm it."""
     monkeypatch.delattr(os, "pidfd_open", raising=False)
@@ -553,7 +553,7 @@ def test_guardian_kills_with_a_python_that_was_built_without_pidfds(
     python.write_text(f'#!/bin/sh\ncode=$5; shift 5; exec {sys.executable} -ISBc "{removal}$code" "$@"\n')
     python.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(python))
-    guard = Guard(str(tmp_path), "sleep")
+    guard = GuardianClient(str(tmp_path), "sleep")
     with subprocess.Popen(["sleep", "120"], cwd=tmp_path) as server:
         try:
             assert guard.arm(time.monotonic() + 600)

@@ -6,7 +6,7 @@ import threading
 
 from patroni_clone.domain.health import Probe, ProbeState, Vitals, Watch
 from patroni_clone.postgresql.health import HealthChecker
-from patroni_clone.watchdog.guardian_client import Guard
+from patroni_clone.watchdog.guardian_client import GuardianClient
 from testbed.postgresql.postgres import Member
 
 LEADER = Watch(leads=True, after=10.0)
@@ -17,7 +17,7 @@ class Probed:
 
     def __init__(self, member: Member) -> None:
         self.member, self.woken = member, threading.Event()
-        guard = Guard(member.settings.data_dir)
+        guard = GuardianClient(member.settings.data_dir)
         self.checker = HealthChecker(member.server.runtime, guard.execute, self.woken.set)
 
     def look(self, watch: Watch | None = LEADER) -> Vitals:

@@ -17,7 +17,7 @@ import pytest
 from patroni_clone.domain.server import PgState, StartResult, StopMode
 from patroni_clone.postgresql.health import HealthChecker
 from patroni_clone.postgresql.server import processes
-from patroni_clone.watchdog.guardian_client import Guard
+from patroni_clone.watchdog.guardian_client import GuardianClient
 from testbed.postgresql.postgres import Member, connect, ended, eventually, member_config, primary, running_with
 from tests.support.simulation.faults import raising
 
@@ -198,7 +198,7 @@ def test_a_server_is_stopped_without_pidfds(tmp_path: Path, monkeypatch: pytest.
 
 def test_a_server_is_frozen_only_if_it_can_be_killed_and_its_wal_end_is_known(tmp_path: Path) -> None:
     with primary(member_config(tmp_path)) as member:
-        runtime, guard = member.server.runtime, Guard(member.settings.data_dir)
+        runtime, guard = member.server.runtime, GuardianClient(member.settings.data_dir)
         with closing(HealthChecker(runtime, guard.execute, lambda: None, lambda *_: False)) as without_killer:
             assert not without_killer.freeze()
         with closing(HealthChecker(runtime, guard.execute, lambda: None, guard.ready)) as checker:

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.watchdog.guardian_client import Guard
+from patroni_clone.watchdog.guardian_client import GuardianClient
 
 
 def test_a_kill_without_an_interpreter_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(sys, "executable", str(tmp_path / "removed"))
-    guard = Guard(str(tmp_path))
+    guard = GuardianClient(str(tmp_path))
     assert not guard.ready(str(tmp_path))
     guard.execute(str(tmp_path))
     assert "Could not start the process that kills the server" in caplog.text
@@ -26,7 +26,7 @@ def test_a_guardian_that_exits_before_it_is_ready_is_not_armed(tmp_path: Path, m
     interpreter.write_text("#!/bin/sh\nread line\n")
     interpreter.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(interpreter))
-    guard = Guard(str(tmp_path))
+    guard = GuardianClient(str(tmp_path))
     assert not guard.arm(time.monotonic() + 600)
     assert "did not become ready" in guard.failure
     assert (guard.alive, guard.deadline) == (False, None)

@@ -34,7 +34,7 @@ from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
 from patroni_clone.watchdog import Watchdog
-from patroni_clone.watchdog.guardian_client import Guard
+from patroni_clone.watchdog.guardian_client import GuardianClient
 from testbed.postgresql.postgres import eventually, member_config, settings_of
 from tests.support.devices import directory_on_a_device
 
@@ -290,7 +290,7 @@ def test_a_server_that_never_came_up_is_killed_or_known_to_be_gone(
 ) -> None:
     """Its working directory was not read while it ran. The lock is kept as long as a process may be left."""
     data_dir, program = runtime.settings.data_dir, shutil.copy("/bin/sleep", tmp_path / "postgres")
-    checker = HealthChecker(runtime, Guard(data_dir).execute, lambda: None)
+    checker = HealthChecker(runtime, GuardianClient(data_dir).execute, lambda: None)
     with subprocess.Popen([program, "60"], cwd=data_dir) as server:
         try:
             runtime.adopt(Postmaster(server.pid))
@@ -311,7 +311,7 @@ def test_a_server_that_could_not_be_killed_is_not_frozen(
         raise PermissionError(errno.EPERM, "a seccomp profile")
 
     monkeypatch.setattr(os, "pidfd_open", refused, raising=False)
-    checker = HealthChecker(runtime, Guard(runtime.settings.data_dir).execute, lambda: None)
+    checker = HealthChecker(runtime, GuardianClient(runtime.settings.data_dir).execute, lambda: None)
     with subprocess.Popen(["sleep", "60"], cwd=runtime.settings.data_dir) as server:
         try:
             runtime.adopt(Postmaster(server.pid))
@@ -331,7 +331,7 @@ def test_the_process_that_kills_is_there_before_its_disk_hangs(
 ) -> None:
     """Without the guardian, as where a watchdog device is used. No program can be started later."""
     data_dir, program = runtime.settings.data_dir, shutil.copy("/bin/sleep", tmp_path / "postgres")
-    guard = Guard(data_dir)
+    guard = GuardianClient(data_dir)
     watchdog = Watchdog({"mode": "off"}, Timing(), guard)
     with subprocess.Popen([program, "60"], cwd=data_dir) as server:
         try:
@@ -385,7 +385,7 @@ def test_a_server_whose_working_directory_is_hidden_is_not_frozen(
     )
     with (
         subprocess.Popen([sys.executable, "-uc", code], stdin=pipe, stdout=pipe) as server,
-        closing(HealthChecker(runtime, Guard(runtime.settings.data_dir).execute, lambda: None)) as checker,
+        closing(HealthChecker(runtime, GuardianClient(runtime.settings.data_dir).execute, lambda: None)) as checker,
     ):
         server.stdout.readline()
         runtime.adopt(Postmaster(server.pid))
