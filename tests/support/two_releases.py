@@ -57,7 +57,6 @@ def _counterpart(kind: type, package: str) -> Any:
         return kind
     modules = [module for name, module in sys.modules.items() if name.partition(".")[0] == package]
     found = [each for module in modules if isinstance(each := vars(module).get(kind.__name__), type)]
-    found = [each for each in found if ".simulate." not in each.__module__]  # Both releases meet today's faults.
     return max(found, key=lambda each: len(vars(each).keys() & vars(kind).keys()), default=kind)
 
 
