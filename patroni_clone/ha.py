@@ -18,17 +18,8 @@ from .domain.dynamic import Dynamic
 from .domain.health import Vitals
 from .domain.node import Answer, NodeStatus, Request
 from .domain.parameter import Catalogue
-from .domain.server import (
-    PRIMARY_ROLES,
-    Consent,
-    DataDir,
-    FailsafePing,
-    PeerAnswer,
-    PgState,
-    Role,
-    ServerSnapshot,
-    Unfinished,
-)
+from .domain.peer_messages import Consent, FailsafePing, PeerAnswer
+from .domain.server import PRIMARY_ROLES, DataDir, PgState, Role, ServerSnapshot, Unfinished
 from .domain.upgrading import Examination
 from .domain.values import slot_name
 from .domain.wal_tail import WalPiece, WalReceipt
@@ -122,7 +113,7 @@ class HaLoop:
         self._state.apply(observed_memory.daemon_started(parts.runtime.monotonic()))
         self._state.load_notes()
         self._state.apply(
-            election_memory.peers_loaded(parts.fellows.names if parts.fellows is not None else frozenset())
+            election_memory.peers_loaded(parts.known_peers.names if parts.known_peers is not None else frozenset())
         )
         self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._scheduler.next_run, site=parts.site)
         self._changed = threading.Condition()

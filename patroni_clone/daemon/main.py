@@ -332,7 +332,7 @@ class _Daemon:
             site=config.effective.get("site"),
             upgrader=self._versions.upgrader(self._server),
             fitness=self._health_checker,
-            fellows=self._known_peers,
+            known_peers=self._known_peers,
             verdict=NotedVerdict(lambda: self._server.settings.data_dir),
             election_note=self._election_note,
             hooks=tuple(feature.hooks for feature in self._features),

@@ -19,7 +19,8 @@ from types import TracebackType
 
 from ..config import Config, ConfigError
 from ..domain.dynamic import Dynamic
-from ..domain.server import FailsafePing, Role, StopMode
+from ..domain.peer_messages import FailsafePing
+from ..domain.server import Role, StopMode
 from ..features.upgrade.postgresql import unsettled
 from ..loop.failsafe import FailsafeState
 from ..loop.known_peers import KnownPeers

@@ -13,8 +13,9 @@ from .cluster import Cluster, Member
 from .dynamic import Dynamic
 from .health import Health, Outlook, Vitals
 from .parameter import Catalogue
+from .peer_messages import Consent, FailsafePing, PeerAnswer
 from .reporting.inspection import Timers
-from .server import Consent, FailsafePing, PeerAnswer, ServerSnapshot
+from .server import ServerSnapshot
 from .tags import Tags
 from .upgrading import Examination
 from .wal_tail import WalPiece, WalReceipt

@@ -16,7 +16,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import Member
-from ..domain.server import Consent, PgState
+from ..domain.peer_messages import Consent
+from ..domain.server import PgState
 from ..rules.failover.failsafe import ANSWER_SECONDS
 from ..rules.observation import ConsentRound
 from .leader_lock import Lease

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Mapping
 
 from ..domain.cluster import CleanStop, Status
-from ..domain.server import FailsafePing
+from ..domain.peer_messages import FailsafePing
 
 
 class FailsafeState:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from ..domain.cluster import Cluster, Member
-from ..domain.server import PeerAnswer
+from ..domain.peer_messages import PeerAnswer
 
 logger = logging.getLogger(__name__)
 

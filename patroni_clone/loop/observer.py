@@ -93,7 +93,7 @@ class Observer:
             watchdog_healthy=parts.watchdog.healthy,
             lease_until=state.lease.until,
             failsafe_offered=state.failsafe.offered,
-            known_peers=parts.fellows.addresses if parts.fellows is not None else {},
+            known_peers=parts.known_peers.addresses if parts.known_peers is not None else {},
             cluster_at=state.view_at,
             stop_at=state.lease.stop_at if state.lease.until else 0.0,
         )

@@ -8,16 +8,8 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from ..dcs import Dcs
-from ..domain.ports import (
-    DataNote,
-    HealthChecker,
-    KeptVerdict,
-    Peers,
-    Runtime,
-    Server,
-    SwitchoverCheck,
-    Watchdog,
-)
+from ..domain.ports import DataNote, HealthChecker, KeptVerdict, Peers, Runtime, SwitchoverCheck, Watchdog
+from ..domain.server_port import Server
 from ..domain.tags import Tags
 from ..domain.timing import Timing
 from ..rules.member_key import Identity
@@ -57,7 +49,7 @@ class Parts(Struct, frozen=True):
     fitness: HealthChecker
     upgrader: object = None
     """The port of the upgrade feature. The core does not use it; see `features.upgrade.port`."""
-    fellows: KnownPeers | None = None
+    known_peers: KnownPeers | None = None
     verdict: KeptVerdict | None = None
     hooks: tuple[Hooks, ...] = ()
     site: str | None = None

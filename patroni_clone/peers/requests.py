@@ -17,7 +17,8 @@ from msgspec.structs import asdict, replace
 from ..domain.cluster import Cluster, Member, primary_role
 from ..domain.health import PLACES, DiskSpace
 from ..domain.member_status import MemberStatus, read_status
-from ..domain.server import Consent, FailsafePing, PeerAnswer, PgState, Role
+from ..domain.peer_messages import Consent, FailsafePing, PeerAnswer
+from ..domain.server import PgState, Role
 from ..domain.timing import TTL, Timing
 from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import mapping_at, parse_int

@@ -1,4 +1,4 @@
-"""`Postgresql`, which assembles the modules of this package into an implementation of `ports.Server`."""
+"""`Postgresql`, which assembles the modules of this package into an implementation of `server_port.Server`."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ _FAILED_STATES = (PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CRASHED)
 
 
 class Postgresql:
-    """Implements `ports.Server`, which documents the methods, with a real server.
+    """Implements `server_port.Server`, which documents the methods, with a real server.
 
     * `on_exit` is called from a separate thread within milliseconds after the postmaster exits, even an adopted one.
     * `on_change` is called after each change of state or role, in the thread that made the change.

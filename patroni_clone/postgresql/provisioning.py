@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 
 class Provisioner:
-    """Creates and removes the data directory. `ports.Server` documents the methods."""
+    """Creates and removes the data directory. `server_port.Server` documents the methods."""
 
     def __init__(self, runtime: ServerRuntime, monitor: Monitor, bootstrapper: Bootstrapper) -> None:
         self.runtime = runtime

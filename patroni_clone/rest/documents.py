@@ -7,7 +7,7 @@ from typing import Any
 
 from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
-from ..domain.server import FailsafePing
+from ..domain.peer_messages import FailsafePing
 from ..domain.values import format_lsn, mapping_at, parse_int
 from .http import Reply, Response, error_page, text
 

@@ -13,12 +13,12 @@ from ..domain.cluster import Cluster, Failover
 from ..domain.dynamic import Dynamic
 from ..domain.health import PLACES
 from ..domain.node import Node, NodeStatus
+from ..domain.peer_messages import PeerAnswer
 from ..domain.python310 import UTC
 from ..domain.replay import MAX_WAIT_SECONDS, REPLAY_WAIT, parse_wait_seconds
 from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.reporting.hints import without_commands
 from ..domain.reporting.inspection import Inspection
-from ..domain.server import PeerAnswer
 from ..reports.forecast.explain import explain as explained
 from ..reports.forecast.explanation import AwaitedLines, Explanation, Facts
 from ..reports.forecast.site_loss import outcomes as site_loss_outcomes

@@ -38,11 +38,11 @@ from ..domain.node import (
     ScheduleRestart,
     WriteFailover,
 )
+from ..domain.peer_messages import PeerAnswer
 from ..domain.ports import SwitchoverCheck
 from ..domain.python310 import UTC
 from ..domain.replay import MAX_WAIT_SECONDS, REPLAY_REFUSED, REPLAY_WAIT, parse_wait_seconds
 from ..domain.schedule_time import TwoReadings, read_moment
-from ..domain.server import PeerAnswer
 from ..domain.values import is_true, parse_bool, parse_int, patched
 from ..reports.state.verdict import requested_successors
 from ..rules import config_changes

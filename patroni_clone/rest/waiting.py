@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from ..domain.member_status import WAITING
-from ..domain.server import FailsafePing
+from ..domain.peer_messages import FailsafePing
 from .access import Access
 from .documents import failsafe_ping, misdirected
 from .http import BARE, Encoder, HttpRequest, Reply, Response, json_object, json_response, text

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ..domain.cluster import Cluster
-from ..domain.server import PeerAnswer
+from ..domain.peer_messages import PeerAnswer
 from ..domain.upgrading import Phase, Upgrade
 from .observation import Observation
 

@@ -14,11 +14,10 @@ from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
 from ..domain.health import Vitals
 from ..domain.node import ScheduledRestart
+from ..domain.peer_messages import Consent, PeerAnswer
 from ..domain.server import (
-    Consent,
     HistoryLine,
     LocalPosition,
-    PeerAnswer,
     RecoveryChange,
     RemotePosition,
     RewindSupport,

@@ -15,8 +15,8 @@ from patroni_clone.domain.cluster import CONFIG, INITIALIZE, STATUS, Cluster, Sy
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.election_note import parse_election_note
 from patroni_clone.domain.health import CRASH_LOOP, MAX_LEADER_INTERVAL
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.reporting.incidents import Incident
-from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.domain.upgrading import Phase
 from patroni_clone.reports.events import outcome
 from patroni_clone.rules.memory.rewind_memory import Rewind

@@ -10,7 +10,8 @@ from typing import Any
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.health import told
-from patroni_clone.domain.server import Consent, FailsafePing, PeerAnswer, PgState
+from patroni_clone.domain.peer_messages import Consent, FailsafePing, PeerAnswer
+from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.timing import Timing, adjusted
 from patroni_clone.domain.upgrading import Examination, unexamined
@@ -319,7 +320,7 @@ class SimNode:
             lambda: self._identity,
             upgrader=self.upgrader,
             fitness=self.disk,
-            fellows=self._known_peers,
+            known_peers=self._known_peers,
             verdict=SimVerdict(self.server),
             election_note=SimElectionNote(self.server),
             site=self.world.sites.get(self.name),

@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
 from patroni_clone.domain.cluster import RawKey, SyncState
-from patroni_clone.domain.server import PeerAnswer, PgState, Role, ServerSnapshot
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.timing import Timing
 from patroni_clone.ha import HaLoop

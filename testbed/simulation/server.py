@@ -45,7 +45,7 @@ _OPTIONS = ServerOptions(use_pg_rewind=True, has_bootstrap_section=True)
 
 
 class SimServer(SimProcess):
-    """Implements `domain.ports.Server`."""
+    """Implements `domain.server_port.Server`."""
 
     # ------------------------------------------------------------------------------ facts
 

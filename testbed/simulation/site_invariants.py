@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.rules.observation import Observation
 from patroni_clone.rules.reason_codes import Code
 from patroni_clone.rules.step_down import assessment

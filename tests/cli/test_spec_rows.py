@@ -20,7 +20,7 @@ from patroni_clone import __version__
 from patroni_clone.cli.dcs_url import parse_dcs_url
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.node import Answer, CancelRestart, Request, Restart, ScheduleRestart, WriteFailover
-from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
 from tests.cli.rows import LATER, ROWS, Row
 from tests.support.api import GivenNode, node_status, running, view
 from tests.support.batman import Cluster3

@@ -25,8 +25,9 @@ from patroni_clone.domain.node import (
     ScheduleRestart,
     WriteFailover,
 )
+from patroni_clone.domain.peer_messages import Consent, PeerAnswer
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.domain.server import Consent, PeerAnswer, PgState, Role
+from patroni_clone.domain.server import PgState, Role
 from tests.support.api import MB, GivenNode, member, node_status, snapshot, view
 
 Given = Callable[[], GivenNode]

@@ -19,7 +19,8 @@ from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member,
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.node import Answer, NodeStatus, Request
 from patroni_clone.domain.parameter import Catalogue
-from patroni_clone.domain.server import Consent, FailsafePing, PeerAnswer, PgState, Role, ServerSnapshot
+from patroni_clone.domain.peer_messages import Consent, FailsafePing, PeerAnswer
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Examination, Finding
 from patroni_clone.features.upgrade.rest import UPGRADE

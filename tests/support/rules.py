@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, Member, Status
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.server import (
     ControlData,
     DataDir,
-    PeerAnswer,
     PgState,
     RewindSupport,
     Role,

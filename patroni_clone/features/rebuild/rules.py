@@ -10,8 +10,9 @@ from msgspec import Struct
 
 from ...domain.cluster import Member
 from ...domain.kept_data import UNCOMPARED, Disposal
+from ...domain.peer_messages import PeerAnswer
 from ...domain.reporting.inspection import ONLY_REWIND, Need, ProbeResult
-from ...domain.server import PeerAnswer, PgState, RemotePosition
+from ...domain.server import PgState, RemotePosition
 from ...domain.values import parse_int
 from ...rules import data_version
 from ...rules.observation import Observation

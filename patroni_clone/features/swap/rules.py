@@ -11,7 +11,8 @@ from msgspec import Struct
 from ...domain.cluster import Cluster, Member
 from ...domain.demotion import SWAP_ID_KEY
 from ...domain.dynamic import Dynamic, kind_of_slot
-from ...domain.server import PeerAnswer, Role
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import Role
 from ...domain.syncnames import standby_name
 from ...domain.values import format_lsn, slot_name
 

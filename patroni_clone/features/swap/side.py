@@ -10,7 +10,7 @@ import click
 from ...cli.session import ApiError, Store
 from ...domain.cluster import ClusterConfig, Member
 from ...domain.member_status import MemberStatus
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...peers.requests import verified_answer
 from ...system.worker_pool import map_in_parallel
 from .rules import Snapshot

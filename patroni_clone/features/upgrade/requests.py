@@ -190,7 +190,7 @@ class _Handlers:
         the lock."""
         if primary := self._failsafe_primary():
             return primary
-        election, known = self._state.memory.election, self._parts.fellows
+        election, known = self._state.memory.election, self._parts.known_peers
         if known is None or election.last_led_view is not None:
             return ""
         members = unlisted_primary.unlisted_members(known.addresses, cluster.by_name)

@@ -8,8 +8,8 @@ from math import inf
 
 from msgspec.structs import replace
 
+from ...domain.peer_messages import PeerAnswer
 from ...domain.ports import Runtime
-from ...domain.server import PeerAnswer
 from ...rules.failover import candidates
 from ...rules.observation import Answers, Observation
 from ...rules.step_down import assessment

@@ -9,8 +9,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
+from ...domain.peer_messages import PeerAnswer
 from ...domain.replay import READY_SECONDS, ReplayRefusal, ReplayWait
-from ...domain.server import PeerAnswer
 from ...domain.values import format_size
 from ...rules.failover import candidates, handover_readiness
 from ...rules.memory import handover_memory

@@ -56,8 +56,8 @@ def _acquire(loop: Context, step: s.Acquire, obs: m.Observation) -> m.Observatio
 
 @HANDLERS.add(s.DeclineLock)
 def _decline_lock(loop: Context, step: s.DeclineLock, obs: m.Observation) -> m.Observation:
-    assert loop.parts.fellows is not None
-    conflict = loop.parts.fellows.describe_conflict(step.primary)
+    assert loop.parts.known_peers is not None
+    conflict = loop.parts.known_peers.describe_conflict(step.primary)
     known_peers.logger.error("This member does not acquire the leader lock: %s", conflict)
     return answered(obs, acquired=False)
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from ...domain.cluster import Status
-from ...domain.server import Consent, FailsafePing, PeerAnswer
+from ...domain.peer_messages import Consent, FailsafePing, PeerAnswer
 from ...rules import observation as m
 from ...rules import steps as s
 from ...rules.data_version import comparable, newest
@@ -40,8 +40,8 @@ def _ask_peers(loop: Context, step: s.AskPeers, obs: m.Observation) -> m.Observa
 
 @HANDLERS.add(s.AskUnlistedPeers, on_error=AS_OUTAGE)
 def _ask_unlisted_peers(loop: Context, step: s.AskUnlistedPeers, obs: m.Observation) -> m.Observation:
-    assert loop.parts.fellows is not None
-    return answered(obs, unlisted=loop.parts.fellows.ask(step.members))
+    assert loop.parts.known_peers is not None
+    return answered(obs, unlisted=loop.parts.known_peers.ask(step.members))
 
 
 @HANDLERS.add(s.RequestVotes, on_error=assume(votes={}))

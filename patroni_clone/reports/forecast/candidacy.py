@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from ...domain.cluster import CleanStop, Cluster, Member
 from ...domain.health import Ability, Fault, Health, Probe, Vitals
-from ...domain.server import DataDir, HistoryLine, PeerAnswer, PgState, Role, ServerSnapshot
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import DataDir, HistoryLine, PgState, Role, ServerSnapshot
 from ...rules.asking import AnswersNeeded
 from ...rules.failover import candidates, election, handover_readiness
 from ...rules.memory import LoopMemory, election_memory, health_memory, observed_memory, rewind_memory

@@ -11,9 +11,9 @@ from msgspec import Struct
 
 from ...domain.cluster import Cluster, Failover
 from ...domain.dynamic import Dynamic
+from ...domain.peer_messages import PeerAnswer
 from ...domain.reporting.diagnosis import MemberFacts
 from ...domain.reporting.inspection import Inspection
-from ...domain.server import PeerAnswer
 from ...domain.values import format_lsn, format_size
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason

@@ -6,7 +6,7 @@ import shlex
 
 from msgspec.structs import replace
 
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...rules.replication import cross_site
 from ..findings import local_commits
 from ..state import verdict

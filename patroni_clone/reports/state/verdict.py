@@ -17,10 +17,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Failover, Member
+from ...domain.peer_messages import PeerAnswer
 from ...domain.reporting.diagnosis import CheckResult, Effect, MemberFacts, Severity, Topic
 from ...domain.reporting.hints import fitted
 from ...domain.reporting.inspection import DcsServer, Need
-from ...domain.server import PeerAnswer
 from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
 from ...rules.reason_codes import Code

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ...domain.cluster import Cluster, Failover, Member
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import AnswersNeeded, require_peers
 from ..observation import Observation

@@ -15,7 +15,7 @@ does not list, for example because they have been renamed; see `complete`.
 from __future__ import annotations
 
 from ...domain.cluster import CleanStop, Member
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import require_peers
 from ..observation import Observation

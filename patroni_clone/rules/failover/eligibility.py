@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ...domain.dynamic import Dynamic
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...domain.tags import Tags
 from ..observation import Observation
 from ..reason_codes import Code

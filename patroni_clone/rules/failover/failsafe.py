@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ... import __version__
 from ...domain.cluster import Cluster, Leader, Member
 from ...domain.dynamic import Dynamic
-from ...domain.server import FailsafePing
+from ...domain.peer_messages import FailsafePing
 from ...domain.values import slot_name
 from .. import status_key as status
 from ..asking import require_peers

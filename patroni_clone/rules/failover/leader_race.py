@@ -17,7 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import AnswersNeeded, require_peers
 from ..memory.rewind_memory import Rewind

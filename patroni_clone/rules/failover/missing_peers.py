@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ...domain.cluster import Member
-from ...domain.server import PeerAnswer, Role
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import Role
 from ...domain.values import format_lsn
 from ..observation import Observation
 from ..reason_codes import Code

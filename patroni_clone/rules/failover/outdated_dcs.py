@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member, SyncState, primary_role
 from ...domain.election_note import ElectionNote
-from ...domain.server import DataDir, PeerAnswer
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import DataDir
 from .. import data_version, protected_commits
 from ..asking import require_peers
 from ..memory import election_memory

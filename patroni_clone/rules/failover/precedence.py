@@ -16,7 +16,8 @@ from msgspec import Struct
 
 from ...domain import pg_versions as pg
 from ...domain.cluster import Member, primary_role
-from ...domain.server import PeerAnswer, Role
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import Role
 from ..observation import Observation
 from ..reason_codes import Code
 from ..replication import slot_copies

@@ -16,7 +16,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.server import PRIMARY_ROLES, PeerAnswer
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import PRIMARY_ROLES
 from ..memory import election_memory
 from ..observation import Observation
 from ..reason_codes import Code

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ..memory import election_memory
 from ..observation import Observation
 from ..reason_codes import Code

@@ -5,7 +5,8 @@ A standby votes by its WAL position: it votes for this member if this member has
 
 from __future__ import annotations
 
-from ...domain.server import PeerAnswer, RemotePosition
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import RemotePosition
 from ...domain.values import parse_int
 from ..observation import Observation
 from ..reason_codes import Code

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Cluster
 from ...domain.election_note import ElectionNote
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ..steps import UpdateMemory
 from .assignment import assigner
 

@@ -10,7 +10,8 @@ from collections.abc import Iterable
 
 from ...domain import pg_versions as pg
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, primary_role
-from ...domain.server import PeerAnswer, Role
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import Role
 from ...domain.syncnames import standby_name, standby_names
 from ..failover import history, old_data
 from ..memory.rewind_memory import Rewind

@@ -36,7 +36,7 @@ from ...domain.health import (
     Watch,
     segment_fits,
 )
-from ...domain.server import PeerAnswer
+from ...domain.peer_messages import PeerAnswer
 from ...domain.values import lookup
 from ..observation import Observation
 from ..remote_cluster import remote

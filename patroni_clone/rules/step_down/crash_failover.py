@@ -21,7 +21,8 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.server import PeerAnswer, Role, replay_seconds
+from ...domain.peer_messages import PeerAnswer
+from ...domain.server import Role, replay_seconds
 from ...domain.values import parse_lsn
 from ..asking import asks
 from ..failover import failsafe

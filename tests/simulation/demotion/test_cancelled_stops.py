@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from patroni_clone.daemon.main import _Daemon
 from patroni_clone.domain.node import Reinitialize, Request, Restart, ScheduleRestart, WriteFailover
-from patroni_clone.domain.server import FailsafePing, Role, StopMode
+from patroni_clone.domain.peer_messages import FailsafePing
+from patroni_clone.domain.server import Role, StopMode
 from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.rules import cycle
 from patroni_clone.rules.steps import Demote

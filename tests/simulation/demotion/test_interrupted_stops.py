@@ -11,8 +11,9 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import LEADER, STATUS
 from patroni_clone.domain.failover_time import CHOICES
 from patroni_clone.domain.node import ChangeConfig, WriteFailover
+from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.domain.server import FailsafePing, ShutdownLsns, StopMode
+from patroni_clone.domain.server import ShutdownLsns, StopMode
 from patroni_clone.loop.demotion import handover
 from patroni_clone.loop.demotion.hooks import Hooks
 from patroni_clone.loop.demotion.planned import _is_replaceable

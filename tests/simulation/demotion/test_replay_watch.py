@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.node import WriteFailover
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.replay import published_wait
-from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.loop.demotion.replay_wait import SwitchoverWait, wait_before_shutdown
 from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import candidate, others, paused, renewed, submit, until_led

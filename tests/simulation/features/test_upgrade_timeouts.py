@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CONFIG, HISTORY, INITIALIZE, LEADER, STATUS, SYNC, UPGRADE, encode_upgrade
-from patroni_clone.domain.server import Consent
+from patroni_clone.domain.peer_messages import Consent
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, reverse

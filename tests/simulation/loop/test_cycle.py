@@ -11,8 +11,9 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CONFIG, CleanStop, Status
 from patroni_clone.domain.health import Ability, Fault
 from patroni_clone.domain.node import ChangeConfig, Reinitialize
+from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.domain.server import FailsafePing, PgState, Role, ShutdownLsns, StartResult, StopMode, Unfinished
+from patroni_clone.domain.server import PgState, Role, ShutdownLsns, StartResult, StopMode, Unfinished
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop import cloning, procedures, recording_codec, replaced_data
 from patroni_clone.loop.demotion import catchup, handover

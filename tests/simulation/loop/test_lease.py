@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import FAILSAFE, LEADER, CleanStop, Status
-from patroni_clone.domain.server import FailsafePing, PgState, Role, StopMode
+from patroni_clone.domain.peer_messages import FailsafePing
+from patroni_clone.domain.server import PgState, Role, StopMode
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.loop.log import DEFECT
 from patroni_clone.rules import steps

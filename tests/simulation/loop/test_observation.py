@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CONFIG, LEADER, Followed
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.server import PeerAnswer, PgState, Role, ServerSnapshot
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.loop.observer import with_current_state
 from patroni_clone.rules import steps
 from patroni_clone.rules.memory import rewind_memory

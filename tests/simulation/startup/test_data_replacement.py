@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import INITIALIZE
 from patroni_clone.domain.node import Reinitialize
-from patroni_clone.domain.server import PeerAnswer, RewindResult, RewindSupport
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import RewindResult, RewindSupport
 from patroni_clone.features.backup.restore.requests import CancelRestore
 from patroni_clone.rules.memory import rewind_memory
 from testbed.simulation import restores

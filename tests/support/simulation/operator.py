@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from patroni_clone.cli.status import headline
 from patroni_clone.domain.cluster import Cluster
 from patroni_clone.domain.member_status import read_status
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.reporting.diagnosis import MemberFacts
-from patroni_clone.domain.server import PeerAnswer
 from patroni_clone.features.backup.findings import contribution
 from patroni_clone.peers.requests import parse_answer
 from patroni_clone.reports.state import overview, timers

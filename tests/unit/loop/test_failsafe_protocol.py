@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Member, Status
-from patroni_clone.domain.server import Consent, FailsafePing
+from patroni_clone.domain.peer_messages import Consent, FailsafePing
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.peers.requests import Peers
 from patroni_clone.rest.waiting import WaitingApi

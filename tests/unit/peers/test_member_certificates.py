@@ -19,7 +19,7 @@ from msgspec.structs import astuple
 
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.server import FailsafePing
+from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.peers.requests import Peers
 from patroni_clone.peers.survey import Survey
 from patroni_clone.reports.probes import machine

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.server import FailsafePing
+from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.peers.httpclient import ApiClient
 from patroni_clone.peers.requests import Peers
 from testbed.machine.certificates import CertificateAuthority

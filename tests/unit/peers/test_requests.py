@@ -16,8 +16,9 @@ import pytest
 
 from patroni_clone.daemon.startup_guard import StartupGuard
 from patroni_clone.domain.cluster import Member
+from patroni_clone.domain.peer_messages import FailsafePing, PeerAnswer
 from patroni_clone.domain.ports import Peers as PeersPort
-from patroni_clone.domain.server import FailsafePing, PeerAnswer, PgState, Role
+from patroni_clone.domain.server import PgState, Role
 from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from patroni_clone.peers.requests import Peers, daemon_answers, name_taken, parse_answer
 from patroni_clone.rest.waiting import WaitingApi

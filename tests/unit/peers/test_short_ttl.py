@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from patroni_clone.domain.server import FailsafePing
+from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.peers.requests import Peers
 from patroni_clone.system.reachable import is_silent
 from testbed.machine.ports import free_ports

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.server import FailsafePing
+from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.peers import httpclient
 from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.peers.requests import Peers

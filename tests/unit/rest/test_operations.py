@@ -18,8 +18,9 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CleanStop, Cluster, ClusterConfig, Failover, History, Leader, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, WriteFailover
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.domain.server import PeerAnswer, Role
+from patroni_clone.domain.server import Role
 from patroni_clone.features.upgrade.requests import StartUpgrade
 from patroni_clone.rest import operations
 from patroni_clone.rest.unknown_fields import REMARKS

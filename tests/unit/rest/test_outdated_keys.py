@@ -8,7 +8,8 @@ import pytest
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Member, SyncState
 from patroni_clone.domain.node import Answer, Request, WriteFailover
-from patroni_clone.domain.server import PeerAnswer, Role
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import Role
 from patroni_clone.rest import operations
 from tests.support.api import MB, LivingNode, call, member, node_status, running, view
 

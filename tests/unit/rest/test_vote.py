@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.peers.httpclient import ApiClient
 from patroni_clone.peers.requests import parse_answer
 from tests.support.api import GivenNode, node_status, running

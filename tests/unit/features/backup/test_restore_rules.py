@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from patroni_clone.config import schema
 from patroni_clone.domain.cluster import Cluster, Failover, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.restoring import CommittedRestore, Reached, Restore, RestoredData, RestorePlan, Stage
-from patroni_clone.domain.server import ControlData, DataDir, PeerAnswer, PgState, Role, ServerSnapshot
+from patroni_clone.domain.server import ControlData, DataDir, PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase, Upgrade
 from patroni_clone.features.backup.restore import facts, rules

@@ -10,15 +10,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.server import (
-    ControlData,
-    DataDir,
-    PeerAnswer,
-    ServerOptions,
-    ServerSnapshot,
-    SlotInfo,
-    Upstream,
-)
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import ControlData, DataDir, ServerOptions, ServerSnapshot, SlotInfo, Upstream
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.steps import (

@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
-from patroni_clone.domain.server import HistoryLine, PeerAnswer, ServerSnapshot
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import HistoryLine, ServerSnapshot
 from patroni_clone.reports.events.failover_summary import Sentence, Story, advance
 from patroni_clone.reports.events.signs_of_life import LeaderContact
 from patroni_clone.rules.failover import history

@@ -15,10 +15,11 @@ from patroni_clone.domain.cluster import CleanStop, Cluster, Failover, History, 
 from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import DiskSpace
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.reporting.diagnosis import MemberFacts
 from patroni_clone.domain.reporting.inspection import DcsServer, Inspection
-from patroni_clone.domain.server import HistoryLine, PeerAnswer, Role
+from patroni_clone.domain.server import HistoryLine, Role
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.reports.forecast.candidacy import timeline_ends
 from patroni_clone.reports.forecast.explain import explain

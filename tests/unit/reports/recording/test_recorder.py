@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import ClusterConfig, Failover
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.node import WriteFailover
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.reporting.events import Selection
-from patroni_clone.domain.server import ControlData, PeerAnswer, PendingChange, Role, ServerOptions, Upstream
+from patroni_clone.domain.server import ControlData, PendingChange, Role, ServerOptions, Upstream
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.recording_codec import WireError, decode, encode
 from patroni_clone.replay import main, replay

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Cluster, RawKey, Status, SyncState, ViewBuilder
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from patroni_clone.domain.health import CRASH_LOOP
-from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.member_key import Identity, record

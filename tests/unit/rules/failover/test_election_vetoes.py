@@ -13,7 +13,8 @@ from patroni_clone.domain.cluster.status import FlushedWal
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.election_note import ElectionNote
 from patroni_clone.domain.node import ScheduledRestart
-from patroni_clone.domain.server import PeerAnswer, Role, ServerSnapshot
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import Role, ServerSnapshot
 from patroni_clone.rules.asking import AnswersNeeded
 from patroni_clone.rules.failover import (
     advice,

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import History, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
-from patroni_clone.domain.server import PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.rules.failover import lost_wal, missing_peers, outdated_dcs
 from patroni_clone.rules.observation import Answers
 from tests.support.rules import POSITION, STANDBY, cluster, member, memory_with, mentions, observation, peer, peers

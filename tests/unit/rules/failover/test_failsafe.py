@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Status
-from patroni_clone.domain.server import Consent, FailsafePing, PgState
+from patroni_clone.domain.peer_messages import Consent, FailsafePing
+from patroni_clone.domain.server import PgState
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election, failsafe

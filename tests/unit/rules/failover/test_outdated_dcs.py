@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, History, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote, parse_election_note
-from patroni_clone.domain.server import PeerAnswer, ServerOptions
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import ServerOptions
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.rules.failover import election, outdated_dcs

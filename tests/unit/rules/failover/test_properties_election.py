@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, SyncState
-from patroni_clone.domain.server import HistoryLine, PeerAnswer
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import HistoryLine
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
 from tests.support.rules import POSITION, STANDBY, answered, cluster, observation, peers

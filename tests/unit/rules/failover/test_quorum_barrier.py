@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.domain.server import PeerAnswer, Role, WalSender
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import Role, WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules import cycle
 from patroni_clone.rules.failover import quorum_barrier

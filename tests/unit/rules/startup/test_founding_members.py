@@ -3,7 +3,8 @@
 import pytest
 
 from patroni_clone.domain.cluster import Cluster
-from patroni_clone.domain.server import PeerAnswer, ServerOptions
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import ServerOptions
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.steps import AskPeers, WinInitialize
 from tests.support.rules import EMPTY, answered, codes, decide, observation, peer, peers, steps

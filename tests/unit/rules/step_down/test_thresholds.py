@@ -19,7 +19,8 @@ from patroni_clone.domain.health import (
     ProbeState,
     Vitals,
 )
-from patroni_clone.domain.server import ControlData, PeerAnswer, PgState
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import ControlData, PgState
 from patroni_clone.rules.memory import health_memory
 from patroni_clone.rules.memory.recovery_memory import LastPrimary
 from patroni_clone.rules.observation import Observation, RunningAction

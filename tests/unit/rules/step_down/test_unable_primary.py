@@ -21,8 +21,9 @@ from patroni_clone.domain.health import (
     ProbeState,
     Vitals,
 )
+from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.domain.server import DataDir, LocalCommitter, PeerAnswer, PgState, SlotInfo
+from patroni_clone.domain.server import DataDir, LocalCommitter, PgState, SlotInfo
 from patroni_clone.reports.forecast import outages
 from patroni_clone.rules import in_progress, leading
 from patroni_clone.rules.cycle import prepare

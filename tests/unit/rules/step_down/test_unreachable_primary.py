@@ -4,7 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.health import Ability, Fault, Probe, ProbeState, Vitals
-from patroni_clone.domain.server import PeerAnswer, SlotInfo, WalSender
+from patroni_clone.domain.peer_messages import PeerAnswer
+from patroni_clone.domain.server import SlotInfo, WalSender
 from patroni_clone.rules.observation import Answers
 from patroni_clone.rules.step_down import assessment, unable_primary, unreachable_primary
 from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, cluster, member, memory_with, observation
