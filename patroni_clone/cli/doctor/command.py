@@ -162,7 +162,7 @@ def as_document(name: str, found: Sequence[CheckResult], worst: Severity) -> dic
     """Return the results for JSON output. Changing an existing field requires a new `DOCUMENT_VERSION`."""
     rows = [
         {"severity": f.severity.name.lower(), "check": f.check, "member": f.member, "text": f.text, "remedy": f.remedy}
-        | {"id": root_causes.identifier(f), "effect": f.consequence}
+        | {"id": root_causes.identifier(f), "effect": f.effect}
         for f in found
     ]
     return {"version": DOCUMENT_VERSION, "cluster": name, "severity": worst.name.lower(), "findings": rows}

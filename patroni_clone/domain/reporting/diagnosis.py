@@ -15,7 +15,7 @@ from ..cluster import Cluster
 from ..member import Member
 from ..member_status import MemberStatus, read_status
 from ..python310 import StrEnum
-from .inspection import Finding, Inspection
+from .inspection import Inspection, PublishedFinding
 
 UNLESS_SETUP_IS_PENDING = "After patronictl setup change-passwords, run patronictl setup apply again. Otherwise"
 """The beginning of the remedy for a wrong password, because a correction by hand would conflict with the bundles."""
@@ -120,7 +120,7 @@ class Definition(Struct, frozen=True):
             degrades=self.is_degrading_warning,
             login_effect=self.login_effect,
             transient=self.transient,
-            effect=self.symptom,
+            symptom=self.symptom,
             latent=self.latent,
             kind=self.id,
             subject=subject,
@@ -144,8 +144,8 @@ class CheckResult(Struct, frozen=True):
     """The result of a check, and the one type of a finding from its probe to its output.
 
     `check` names the topic. `member` is None if it concerns the cluster or this machine. Two other forms carry a result
-    over the REST API: `Finding` in `GET /inspection` and `Problem` in `GET /overview`. One function creates each of
-    them, and no check examines them."""
+    over the REST API: `PublishedFinding` in `GET /inspection` and `Problem` in `GET /overview`. One function creates
+    each of them, and no check examines them."""
 
     severity: Severity
     check: str
@@ -158,7 +158,7 @@ class CheckResult(Struct, frozen=True):
     """A refused login has this effect, so the result adds nothing if that cause is reported."""
     transient: bool = False
     """Every switchover or rejoin causes this for a moment, so it is an error only if it lasts."""
-    effect: bool = False
+    symptom: bool = False
     """Several faults have this effect, so the result adds nothing if one of them is reported."""
     latent: bool = False
     """This error interrupts nothing yet, so it explains no other result."""
@@ -174,8 +174,8 @@ class CheckResult(Struct, frozen=True):
     """It is None for a hint and for a check that has passed."""
 
     @property
-    def consequence(self) -> Effect:
-        """The effect in the definition. The field `effect` has another meaning."""
+    def effect(self) -> Effect:
+        """What the finding means for the clients."""
         return self.definition.effect if self.definition else Effect.NONE
 
     @property
@@ -188,7 +188,7 @@ class CheckResult(Struct, frozen=True):
 
     @property
     def is_symptom(self) -> bool:
-        return self.effect or self.transient
+        return self.symptom or self.transient
 
     def in_group(self, group: str) -> CheckResult:
         """Return the result with the ID that accepted it in release 1.4.0, where `doctor` had its own definition."""
@@ -199,15 +199,15 @@ class CheckResult(Struct, frozen=True):
         return re.sub(r"(?<![\w./@-])CLUSTER(?![\w-]|\.\w)", lambda _: cluster, self.remedy)
 
 
-def encode_finding(result: CheckResult) -> Finding:
+def encode_finding(result: CheckResult) -> PublishedFinding:
     """Encode a member's own finding for its inspection. The text must be a clause with a subject of its own."""
     group, severity = result.definition.group if result.definition else "", result.severity.name.lower()
     quiet = result.definition is not None and result.definition.quiet
-    described = result.kind, severity, result.consequence, group, result.subject, result.is_uncertain, quiet
-    return Finding(result.check, result.text, result.remedy, result.is_degrading, *described)
+    described = result.kind, severity, result.effect, group, result.subject, result.is_uncertain, quiet
+    return PublishedFinding(result.check, result.text, result.remedy, result.is_degrading, *described)
 
 
-def decode_finding(found: Finding, member: str) -> CheckResult:
+def decode_finding(found: PublishedFinding, member: str) -> CheckResult:
     """Decode a member's finding. It carries its definition, because the member may run another release."""
     definition = Definition(
         found.id or found.check.replace(" ", "_"),

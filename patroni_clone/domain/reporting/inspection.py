@@ -180,7 +180,7 @@ class DcsServer(Struct, frozen=True):
     """It is a server of Consul, which removes dead servers from its list."""
 
 
-class Finding(Struct, frozen=True):
+class PublishedFinding(Struct, frozen=True):
     """The form in which a member publishes a finding about itself."""
 
     check: str
@@ -224,7 +224,7 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     """The Unix time at which each certificate expires, by its purpose."""
     unfenced: str = ""
     """Why neither a watchdog device nor the guardian can be used."""
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[PublishedFinding, ...] = ()
     unchecked: tuple[str, ...] = ()
     """The topics that have no valid result."""
     pod: bool = False

@@ -26,7 +26,7 @@ from .events import Occasion, run_event
 from .failover import LeaderFollower
 from .inspection import inspect
 from .logins import check_logins
-from .messages import HOLD, LOCAL_POOLERS, Inspection, Problem
+from .messages import HOLD, LOCAL_POOLERS, Inspection, PoolerProblem
 from .pgbouncer import TIMEOUT, WHOLE, Console
 from .readiness import PoolerProbe
 from .settings import Pooler
@@ -115,6 +115,6 @@ def _resume(pooler: Pooler, passfile: str, occasion: Occasion, found: Inspection
     except QueryError as error:
         failure = str(error)
     if failure:
-        return replace(found, problems=(*found.problems, Problem(pooler.name, f"it was not resumed: {failure}")))
+        return replace(found, problems=(*found.problems, PoolerProblem(pooler.name, f"it was not resumed: {failure}")))
     databases = tuple(replace(db, paused=db.paused and db.name not in names) for db in found.databases)
     return replace(found, databases=databases, resumed=tuple(names), paused=found.paused and not was_held)

@@ -28,7 +28,7 @@ from ...system.threads import try_start_thread
 from ...system.worker_pool import map_in_parallel
 from .context import Context, logger
 from .holder_process import STEP_SECONDS
-from .messages import LOCAL_POOLERS, Problem, Result, Step, StepName
+from .messages import LOCAL_POOLERS, PoolerProblem, Result, Step, StepName
 from .participant import Participant
 from .pgbouncer import TIMEOUT
 
@@ -134,7 +134,7 @@ class _Hold:
         self._parties = [member for member in others if member.data.get(LOCAL_POOLERS)]
         self._lost: dict[str, Result] = {}
         """The failure of each party that has missed a step. It is not asked again, and fails all later steps."""
-        self._reported: set[Problem] = set()
+        self._reported: set[PoolerProblem] = set()
         self.paused = False
 
     def prepare(self) -> None:
@@ -168,7 +168,7 @@ class _Hold:
         self._participant.carry_out(step)
         self._announce(step, self._parties)
 
-    def _attempt(self, surveys: Sequence[Result], *, keep: bool) -> list[Problem]:
+    def _attempt(self, surveys: Sequence[Result], *, keep: bool) -> list[PoolerProblem]:
         """Announce the hold and pause the poolers. Return the problems that have not been accepted before."""
         self._raise_if_cancelled()
         step = replace(self._step, databases=surveys[0].databases)
@@ -195,7 +195,7 @@ class _Hold:
         if reason := self.plan.cancelled():
             raise Refusal(reason)
 
-    def _check(self, problems: Sequence[Problem]) -> None:
+    def _check(self, problems: Sequence[PoolerProblem]) -> None:
         """Raise Refusal if the mode is `must` and a pooler cannot hold its clients. Otherwise log each problem once."""
         blocking = [problem for problem in problems if problem.blocks]
         if blocking and self.must:
@@ -209,7 +209,7 @@ class _Hold:
                     reasons = (Reason(Code.POOLERS, text, warning=True),)
                     self._context.state.note(done("went ahead without a pooler", reasons=reasons))
 
-    def _long_transactions(self, surveys: Sequence[Result]) -> list[Problem]:
+    def _long_transactions(self, surveys: Sequence[Result]) -> list[PoolerProblem]:
         """Describe the oldest transactions through the poolers that have been open for longer than `drain`."""
         poolers = {pid: name for survey in surveys for name, pids in survey.backends.items() for pid in pids}
         if not poolers:
@@ -221,7 +221,7 @@ class _Hold:
             logger.info("Open transactions could not be listed: %s", error)
             return []
         return [
-            Problem(poolers[pid], f"the transaction of user {user} with pid {pid} has been open for {age:.0f} s")
+            PoolerProblem(poolers[pid], f"the transaction of user {user} with pid {pid} has been open for {age:.0f} s")
             for pid, user, age in rows
         ]
 
@@ -258,7 +258,7 @@ class _Hold:
             result = self._post(member, step, STEP_SECONDS + step.drain if step.step == "prepare" else None)
         except (ApiUnreachable, ValidationError) as error:
             text = f"the member did not carry out POST /hold: {error}"
-            self._lost[member.name] = Result((Problem(f"on {member.name}", text, "Check its daemon"),))
+            self._lost[member.name] = Result((PoolerProblem(f"on {member.name}", text, "Check its daemon"),))
             return self._lost[member.name]
         problems = tuple(replace(problem, pooler=f"{problem.pooler} on {member.name}") for problem in result.problems)
         backends = {f"{name} on {member.name}": pids for name, pids in result.backends.items()}

@@ -26,7 +26,7 @@ from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .events import Occasion
 from .inspection import inspect_all
-from .messages import Outcome, Problem, Result, Step
+from .messages import Outcome, PoolerProblem, Result, Step
 from .pause import Pause, Unit
 from .pgbouncer import WHOLE
 from .probe import Identity, identify
@@ -106,7 +106,7 @@ class Holder:
 
     def _prepare(self, step: Step) -> Result:
         order = self._order
-        problems: list[Problem] = []
+        problems: list[PoolerProblem] = []
         inspections = inspect_all(order.poolers, order.passfile, order.occasion, step.seconds)
         for pooler, found in zip(order.poolers, inspections, strict=True):
             problems += found.problems
@@ -122,7 +122,7 @@ class Holder:
         direct = [unit for unit in self._units if unit.database is None or unit.database.routing != "probe"]
         if direct and (failure := self._check_members()):
             remedy = "In pg_hba, admit the user of postgresql.authentication.rewind or, if there is none, the superuser"
-            problems += [Problem(name, failure, remedy) for name in sorted({unit.pooler.name for unit in direct})]
+            problems += [PoolerProblem(name, failure, remedy) for name in sorted({unit.pooler.name for unit in direct})]
             self._units = [unit for unit in self._units if unit not in direct]
         return Result(tuple(problems))
 
@@ -152,13 +152,13 @@ class Holder:
 
     def _survey(self) -> Result:
         """Open the session of each unit, and choose those to pause. A database that is already paused is left alone."""
-        problems: list[Problem] = []
+        problems: list[PoolerProblem] = []
         backends: dict[str, tuple[int, ...]] = {}
 
         def survey(unit: Unit) -> bool:
             name = unit.pooler.name
             if unit.paused:
-                problems.append(Problem(name, "it has not confirmed the end of the previous pause"))
+                problems.append(PoolerProblem(name, "it has not confirmed the end of the previous pause"))
                 return False
             if unit.database is None:
                 return True
@@ -168,7 +168,7 @@ class Holder:
                     return not unit.console.is_paused(WHOLE)
                 row = unit.console.databases().get(unit.database.name)
             except QueryError as error:
-                problems.append(Problem(name, f"cannot use the admin console: {error}"))
+                problems.append(PoolerProblem(name, f"cannot use the admin console: {error}"))
                 return False
             return row is not None and not row.paused
 

@@ -15,7 +15,7 @@ from ...postgresql.server.connection import QueryError
 from ...system.worker_pool import map_in_parallel
 from . import target
 from .events import Occasion, run_event
-from .messages import ANOTHER_CLUSTER, Database, Inspection, Problem
+from .messages import ANOTHER_CLUSTER, Database, Inspection, PoolerProblem
 from .pgbouncer import TIMEOUT, Console
 from .probe import IN_A_ROW, Address, Identity, accepts_connections, identify, is_local
 from .settings import Pooler
@@ -35,10 +35,10 @@ def inspect_all(poolers: Sequence[Pooler], passfile: str, occasion: Occasion, se
 def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -> Inspection:
     found = Inspection(pooler.name, pooler.shared)
     if pooler.mistake:
-        return replace(found, problems=(Problem(pooler.name, f"the entry is not usable: {pooler.mistake}"),))
+        return replace(found, problems=(PoolerProblem(pooler.name, f"the entry is not usable: {pooler.mistake}"),))
     if pooler.command:
         failure = run_event(pooler.command, "check", occasion.variables(seconds, None), TIMEOUT)
-        return replace(found, version="command", problems=(Problem(pooler.name, failure),) if failure else ())
+        return replace(found, version="command", problems=(PoolerProblem(pooler.name, failure),) if failure else ())
     with closing(Console(pooler, passfile)) as console:
         try:
             return _Inspector(pooler, console, occasion).run(seconds)
@@ -47,7 +47,9 @@ def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -
                 f"Check that PgBouncer runs, that the user in conn is one of its admin_users, and that {passfile} has "
                 "that user's password and mode 0600"
             )
-            return replace(found, problems=(Problem(pooler.name, f"cannot use the admin console: {error}", remedy),))
+            return replace(
+                found, problems=(PoolerProblem(pooler.name, f"cannot use the admin console: {error}", remedy),)
+            )
 
 
 class _Inspector:
@@ -59,7 +61,7 @@ class _Inspector:
         self._before_hold = occasion.reason != "failover"
         self._version = ".".join(map(str, console.version()))
         self._config = {row.key: row.value for row in console.show("CONFIG")}
-        self._problems: list[Problem] = []
+        self._problems: list[PoolerProblem] = []
 
     def run(self, seconds: float) -> Inspection:
         rows, named = self._console.databases(), self._pooler.databases
@@ -84,7 +86,7 @@ class _Inspector:
         if resets := self._resets_clients():
             text = f"the connections to the virtual IP address {self._servers.virtual_ip} are reset when it moves"
             remedy = "Let these clients connect to the members' own addresses, which patronictl list shows"
-            self._problems.append(Problem(self._pooler.name, text, remedy, blocks=False))
+            self._problems.append(PoolerProblem(self._pooler.name, text, remedy, blocks=False))
         found = Inspection(self._pooler.name, self._pooler.shared, self._version, databases, tuple(self._problems))
         return replace(found, several_processes=several, dedicated=dedicated and not several, resets_clients=resets)
 
@@ -94,7 +96,7 @@ class _Inspector:
         return any(client.local_addr == address and client.database != "pgbouncer" for client in clients)
 
     def _report(self, text: str, remedy: str) -> None:
-        self._problems.append(Problem(self._pooler.name, text, remedy))
+        self._problems.append(PoolerProblem(self._pooler.name, text, remedy))
 
     def _classify(self, rows: Mapping[str, Any]) -> tuple[Database, ...]:
         generated = self._generated_databases()
@@ -177,18 +179,18 @@ class _Inspector:
                 self._report(f"database {database.name} routes to {database.leads_to} at {address}", _remedy(database))
             elif not database.routing and database.unknown:
                 text = f"database {database.name} is not paused, because it routes to {database.leads_to} at {address}"
-                self._problems.append(Problem(self._pooler.name, text, _remedy(database), blocks=False))
+                self._problems.append(PoolerProblem(self._pooler.name, text, _remedy(database), blocks=False))
             elif database.routing == "probe" and self._is_fixed(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
                 remedy = "Route it through HAProxy, or define it in target.template"
-                self._problems.append(Problem(self._pooler.name, text, remedy, blocks=self._moves_primary))
+                self._problems.append(PoolerProblem(self._pooler.name, text, remedy, blocks=self._moves_primary))
 
     def _is_fixed(self, address: Address) -> bool:
         return len(self._servers.members) > 1 and address in self._servers.members.values()
 
-    def _warnings(self, seconds: float, *, dedicated: bool) -> Iterator[Problem]:
-        def warning(text: str, remedy: str) -> Problem:
-            return Problem(self._pooler.name, text, remedy, blocks=False)
+    def _warnings(self, seconds: float, *, dedicated: bool) -> Iterator[PoolerProblem]:
+        def warning(text: str, remedy: str) -> PoolerProblem:
+            return PoolerProblem(self._pooler.name, text, remedy, blocks=False)
 
         retry, wait = (parse_real(self._config.get(key)) or 0 for key in ("server_login_retry", "query_wait_timeout"))
         if retry > _LONGEST_LOGIN_RETRY:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ...postgresql.server.connection import QueryError, failure_of
 from . import target
-from .messages import Database, Inspection, Problem
+from .messages import Database, Inspection, PoolerProblem
 from .pgbouncer import TIMEOUT, Console
 from .probe import Address, Servers, connect, identify, is_local
 from .settings import Pooler
@@ -28,7 +28,7 @@ def check_logins(pooler: Pooler, passfile: str, servers: Servers, found: Inspect
         try:
             return _Checker(pooler, console, servers, found).run()
         except QueryError as error:
-            problem = Problem(pooler.name, f"cannot use the admin console: {error}")
+            problem = PoolerProblem(pooler.name, f"cannot use the admin console: {error}")
             return replace(found, problems=(*found.problems, problem))
 
 
@@ -58,8 +58,8 @@ class _Checker:
                 problems.append(self._warning(text, "Try a login. If it fails, PgBouncer's `logfile` has the reason"))
         return replace(self._found, databases=tuple(databases), problems=tuple(problems), paused=self._paused)
 
-    def _warning(self, text: str, remedy: str) -> Problem:
-        return Problem(self._found.name, text, remedy, blocks=False)
+    def _warning(self, text: str, remedy: str) -> PoolerProblem:
+        return PoolerProblem(self._found.name, text, remedy, blocks=False)
 
     def _fault(self, database: Database) -> tuple[str, str] | None:
         """Return why no client can use a database and the remedy, or None if nothing suggests that."""
@@ -117,7 +117,7 @@ class _Checker:
             return ""
         return failure_of(lambda: identify(address, login))
 
-    def _template_warnings(self) -> Iterator[Problem]:
+    def _template_warnings(self) -> Iterator[PoolerProblem]:
         """Older versions of PgBouncer confirm a RELOAD that has failed."""
         if (paths := self._pooler.target) is None:
             return
@@ -129,7 +129,7 @@ class _Checker:
                     f"Check that its configuration includes {paths.file}, and look for errors in its `logfile`",
                 )
 
-    def _console_warnings(self) -> Iterator[Problem]:
+    def _console_warnings(self) -> Iterator[PoolerProblem]:
         """The console does not show where a user comes from, but `auth_query` normally finds only roles."""
         user, name = self._console.user, self._config.get("auth_dbname")
         source = next((db for db in self._found.databases if db.name == name and db.started), None)

@@ -44,7 +44,7 @@ class Step(Struct, frozen=True):
     keep: bool = False
 
 
-class Problem(Struct, frozen=True):
+class PoolerProblem(Struct, frozen=True):
     """A problem with a pooler. If it `blocks`, clients of that pooler cannot be held."""
 
     pooler: str
@@ -59,7 +59,7 @@ class Problem(Struct, frozen=True):
 class Result(Struct, frozen=True):
     """The answer to a step. `backends` has the pids of the server processes, by pooler."""
 
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[PoolerProblem, ...] = ()
     databases: Mapping[str, tuple[str, ...]] = {}
     backends: Mapping[str, tuple[int, ...]] = {}
 
@@ -125,7 +125,7 @@ class Inspection(Struct, frozen=True):
     shared: bool
     version: str = ""
     databases: tuple[Database, ...] = ()
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[PoolerProblem, ...] = ()
     resumed: tuple[str, ...] = ()
     """The databases that `patronictl poolers --resume` has resumed."""
     several_processes: bool = False

@@ -17,7 +17,7 @@ from .context import Context, logger
 from .fallback import Fallback
 from .holder import Order
 from .holder_process import HolderError, HolderProcess
-from .messages import Hold, Outcome, Problem, Result, Step
+from .messages import Hold, Outcome, PoolerProblem, Result, Step
 
 _EXIT_SECONDS = 3.0
 _NOTICE_SECONDS = 5.0
@@ -108,7 +108,7 @@ class Participant:
         return result
 
     def _failure(self, text: str) -> Result:
-        return Result(tuple(Problem(name, text) for name in sorted(self._poolers)))
+        return Result(tuple(PoolerProblem(name, text) for name in sorted(self._poolers)))
 
     def _holder_exited(self, holder: HolderProcess, outcome: Outcome | None) -> None:
         occasion = holder.occasion

@@ -15,7 +15,7 @@ from ...system.polling import wait_until
 from ...system.threads import start_thread
 from . import target
 from .events import Occasion, run_event
-from .messages import Database, Problem
+from .messages import Database, PoolerProblem
 from .pgbouncer import OVERTIME, TIMEOUT, WHOLE, Console, repeat_for
 from .probe import Address, Identity, wait_for_server
 from .settings import SETUP_POOLER, Pooler
@@ -69,7 +69,7 @@ class Pause:
         self._drained = {unit: threading.Event() for unit in units}
         self._threads = [start_thread("pause", self._run, unit) for unit in units]
 
-    def wait_until_drained(self) -> tuple[Problem, ...]:
+    def wait_until_drained(self) -> tuple[PoolerProblem, ...]:
         """Return what has failed, once each unit is paused or has used up `drain`. Then look for the new primary."""
         limit = Deadline(self._drain + TIMEOUT)
         for drained in self._drained.values():
@@ -80,7 +80,7 @@ class Pause:
         if any(db is None or db.routing != "probe" for db in databases):
             for name in self._occasion.servers.members:
                 start_thread("member", self._watch_member, name)
-        return tuple(Problem(unit.pooler.name, failure) for unit, failure in self._failures.items() if failure)
+        return tuple(PoolerProblem(unit.pooler.name, failure) for unit, failure in self._failures.items() if failure)
 
     def withdraw(self) -> None:
         """Resume all units now, and wait briefly until that is done."""

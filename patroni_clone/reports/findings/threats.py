@@ -151,7 +151,7 @@ def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> I
                 "If it is retired, remove it from the DCS and the members' files"
             )
             result = DCS_SERVER_DOWN(subject=address, server=address + owner, details=details, if_lost=if_lost)
-            yield replace(result, effect=not down.isdisjoint(server.hosts))
+            yield replace(result, symptom=not down.isdisjoint(server.hosts))
         elif any(server.learner and _lacks_votes(each.inspection.dcs_servers) for each, server in seen):
             yield _DCS_LEARNER(subject=address)
         size, quota = max((server.size, server.quota) for _, server in seen)

@@ -6,7 +6,7 @@ import shlex
 
 from ...dcs import Dcs
 from ...domain.reporting.diagnosis import Effect, Topic, encode_finding
-from ...domain.reporting.inspection import Finding
+from ...domain.reporting.inspection import PublishedFinding
 from ...log.remarks import Remarks, one_line
 from ..findings.threats import PASSWORD_FILE
 
@@ -23,7 +23,7 @@ _RAFT_DISK = Topic("raft files").warning(
 )
 
 
-def findings(remarks: Remarks, dcs: Dcs, place: str, *, standby: bool) -> tuple[Finding, ...]:
+def findings(remarks: Remarks, dcs: Dcs, place: str, *, standby: bool) -> tuple[PublishedFinding, ...]:
     """Return a finding for each such remark. `place` is the configuration file."""
     sources = (
         (_UNUSABLE_SETTINGS, (*remarks.get("daemon settings"), dcs.backend.reload_failure)),

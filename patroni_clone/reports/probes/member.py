@@ -20,7 +20,7 @@ from ...dcs.reachability import try_connection
 from ...domain.cluster import Cluster, Member
 from ...domain.node import NodeStatus
 from ...domain.reporting.diagnosis import MemberFacts, Severity, encode_finding
-from ...domain.reporting.inspection import DcsServer, Finding, Inspection, ProbeResult
+from ...domain.reporting.inspection import DcsServer, Inspection, ProbeResult, PublishedFinding
 from ...domain.values import lookup, mapping_at, slot_name
 from ...postgresql.server.connection import Connection, QueryError
 from ...postgresql.server.logins import Logins
@@ -149,7 +149,7 @@ def service(dcs: Dcs) -> Sequence[ProbeResult]:
     return dcs.backend.probe_service(_DCS_SECONDS)
 
 
-def site_faults(status: NodeStatus) -> tuple[Finding, ...]:
+def site_faults(status: NodeStatus) -> tuple[PublishedFinding, ...]:
     """Return the faults of the sites that concern this member. The leader reports those of the whole cluster."""
     cluster = status.cluster
     if cluster is None or not cluster.sites:
@@ -187,7 +187,7 @@ def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus
     findings = tuple(
         encode_finding(result)
         for result in servers.examine(facts, cluster.leader_name, known, config, status.dynamic, kept)
-        if result.severity >= Severity.WARNING and not result.consequence.concerns_writes  # The probes try that.
+        if result.severity >= Severity.WARNING and not result.effect.concerns_writes  # The probes try that.
     )
     with_password = {login.username for login in known.values() if login.password}
     return Inspection(

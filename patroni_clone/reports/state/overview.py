@@ -507,7 +507,7 @@ def _problems(results: Sequence[CheckResult], arguments: str) -> tuple[Problem, 
             result.remedy_for(arguments),
             result.is_degrading,
             root_causes.identifier(result),
-            result.consequence,
+            result.effect,
         )
         for result in results
     )

@@ -138,7 +138,7 @@ def _because_of(results: Sequence[CheckResult]) -> Answer:
 
 def _obstacles(now: Situation) -> list[CheckResult]:
     """Return the findings that affect writes by themselves. The rules below judge the symptoms and the connections."""
-    found = (result for result in all_findings(now) if result.consequence.concerns_writes)
+    found = (result for result in all_findings(now) if result.effect.concerns_writes)
     return [result for result in found if not (result.is_symptom or failed_probes.is_about_connection(result))]
 
 
@@ -163,7 +163,7 @@ def writes_now(now: Situation) -> Answer:
         if now.leader is not None and now.leader.state in _UNSEEN:
             hidden |= len(members) - len(seen) > 1  # Another unseen member may be streaming from the leader.
         return _UNKNOWN if hidden else Answer(False, "no primary is running")
-    stops = [r for r in _obstacles(now) if r.consequence is Effect.WRITES_STOP and r.member in (None, primary)]
+    stops = [r for r in _obstacles(now) if r.effect is Effect.WRITES_STOP and r.member in (None, primary)]
     # Waiting commits soon use up the connections, so only a fault of the server itself takes precedence.
     if faults := [result for result in stops if result.member and not (result.latent or result.is_uncertain)]:
         return _because_of(faults)
@@ -359,10 +359,10 @@ def after_loss_of_leader(now: Situation, candidacies: Sequence[Candidacy]) -> An
     if not names:
         remedy = "To see what keeps each standby from being promoted, run: patronictl explain CLUSTER"
         result = replace(NO_CANDIDATE, severity=Severity.WARNING, degrades=True, remedy=remedy)
-        result = replace(result, transient=False, effect=True)
+        result = replace(result, transient=False, symptom=True)
         return _after(now, event, _because_of([result]))
     # What stops writes now in the whole cluster says nothing about a failover.
-    obstacles = [result for result in _obstacles(now) if result.member or result.consequence is Effect.AFTER_FAILURE]
+    obstacles = [result for result in _obstacles(now) if result.member or result.effect is Effect.AFTER_FAILURE]
     answers = {name: _worst(list(_as_successor(now, name, obstacles))) for name in names}
     failing = [name for name, answer in answers.items() if answer.works is False]
     failed_probes = [result for name in failing for result in answers[name].results if not result.is_symptom]

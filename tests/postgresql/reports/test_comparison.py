@@ -111,7 +111,7 @@ def test_alter_system_on_the_primary_alone_is_a_warning(pair: Pair, line: str) -
 def test_a_read_only_standby_degrades_only_a_cluster_from_setup(pair: Pair) -> None:
     append(pair[1], "postgresql.auto.conf", "default_transaction_read_only = on")
     found = list(map(inspect, pair))
-    assert [result.consequence.concerns_writes for result in compare(*found)] == [True]
+    assert [result.effect.concerns_writes for result in compare(*found)] == [True]
     assert [result.is_degrading for result in compare(*found, from_setup=False)] == [False]
     assert [result.is_degrading for result in compare(*reversed(found))] == [False]
 

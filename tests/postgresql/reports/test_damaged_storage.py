@@ -11,7 +11,7 @@ import pytest
 
 from patroni_clone.domain.kept_data import Disposal
 from patroni_clone.domain.node import NodeStatus
-from patroni_clone.domain.reporting.inspection import Finding
+from patroni_clone.domain.reporting.inspection import PublishedFinding
 from patroni_clone.domain.server import Role, StopMode
 from patroni_clone.postgresql.directory.kept_copies import Keeper
 from patroni_clone.postgresql.directory.tablespace_use import record_tablespaces
@@ -23,7 +23,7 @@ from testbed.postgresql.postgres import NO_SLOTS, Member, eventually, member_con
 pytestmark = pytest.mark.ci
 
 
-def findings(member: Member, kind: str) -> list[Finding]:
+def findings(member: Member, kind: str) -> list[PublishedFinding]:
     runtime = member.server.runtime
     status = NodeStatus(member.settings.name, "demo", server=member.server.observe())
     found = examine_configuration(Logins(runtime, tuple), Fingerprinter(runtime), {}, status).findings

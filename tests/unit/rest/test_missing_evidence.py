@@ -20,10 +20,10 @@ from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.reporting.inspection import (
     CommitWait,
     DcsServer,
-    Finding,
     Inspection,
     Need,
     ProbeResult,
+    PublishedFinding,
     merged,
 )
 from patroni_clone.peers import survey
@@ -36,7 +36,7 @@ STRICT = {"synchronous_mode": "quorum", "synchronous_mode_strict": True}
 FAULTY = {
     "commits": Inspection(CommitWait(9, ("db2",))),
     "DCS servers": Inspection(dcs_servers=(DcsServer("etcd:2379", "refused"),)),
-    "a later check": Inspection(findings=(Finding("a later check", "it fails", "Fix it", degrades=True),)),
+    "a later check": Inspection(findings=(PublishedFinding("a later check", "it fails", "Fix it", degrades=True),)),
 }
 SOUND = {"DCS servers": Inspection(dcs_servers=(DcsServer("etcd:2379", "", ("etcd",)),))}
 FAULTS = [

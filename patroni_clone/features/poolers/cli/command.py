@@ -16,7 +16,7 @@ from ....cli.table import draw, dump_document
 from ....domain.cluster import Cluster, Member
 from ....domain.values import join_host_port, lookup
 from ....system.worker_pool import map_in_parallel
-from ..messages import LOCAL_POOLERS, Inspection, Problem, hold_of
+from ..messages import LOCAL_POOLERS, Inspection, PoolerProblem, hold_of
 
 _COLUMNS = ("Pooler", "Checked by", "Version", "Database", "Pool mode", "Route", "State")
 _REQUEST_SECONDS = 30.0
@@ -53,10 +53,10 @@ def ask_members(
     return reports, {name: answer for name, answer in answers.items() if isinstance(answer, str)}
 
 
-def whole_pause(pooler: str) -> Problem:
+def whole_pause(pooler: str) -> PoolerProblem:
     """Describe a PAUSE without a database. `--resume` leaves it alone, because the pooler may serve other clusters."""
     remedy = "If that is not intended, run RESUME in its admin console"
-    return Problem(pooler, "it is paused as a whole, so its clients wait", remedy, blocks=False)
+    return PoolerProblem(pooler, "it is paused as a whole, so its clients wait", remedy, blocks=False)
 
 
 def run(session: Session, name: str | None, group: int | None, *, resume: bool, output: str) -> int:

@@ -19,7 +19,7 @@ from patroni_clone.domain.reporting.diagnosis import (
     decode_finding,
     encode_finding,
 )
-from patroni_clone.domain.reporting.inspection import Cause, Finding, Inspection, Need, ProbeResult
+from patroni_clone.domain.reporting.inspection import Cause, Inspection, Need, ProbeResult, PublishedFinding
 from patroni_clone.postgresql.server.settings import Credentials
 from patroni_clone.reports.findings.problems import all_findings
 from patroni_clone.reports.findings.root_causes import is_accepted, not_among
@@ -58,7 +58,7 @@ def test_no_warning_or_error_is_created_without_a_definition() -> None:
         for source, names in re.findall(r"^ *from \S*\.(diagnosis|inspection) import (\([^)]*|.*)", text, re.M):
             found |= {(module, name) for name in re.findall(r"\b(?:warning|error|degrading)\b", names)}
             if source == "inspection" and re.search(r"\bFinding\b", names) and re.search(r"\bFinding\(", text):
-                found.add((module, "Finding"))
+                found.add((module, "PublishedFinding"))
         found |= {(module, call) for call in re.findall(r"\bCheckResult\(", text)}
     others = {entry for entry in found if entry[0] != "patroni_clone.domain.reporting.diagnosis"}
     assert others == set(), "Create each further finding from a definition."
@@ -70,11 +70,11 @@ def test_only_its_adapter_creates_a_released_form_of_a_finding() -> None:
     created = Counter(
         (module.removeprefix("patroni_clone."), form.__name__)
         for module, text in sources.items()
-        for form in (Finding, Problem)
+        for form in (PublishedFinding, Problem)
         if vars(import_module(module)).get(form.__name__) is form
         for _ in re.finditer(rf"(?<!class )\b{form.__name__}\(", text)
     )
-    adapters = ("domain.reporting.diagnosis", "Finding"), ("reports.state.overview", "Problem")
+    adapters = ("domain.reporting.diagnosis", "PublishedFinding"), ("reports.state.overview", "Problem")
     assert created == Counter(adapters), "Create a CheckResult instead, and let the adapter convert it."
 
 

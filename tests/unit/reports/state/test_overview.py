@@ -15,7 +15,7 @@ from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, Histo
 from patroni_clone.domain.health import CRASH_LOOP
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.reporting.diagnosis import Contribution, MemberFacts, RefusedLogin
-from patroni_clone.domain.reporting.inspection import CommitWait, DcsServer, Finding
+from patroni_clone.domain.reporting.inspection import CommitWait, DcsServer, PublishedFinding
 from patroni_clone.log.remarks import for_member_key
 from patroni_clone.reports.findings.situation import missing_members
 from patroni_clone.reports.state.overview import Evidence, Overview, combined, overview
@@ -117,7 +117,11 @@ CASES: list[tuple[Overview, str, str]] = [
         (found_on_primary(certificates={"a": TODAY + left * 86400}, certificate_lifetimes={"a": 7 * 86400}), *expected)
         for left, *expected in ((2, "healthy", "db1 is the primary"), (1, "degraded", "expires on 2030-01-02"))
     ),
-    (found_on_primary(findings=(Finding("pg_hba", "line 3", "Fix it", True),)), "degraded", "the check of pg_hba"),
+    (
+        found_on_primary(findings=(PublishedFinding("pg_hba", "line 3", "Fix it", True),)),
+        "degraded",
+        "the check of pg_hba",
+    ),
     (found_on_primary(unfenced="no pidfds"), "healthy", "db1 is the primary"),
     (seen(replace(STRICT, members=TAGGED)), "degraded", "because no running standby could be promoted."),
     (seen(db1=standby(unable=FULL)), "no primary", "db1 cannot write (data disk full)."),

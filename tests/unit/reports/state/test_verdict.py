@@ -19,11 +19,11 @@ from patroni_clone.domain.reporting.inspection import (
     Cause,
     CommitWait,
     DcsServer,
-    Finding,
     Inspection,
     Need,
     Outcome,
     ProbeResult,
+    PublishedFinding,
 )
 from patroni_clone.peers.requests import parse_answer
 from patroni_clone.reports.findings.checks import settings_of
@@ -427,7 +427,7 @@ def test_an_accepted_layout_is_healthy_but_gets_no_promise() -> None:
 @pytest.mark.parametrize(("accepted", "value"), [("", "1"), ("fencing, pg_hba:n1", "0")])
 def test_accepted_findings_raise_no_alert(accepted: str, value: str) -> None:
     status = replace(node_status(), dynamic=settings_of(strict(accepted_findings=accepted)))
-    found = Inspection(unfenced="no pidfds", findings=(Finding("pg_hba", "a rule differs", "Add it"),))
+    found = Inspection(unfenced="no pidfds", findings=(PublishedFinding("pg_hba", "a rule differs", "Add it"),))
     lines = metrics(rest_status.Facts(status, 0), features=(), inspection=found).splitlines()
     assert [line[-1] for line in lines if line.startswith(("patroni_unfenced", "patroni_failed_checks"))] == [value] * 2
 
@@ -479,7 +479,7 @@ def test_standbys_that_an_expired_password_locks_out_are_one_cause() -> None:
 
 
 def test_different_findings_of_one_check_are_not_merged() -> None:
-    findings = Finding("slots", "one fault", "Fix it"), Finding("slots", "another fault", "Fix that")
+    findings = PublishedFinding("slots", "one fault", "Fix it"), PublishedFinding("slots", "another fault", "Fix that")
     assert len(report(strict(), measured={"findings": findings}).causes) == 2
 
 
