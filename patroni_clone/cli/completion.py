@@ -40,7 +40,7 @@ def complete_member(context: click.Context, _parameter: click.Parameter, typed: 
     def read() -> None:
         with closing(session):
             try:
-                groups = session.store(given.get("cluster_name"), given.get("group")).read_all()
+                groups = session.connect(given.get("cluster_name"), given.get("group")).read_all()
             except click.ClickException:
                 groups = {}
             answer.put([member.name for cluster in groups.values() for member in cluster.members])

@@ -11,7 +11,7 @@ from msgspec import ValidationError, convert
 from ..domain.cluster import Cluster
 from ..domain.parameter import Catalogue, Parameter
 from ..rules import config_changes
-from .session import ApiError, Session, Store, with_group
+from .session import ApiError, ClusterConnection, Session, with_group
 
 
 def server_catalogue(session: Session, cluster: Cluster) -> Catalogue:
@@ -25,7 +25,7 @@ def server_catalogue(session: Session, cluster: Cluster) -> Catalogue:
 
 
 def refuse_unsafe_change(
-    store: Store,
+    dcs: ClusterConnection,
     cluster: Cluster,
     before: Mapping[str, Any],
     after: Mapping[str, Any],
@@ -45,7 +45,7 @@ def refuse_unsafe_change(
         if not force:
             refusal = refusal or config_changes.lost_standby(before, after)
         elif promotion := config_changes.lost_standby(before, after):
-            click.echo(f"Warning: --force overrides this check: {with_group(promotion, store.group)}", err=True)
+            click.echo(f"Warning: --force overrides this check: {with_group(promotion, dcs.group)}", err=True)
         if remark := config_changes.lost_pause(before, after):
             click.echo(f"Warning: {remark}", err=True)
     if config_changes.ends_pause(before, after):
@@ -56,7 +56,7 @@ def refuse_unsafe_change(
         found: dict[str, str] = {}
         for member in (*suspects, *([leader] if leader else [])):
             try:
-                status = store.session.status_of(member)
+                status = dcs.session.status_of(member)
             except ApiError:
                 continue
             if not status:
@@ -65,8 +65,8 @@ def refuse_unsafe_change(
                 found[member.name] = status.system_identifier
             elif status.watchdog_failed:
                 refusal = refusal or config_changes.without_watchdog(member.name)
-        refusal = refusal or config_changes.refusal(store.name, cluster, found)
+        refusal = refusal or config_changes.refusal(dcs.name, cluster, found)
     if refusal and skip_checks:
-        click.echo(f"Warning: --skip-checks overrides this check: {with_group(refusal, store.group)}", err=True)
+        click.echo(f"Warning: --skip-checks overrides this check: {with_group(refusal, dcs.group)}", err=True)
     elif refusal:
-        raise click.ClickException(with_group(refusal, store.group))
+        raise click.ClickException(with_group(refusal, dcs.group))

@@ -37,7 +37,7 @@ from ..domain.timing import NOTHING_SET
 from ..domain.values import patched
 from .config_checks import refuse_unsafe_change, server_catalogue
 from .overrides import warn_of_overrides
-from .session import Session, Store
+from .session import ClusterConnection, Session
 from .slot_losses import slot_losses
 from .table import dump_yaml
 
@@ -64,7 +64,7 @@ class Changes(Struct, frozen=True):
 
 def show(session: Session, name: str | None, group: int | None) -> None:
     """Print the dynamic configuration, or nothing if there is none."""
-    config = session.own_store(name, group).read().config
+    config = session.connect_to_own_group(name, group).read().config
     if config is not None:
         click.echo(dump_yaml(dict(config.data)))
 
@@ -83,7 +83,7 @@ def edit(
 
     With `force`, nothing is asked, and only what `PATCH /config` refuses is refused. With `skip_checks`, nothing is.
     """
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     config = cluster.config
     if config is None:
@@ -101,7 +101,7 @@ def edit(
 
 
 def _change(
-    target: Store,
+    dcs: ClusterConnection,
     cluster: Cluster,
     config: ClusterConfig,
     wanted: dict[str, Any],
@@ -123,15 +123,15 @@ def _change(
     findings = (*validate_dynamic(config.data).findings, *validate_dynamic(wanted).findings)
     if not quiet and all(finding.forcible for finding in findings):  # Otherwise the diff could show a password.
         show_diff(before, after)
-    catalogue = server_catalogue(target.session, cluster)
-    wanted = _validate(config.data, wanted, force, catalogue, citus=target.group is not None, skip_checks=skip_checks)
-    warn_of_overrides(target, config.data, wanted)
-    for loss in slot_losses(cluster, config.data, wanted, target.session.config):
+    catalogue = server_catalogue(dcs.session, cluster)
+    wanted = _validate(config.data, wanted, force, catalogue, citus=dcs.group is not None, skip_checks=skip_checks)
+    warn_of_overrides(dcs, config.data, wanted)
+    for loss in slot_losses(cluster, config.data, wanted, dcs.session.config):
         click.echo(f"Warning: {loss}", err=True)
     if Dynamic(config.data).standby_cluster is None and Dynamic(wanted).standby_cluster is not None:
         click.echo(f"Warning: {_DEMOTION}", err=True)
     refuse_unsafe_change(
-        target, cluster, config.data, wanted, replaced=bool(changes.replace), force=force, skip_checks=skip_checks
+        dcs, cluster, config.data, wanted, replaced=bool(changes.replace), force=force, skip_checks=skip_checks
     )
     if not force:
         if changes.from_stdin:
@@ -139,8 +139,8 @@ def _change(
             return
         if not click.confirm("Apply these changes?"):
             return
-    with target.session.store_errors():
-        if not target.dcs.set_config_value(wanted, config.revision):
+    with dcs.session.dcs_errors():
+        if not dcs.client.set_config_value(wanted, config.revision):
             raise click.ClickException("Config modification aborted due to concurrent changes")
     click.echo("Configuration changed")
 

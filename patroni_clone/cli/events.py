@@ -18,7 +18,7 @@ from ..peers import event_poll
 from ..peers.httpclient import ApiClient, among_members
 from . import table
 from .explain import _own_member as own_member
-from .session import Session, StoreUnreachable
+from .session import DcsUnreachable, Session
 from .wrapping import escaped, wrapped
 
 _COLUMNS = ("time", "member", "kind", "message")
@@ -86,9 +86,9 @@ def _time(text: str | None, option: str) -> datetime | None:
 def _first_members(session: Session, name: str | None, group: int | None) -> tuple[str, Mapping[str, str]]:
     """Return the cluster's name and the members in the DCS. Without the DCS, return the member of this machine."""
     try:
-        dcs = session.own_store(name, group)
+        dcs = session.connect_to_own_group(name, group)
         cluster = dcs.read()
-    except StoreUnreachable as error:
+    except DcsUnreachable as error:
         own = own_member(session)
         if own is None or name not in (None, "", session.scope) or group not in (None, session.citus_group):
             raise

@@ -11,7 +11,7 @@ import click
 
 from ..domain.cluster import Cluster, Member
 from ..domain.member_status import MemberStatus
-from .session import ApiError, Session, Store, StoreUnreachable, with_group
+from .session import ApiError, ClusterConnection, DcsUnreachable, Session, with_group
 from .status import without_dcs_warnings
 from .table import dump_document
 from .wrapping import wrapped
@@ -26,11 +26,11 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
     If the DCS is unreachable, the member whose configuration file patronictl uses is asked.
     """
     try:
-        dcs = session.own_store(name, group)
+        dcs = session.connect_to_own_group(name, group)
         cluster = dcs.read()
         document = _fetch_explanation(dcs, cluster, member, {})
         _add_dcs_majority(session, cluster, document)
-    except StoreUnreachable as error:
+    except DcsUnreachable as error:
         own = _own_member(session)
         if own is None or name not in (None, session.scope) or member not in (None, own.name):
             raise
@@ -74,7 +74,7 @@ def _own_member(session: Session) -> Member | None:
 
 @without_dcs_warnings()
 def show_dry_run(
-    store: Store,
+    dcs: ClusterConnection,
     action: str,
     leader: str | None,
     candidate: str | None,
@@ -82,7 +82,7 @@ def show_dry_run(
     replay_wait: int | None = None,
 ) -> bool:
     """Print the expected course of the election, and return True if there would be a new leader."""
-    cluster = store.read()
+    cluster = dcs.read()
     query = {"action": action}
     if action == "switchover":
         if cluster.leader_name is None:
@@ -94,27 +94,29 @@ def show_dry_run(
         raise click.ClickException("Failover could be performed only to a specific candidate")
     if candidate:
         if cluster.member(candidate) is None:
-            raise click.ClickException(f"Member {candidate} does not exist in cluster {store.name}")
+            raise click.ClickException(f"Member {candidate} does not exist in cluster {dcs.name}")
         query["candidate"] = candidate
     elif site:
         query["site"] = site
-    document = _fetch_explanation(store, cluster, None, query)
+    document = _fetch_explanation(dcs, cluster, None, query)
     # The caller warns about the slots itself, because it knows those that the leader has not published yet.
     slots = "\n".join(f"Warning: {text}" for text in document.get("slot_warnings", ()))
     click.echo(wrapped(document["text"].replace(f"\n\n{slots}", "") if slots else document["text"]))
     return bool(document.get("able")) and not document.get("refusal")
 
 
-def warn_of_faults(store: Store, cluster: Cluster, leader: str, candidate: str | None, site: str | None) -> None:
+def warn_of_faults(
+    dcs: ClusterConnection, cluster: Cluster, leader: str, candidate: str | None, site: str | None
+) -> None:
     """Print the faults that the dry run of a switchover would list, if the leader supports dry runs."""
     query = {"action": "switchover", "leader": leader, "candidate": candidate, "site": site}
     with suppress(click.ClickException):
-        document = _fetch_explanation(store, cluster, leader, {key: value for key, value in query.items() if value})
+        document = _fetch_explanation(dcs, cluster, leader, {key: value for key, value in query.items() if value})
         for fault in document.get("trouble", ()):
             click.echo(wrapped(f"Warning: {fault}"), err=True)
 
 
-def _members(dcs: Store, cluster: Cluster, wanted: str | None) -> list[Member]:
+def _members(dcs: ClusterConnection, cluster: Cluster, wanted: str | None) -> list[Member]:
     if wanted is not None:
         member = cluster.member(wanted)
         if member is None:
@@ -125,7 +127,9 @@ def _members(dcs: Store, cluster: Cluster, wanted: str | None) -> list[Member]:
     return sorted(cluster.members, key=lambda m: m.name != cluster.leader_name)
 
 
-def _fetch_explanation(dcs: Store, cluster: Cluster, wanted: str | None, query: dict[str, str]) -> dict[str, Any]:
+def _fetch_explanation(
+    dcs: ClusterConnection, cluster: Cluster, wanted: str | None, query: dict[str, str]
+) -> dict[str, Any]:
     """Return the explanation of the first member that provides one. Raises ClickException if none does."""
     return _first_explanation(dcs.session, _members(dcs, cluster, wanted), query)
 

@@ -23,7 +23,7 @@ from ..reports.forecast.outages import expected as expected_outages
 from ..reports.forecast.risks import for_program as outages_for_program
 from ..system.polling import polls
 from ..watchdog.settings import Settings as WatchdogSettings
-from .session import ApiError, Session, Store, loop_seconds, with_group
+from .session import ApiError, ClusterConnection, Session, loop_seconds, with_group
 
 _CYCLES = 3
 """The cycles after which a member surely uses a change. The first may have read the DCS before the change, and the
@@ -34,7 +34,7 @@ _AGAIN = "The current settings are safe. Run the command again"
 
 def show(session: Session, name: str | None, group: int | None) -> None:
     """Print the failover time, the settings that determine it, and what follows from them."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     config = _config_of(dcs, cluster)
     click.echo(_describe(config))
@@ -52,7 +52,7 @@ def show(session: Session, name: str | None, group: int | None) -> None:
 
 def change(session: Session, name: str | None, group: int | None, seconds: int, *, force: bool) -> None:
     """Write the settings of a choice step by step, and wait for the members after each. Raises ClickException."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     config, wanted = _config_of(dcs, cluster), failover_time.CHOICES[seconds]
     timing, former_timeouts = Dynamic(wanted).timing, client_timeouts.libpq(Dynamic(config).timing)
@@ -80,7 +80,7 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
         click.echo("These timeouts have changed. Update them in the clients, and in each copy of pg_service.conf.")
 
 
-def _show_effects(dcs: Store, cluster: Cluster, config: Mapping[str, Any]) -> None:
+def _show_effects(dcs: ClusterConnection, cluster: Cluster, config: Mapping[str, Any]) -> None:
     """Print the expected outages, and the timeouts that clients need."""
     dynamic, status = Dynamic(config), MemberStatus()
     if cluster.leader_member is not None:
@@ -109,7 +109,7 @@ def _show_changes(before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
         click.echo(f"  {path}: {change}")
 
 
-def _config_of(dcs: Store, cluster: Cluster) -> Mapping[str, Any]:
+def _config_of(dcs: ClusterConnection, cluster: Cluster) -> Mapping[str, Any]:
     if cluster.config is None:
         raise click.ClickException(f"The config key does not exist in the cluster {dcs.name}")
     if not cluster.config.valid:
@@ -131,7 +131,7 @@ def _describe(config: Mapping[str, Any]) -> str:
     return f"Failover time: {f'{choice} seconds' if choice else 'custom'} ({_settings(config)})"
 
 
-def _status(dcs: Store, member: Member) -> MemberStatus:
+def _status(dcs: ClusterConnection, member: Member) -> MemberStatus:
     """Return the member's `GET /patroni`. Raises ApiError."""
     status = dcs.session.status_of(member)
     if not status.recognized:
@@ -139,7 +139,7 @@ def _status(dcs: Store, member: Member) -> MemberStatus:
     return status
 
 
-def _check_members(dcs: Store, cluster: Cluster) -> None:
+def _check_members(dcs: ClusterConnection, cluster: Cluster) -> None:
     """Raise ClickException unless the cluster has a leader and every running member is known to run patroni_clone."""
     if cluster.unlocked:
         raise click.ClickException("The cluster has no leader. Shorten the failover time when it has one again")
@@ -182,16 +182,16 @@ def _after(config: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str
     return {key: value for key, value in {**config, **step}.items() if key not in step or value is not None}
 
 
-def _write(target: Store, expected: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
+def _write(dcs: ClusterConnection, expected: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
     """Apply one step and return the new configuration, unless another client has changed the configuration."""
-    config, wanted = target.read().config, _after(expected, step)
-    with target.session.store_errors():
-        if config is None or config.data != expected or not target.dcs.set_config_value(wanted, config.revision):
+    config, wanted = dcs.read().config, _after(expected, step)
+    with dcs.session.dcs_errors():
+        if config is None or config.data != expected or not dcs.client.set_config_value(wanted, config.revision):
             raise click.ClickException(f"Config modification aborted due to concurrent changes. {_AGAIN}")
     return wanted
 
 
-def _wait_for_members(dcs: Store, seconds: float, *, all_of_them: bool) -> None:
+def _wait_for_members(dcs: ClusterConnection, seconds: float, *, all_of_them: bool) -> None:
     """Wait until the members use the configuration that is in the DCS. Raises ClickException after `seconds`.
 
     Members do not report their timers, but every version reports when a cycle last read the DCS. Without `all_of_them`,

@@ -23,6 +23,6 @@ class CliFeature(Struct, frozen=True, kw_only=True):
     checks: Callable[[Any, Cluster, Sequence[MemberFacts]], Iterable[CheckResult]] = lambda dcs, cluster, facts: ()
     """Returns further results for `doctor`. It runs after the core's checks.
 
-    The first argument is a `session.Store`. That module imports this one, so the annotation cannot name the class."""
+    The first argument is a `session.ClusterConnection`. It is `Any`, because that module imports this one."""
     overview: Contributor = lambda cluster, now: Contribution()
     """Returns what it adds to `status`."""

@@ -43,7 +43,7 @@ def show_members(
     def show() -> None:
         views, width = [], 0 if extended else terminal_width()
         for name in clusters:
-            dcs = session.store(name, group)
+            dcs = session.connect(name, group)
             if dcs.spans_groups:
                 groups = dcs.read_groups()
                 more = [line for _, one in sorted(groups.items()) for line in remarks(one, features=session.features)]
@@ -95,5 +95,5 @@ def repeat(show: Callable[[], None], seconds: float | None, *, clear: bool = Tru
 
 def show_history(session: Session, name: str | None, group: int | None, output: Format) -> None:
     """Print the timelines that have ended, with the reasons."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     click.echo(render_history(dcs.read(), output))

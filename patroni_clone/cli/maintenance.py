@@ -31,7 +31,7 @@ from .selection import (
     parse_schedule,
     warn_of_clones,
 )
-from .session import RESTART_SECONDS, ApiError, Session, Store, explain_denial, loop_seconds
+from .session import RESTART_SECONDS, ApiError, ClusterConnection, Session, explain_denial, loop_seconds
 
 logger = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ _STOP_TIMEOUT_FACTOR = 2
 
 
 def _send_request(
-    dcs: Store,
+    dcs: ClusterConnection,
     member: Member,
     what: str,
     request: tuple[str, str],
@@ -85,7 +85,7 @@ def restart(
     hold: str | None = None,
 ) -> None:
     """Restart PostgreSQL on the members, immediately or at a scheduled time."""
-    dcs = session.store(name, group)
+    dcs = session.connect(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
     if scheduled is None and not force:
         scheduled = click.prompt(f"When should the restart take place (e.g. {example_time()}) ", default="now")
@@ -132,7 +132,7 @@ def _confirm_restart(members: Sequence[Target], when: datetime | None, pending: 
     confirm(question, "Aborted scheduled restart", force)
 
 
-def _restart_one(dcs: Store, member: Member, body: dict[str, Any], replace: bool) -> None:
+def _restart_one(dcs: ClusterConnection, member: Member, body: dict[str, Any], replace: bool) -> None:
     """Request one restart. With `replace`, an existing schedule is deleted, but only for an otherwise valid request."""
     name = member.name
     done = {
@@ -153,7 +153,7 @@ def _restart_one(dcs: Store, member: Member, body: dict[str, Any], replace: bool
 
 def reload(session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool) -> None:
     """Make the members reload their configuration."""
-    dcs = session.store(name, group)
+    dcs = session.connect(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
     for target in () if force else chosen:
         _warn_of_losses(session, target.member)
@@ -192,7 +192,7 @@ def reinit(
     discard_data: bool = False,
 ) -> None:
     """Rebuild the data directories of replicas."""
-    dcs = session.store(name, group)
+    dcs = session.connect(name, group)
     groups = dcs.read_all()
     named_leaders = [cluster for cluster in groups.values() if cluster.leader_name in members]
     only_standby_leaders = named_leaders and all(dynamic(each).standby_cluster is not None for each in named_leaders)
@@ -213,7 +213,7 @@ def reinit(
         raise click.exceptions.Exit(1)
 
 
-def _reinit_one(dcs: Store, member: Member, force: bool, options: dict[str, bool], seconds: float) -> int:
+def _reinit_one(dcs: ClusterConnection, member: Member, force: bool, options: dict[str, bool], seconds: float) -> int:
     """Ask one member to reinitialize, and return the status of its response."""
 
     def ask(forced: bool) -> Response:
@@ -229,7 +229,9 @@ def _reinit_one(dcs: Store, member: Member, force: bool, options: dict[str, bool
     return answer.status
 
 
-def _wait_for_clones(dcs: Store, members: Sequence[Member], started: dict[str | None, str], timeout: float) -> None:
+def _wait_for_clones(
+    dcs: ClusterConnection, members: Sequence[Member], started: dict[str | None, str], timeout: float
+) -> None:
     """Poll the members until their servers run on the new data. A member without a valid response is polled again.
 
     `started` holds the start times of the old servers by API URL, because names can repeat in other Citus groups. An
@@ -264,7 +266,7 @@ def _wait_for_clones(dcs: Store, members: Sequence[Member], started: dict[str | 
         progress.show(", ".join(news))
 
 
-def _fetch_status(dcs: Store, member: Member) -> MemberStatus | None:
+def _fetch_status(dcs: ClusterConnection, member: Member) -> MemberStatus | None:
     """Return a member's status, or None if the member sent none that has a `state`."""
     try:
         status = dcs.session.status_of(member)
@@ -286,7 +288,7 @@ def flush_restart(
     session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool
 ) -> None:
     """Cancel the scheduled restarts of the members."""
-    dcs = session.store(name, group)
+    dcs = session.connect(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
     confirm_members("flush", chosen, force)
     for target in chosen:
@@ -302,7 +304,7 @@ def flush_restart(
 
 def flush_switchover(session: Session, name: str, group: int | None) -> None:
     """Cancel the scheduled or waiting switchover of the cluster, or of each Citus group."""
-    dcs = session.store(name, group)
+    dcs = session.connect(name, group)
     scheduled = [
         (number, cluster, request)
         for number, cluster in dcs.read_all().items()
@@ -313,10 +315,10 @@ def flush_switchover(session: Session, name: str, group: int | None) -> None:
     for number, cluster, planned in scheduled:
         if dcs.spans_groups:
             click.echo(f"Citus group: {number}")
-        _cancel_switchover(session.store(name, number), cluster, planned)
+        _cancel_switchover(session.connect(name, number), cluster, planned)
 
 
-def _cancel_switchover(dcs: Store, cluster: Cluster, planned: Failover) -> None:
+def _cancel_switchover(dcs: ClusterConnection, cluster: Cluster, planned: Failover) -> None:
     """Cancel a switchover through any member that responds, or else directly in the DCS."""
     for member in leader_first(cluster):
         try:
@@ -335,10 +337,10 @@ def _cancel_switchover(dcs: Store, cluster: Cluster, planned: Failover) -> None:
     _cancel_in_dcs(dcs, planned)
 
 
-def _cancel_in_dcs(target: Store, planned: Failover) -> None:
+def _cancel_in_dcs(dcs: ClusterConnection, planned: Failover) -> None:
     logger.warning("Failing over to DCS")
-    click.echo(f"{timestamp()} Could not find any accessible member of cluster {target.name}")
-    if not target.dcs.manual_failover(None, None, revision=planned.revision):
+    click.echo(f"{timestamp()} Could not find any accessible member of cluster {dcs.name}")
+    if not dcs.client.manual_failover(None, None, revision=planned.revision):
         raise click.ClickException(
             "The scheduled switchover was not deleted, because it has changed or the DCS did not respond. Try again"
         )

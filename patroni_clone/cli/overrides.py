@@ -10,7 +10,7 @@ import click
 from ..config import schema
 from ..config.redact import without_secrets
 from ..domain.values import mapping_at
-from .session import Store
+from .session import ClusterConnection
 
 _NEVER_OVERRIDDEN = ("parameters", "use_slots", *schema.LOCAL_ONLY_POSTGRESQL)
 _SETUP = " In a cluster from patronictl setup, add rules to settings.yml, or run: patronictl setup add-clients NETWORK"
@@ -41,11 +41,11 @@ def _replaced_defaults(local: Mapping[str, Any], before: Mapping[str, Any], afte
             yield name if "." in str(name) else without_secrets(f"{name} = '{value}'")  # A custom value may be secret.
 
 
-def warn_of_overrides(store: Store, before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
+def warn_of_overrides(dcs: ClusterConnection, before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
     """Print a warning for each change that conflicts with the file that patronictl has read."""
-    session = store.session
+    session = dcs.session
     member = session.config.get("name")
-    if member and (store.name, store.group) == (session.scope, session.citus_group):
+    if member and (dcs.name, dcs.group) == (session.scope, session.citus_group):
         for default in _replaced_defaults(session.config, before, after):
             click.echo(f"Note: this replaces {default} from postgresql.parameters_default of {member}.", err=True)
         for path in overridden(session.config, before, after):

@@ -18,7 +18,7 @@ from ..domain.values import mapping_at
 from .listing import repeat, watch_interval
 from .member_table import timestamp
 from .selection import reachable_members
-from .session import Session, Store
+from .session import ClusterConnection, Session
 from .table import as_json, as_yaml, draw
 
 CONNECT_SECONDS = 5
@@ -87,7 +87,7 @@ def run(
         raise click.ClickException("The SQL contains a NUL character. Save the file in UTF-8")
     if "\0" in (target.password or ""):
         raise click.ClickException("The password contains a NUL character. Type it again")
-    dcs = session.store(name, group)
+    dcs = session.connect(name, group)
 
     def show() -> None:
         try:
@@ -120,7 +120,7 @@ def _read_sql(file: BinaryIO) -> str:
         ) from error
 
 
-def _run_query(dcs: Store, target: Target, sql: str) -> Rows:
+def _run_query(dcs: ClusterConnection, target: Target, sql: str) -> Rows:
     failure = target.unavailable
     for member in reachable_members(dcs.read_all(), target.role, target.member):
         try:
@@ -137,7 +137,7 @@ class _WrongRole(Exception):
     """The server does not have the requested role."""
 
 
-def _own_login(dcs: Store, target: Target) -> dict[str, Any]:
+def _own_login(dcs: ClusterConnection, target: Target) -> dict[str, Any]:
     """Return the superuser's login from a member's configuration, or an empty mapping if it must not be used.
 
     Only `password_file` counts, which `setup` writes and Patroni lacks. The user must not have named another role."""

@@ -16,14 +16,14 @@ from ..domain.values import format_size
 from ..system.threads import try_start_thread
 from .member_table import dynamic
 from .progress import Progress, notice_on_interrupt
-from .session import ApiError, Store, with_group
+from .session import ApiError, ClusterConnection, with_group
 
 _POLL_SECONDS = 1.0
 _LINE_SECONDS = 5.0
 _STATUS_SECONDS = 2.0
 
 
-def warn_if_unsupported(dcs: Store, cluster: Cluster) -> None:
+def warn_if_unsupported(dcs: ClusterConnection, cluster: Cluster) -> None:
     """Warn if the leader would ignore `--replay-wait`."""
     leader = cluster.leader_member
     with suppress(ApiError):
@@ -33,7 +33,7 @@ def warn_if_unsupported(dcs: Store, cluster: Cluster) -> None:
 
 
 @contextmanager
-def showing_wait(dcs: Store, seen: threading.Event) -> Iterator[None]:
+def showing_wait(dcs: ClusterConnection, seen: threading.Event) -> Iterator[None]:
     """Print the leader's wait for replay during the block, and set `seen` as soon as the leader has published one."""
     over = threading.Event()
 
@@ -64,7 +64,7 @@ def showing_wait(dcs: Store, seen: threading.Event) -> Iterator[None]:
         over.set()
 
 
-def warn_if_replaying(dcs: Store, former_leader: str | None) -> None:
+def warn_if_replaying(dcs: ClusterConnection, former_leader: str | None) -> None:
     """Report that writes have not resumed if the new leader still has WAL to replay."""
     with suppress(ApiError, click.ClickException):
         cluster = dcs.read()

@@ -9,7 +9,7 @@ import click
 from msgspec import Struct
 
 from ..domain.cluster import Cluster, Member
-from .session import Groups, Store
+from .session import ClusterConnection, Groups
 
 
 class Target(Struct, frozen=True):
@@ -46,7 +46,7 @@ def confirm(question: str, refusal: str, force: bool) -> None:
 
 
 def choose_targets(
-    store: Store, groups: Groups, names: Sequence[str], role: str, *, force: bool, ask: bool = False
+    dcs: ClusterConnection, groups: Groups, names: Sequence[str], role: str, *, force: bool, ask: bool = False
 ) -> list[Target]:
     """Print the member table, and return the named members that have the role, group by group.
 
@@ -55,8 +55,8 @@ def choose_targets(
     """
     candidates = [Target(cluster, member) for cluster in groups.values() for member in with_role(cluster, role)]
     if not candidates and not names:
-        raise click.ClickException(f"{store.name} cluster doesn't have any members")
-    click.echo(store.table_of(groups))
+        raise click.ClickException(f"{dcs.name} cluster doesn't have any members")
+    click.echo(dcs.table_of(groups))
     if not names and not ask:
         return candidates
     if not names:
@@ -69,7 +69,7 @@ def choose_targets(
         if answer not in {m.name for m in candidates}:
             raise click.ClickException(f"{answer} is not a member of cluster")
     chosen = [m for m in candidates if m.name in names]
-    left = [_why_excluded(store, groups, name, role) for name in names if name not in {m.name for m in chosen}]
+    left = [_why_excluded(dcs, groups, name, role) for name in names if name not in {m.name for m in chosen}]
     if not chosen:
         shown = role if ask else f"'{role}'"
         raise click.ClickException(f"No {shown} among provided members: {'; '.join(left)}")
@@ -78,7 +78,7 @@ def choose_targets(
     return chosen
 
 
-def _why_excluded(dcs: Store, groups: Groups, name: str, role: str) -> str:
+def _why_excluded(dcs: ClusterConnection, groups: Groups, name: str, role: str) -> str:
     known = [member.name for cluster in groups.values() for member in cluster.members]
     if name in known:
         return f"{name} is not a {role}"

@@ -111,7 +111,7 @@ class ApiError(Exception):
     """A member's REST API did not respond."""
 
 
-class StoreUnreachable(click.ClickException):
+class DcsUnreachable(click.ClickException):
     """The DCS did not respond."""
 
 
@@ -128,7 +128,7 @@ class Session:
     config_file: str | None = None
     dcs_url: str | None = None
     insecure: bool = False
-    _stores: dict[tuple[str, int | None], Store] = field(default_factory=dict)
+    _connections: dict[tuple[str, int | None], ClusterConnection] = field(default_factory=dict)
     features: Iterable[CliFeature] = field(kw_only=True)
     timing: Timing | None = field(default=None, kw_only=True)
     """The timeouts for the DCS, or None for the defaults."""
@@ -139,7 +139,7 @@ class Session:
 
     def with_timing(self, timing: Timing) -> Session:
         """Return a session with the same configuration, and connections of its own that use these timeouts."""
-        other = replace(self, _stores={}, timing=timing)
+        other = replace(self, _connections={}, timing=timing)
         other.found = self.found
         return other
 
@@ -160,10 +160,10 @@ class Session:
     @property
     def citus_group(self) -> int | None:
         """The Citus group in the configuration, or None if this is not a Citus cluster."""
-        with self.store_errors():
+        with self.dcs_errors():
             return configured_group(self.config)
 
-    def store(self, name: str | None, group: int | None = None) -> Store:
+    def connect(self, name: str | None, group: int | None = None) -> ClusterConnection:
         """Return the DCS connection for a cluster, by default the configured one. Connections are reused."""
         name = name or self.scope
         if not name:
@@ -171,29 +171,31 @@ class Session:
                 "No cluster name was provided: give it as an argument, or set `scope` in the configuration file"
                 + self.where_looked()
             )
-        known = self._stores.get((name, group))
+        known = self._connections.get((name, group))
         if known is None:
-            known = self._stores[name, group] = Store(name, group, self._connect(name, group), self)
+            known = self._connections[name, group] = ClusterConnection(
+                name, group, self._start_client(name, group), self
+            )
         return known
 
-    def own_store(self, name: str | None, group: int | None) -> Store:
-        """Like `store`, but default to the configured Citus group, because the other groups are separate clusters.
+    def connect_to_own_group(self, name: str | None, group: int | None) -> ClusterConnection:
+        """Like `connect`, but default to the configured Citus group, because the other groups are separate clusters.
 
         A user at a terminal is told which group that is. Scripts expect only Patroni's output."""
-        if group is None and self.citus_group is not None and not self._stores and sys.stderr.isatty():
+        if group is None and self.citus_group is not None and not self._connections and sys.stderr.isatty():
             click.echo(f"This command covers only Citus group {self.citus_group}. Use --group for another.", err=True)
-        return self.store(name, self.citus_group if group is None else group)
+        return self.connect(name, self.citus_group if group is None else group)
 
-    def _connect(self, name: str, group: int | None) -> Dcs:
+    def _start_client(self, name: str, group: int | None) -> Dcs:
         cluster = {"scope": name, "citus": {"group": group}}
-        with self.store_errors():
+        with self.dcs_errors():
             self._reading = find_reading({**self.found.config, **cluster}, self.timing)
         try:
             dcs = create_dcs({**self.config, **cluster}, self.timing, ctl=True)
         except DcsConfigError as error:
             raise click.ClickException(str(error) + self._unsupported_dcs_note() + self.where_looked()) from error
         try:
-            with self.store_errors():
+            with self.dcs_errors():
                 dcs.start()
         except BaseException:
             dcs.close()
@@ -218,7 +220,7 @@ class Session:
         return f"\nNo configuration was found in:{paths}\nName a file with -c FILE, or the DCS with -d URL. {advice}"
 
     @contextmanager
-    def store_errors(self) -> Iterator[None]:
+    def dcs_errors(self) -> Iterator[None]:
         """End the command with a short message if the DCS is unreachable or refuses these settings."""
         try:
             with _delayed_etcd_warnings():
@@ -228,7 +230,7 @@ class Session:
         except TooLarge as error:
             raise click.ClickException(error.refusal) from error
         except DcsError as error:
-            raise StoreUnreachable(unreachable_message(self.config, error)) from error
+            raise DcsUnreachable(unreachable_message(self.config, error)) from error
 
     @cached_property
     def _api(self) -> ApiClient:
@@ -292,21 +294,21 @@ class Session:
         """Return the headers that name the intended recipient, because an address in the DCS may be wrong."""
         from ..peers.httpclient import ADDRESSEE, CLUSTER
 
-        names = {dcs.name for dcs in self._stores.values()}
+        names = {dcs.name for dcs in self._connections.values()}
         return {ADDRESSEE: quote(member.name), **({CLUSTER: quote(names.pop())} if len(names) == 1 else {})}
 
     def close(self) -> None:
-        for target in self._stores.values():
-            target.dcs.close()
+        for dcs in self._connections.values():
+            dcs.client.close()
 
 
 @dataclass(frozen=True)
-class Store:
+class ClusterConnection:
     """The connection to one cluster in the DCS."""
 
     name: str
     group: int | None
-    dcs: Dcs
+    client: Dcs
     session: Session
     _told: set[str] = field(default_factory=set, compare=False)
     _seen: threading.Event = field(default_factory=threading.Event, compare=False, repr=False)
@@ -314,8 +316,8 @@ class Store:
 
     def read(self) -> Cluster:
         """Read the cluster's current state. Raises ClickException if the DCS is unreachable."""
-        with self.session.store_errors():
-            cluster = self.dcs.get_cluster()
+        with self.session.dcs_errors():
+            cluster = self.client.get_cluster()
         self._check_name(has_keys=bool(cluster.initialize is not None or cluster.config or cluster.members))
         if cluster.initialize is None and not cluster.members:
             self._warn_once(self._empty_message())
@@ -342,14 +344,14 @@ class Store:
         if scope is None:
             return f"{missing}. Check the name, or give the configuration file of a member with -c"
         with suppress(click.ClickException):
-            if any(cluster.member(self.name) for cluster in self.session.store(scope).read_all().values()):
+            if any(cluster.member(self.name) for cluster in self.session.connect(scope).read_all().values()):
                 return f"{self.name} is a member of {scope}, not a cluster. The first argument must name the cluster"
         return f"{missing}. The configuration names {scope}"
 
     def _citus_groups(self) -> str:
         """Return the Citus groups of the scope as in `0, 1`, or an empty string if none can be read."""
         with suppress(DcsError, DcsConfigError):
-            return ", ".join(map(str, self.dcs.citus_groups()))
+            return ", ".join(map(str, self.client.citus_groups()))
         return ""
 
     def _empty_message(self) -> str:
@@ -371,12 +373,12 @@ class Store:
     def _warn_once(self, problem: str) -> None:
         if problem not in self._told:
             self._told.add(problem)
-            logger.warning("%s%s", self.dcs.base, problem)
+            logger.warning("%s%s", self.client.base, problem)
 
     def read_groups(self) -> dict[int, Cluster]:
         """Read the state of every group of a Citus cluster. Raises ClickException if the DCS is unreachable."""
-        with self.session.store_errors():
-            groups = self.dcs.read_groups()
+        with self.session.dcs_errors():
+            groups = self.client.read_groups()
         self._check_name(has_keys=bool(groups))
         if not groups:
             self._warn_once(" has no Citus groups. Check the name of the cluster, `namespace` and the section `citus`")
@@ -397,7 +399,7 @@ class Store:
         """Print the member table after an operation. If the DCS is unreachable, the operation still counts as done."""
         try:
             click.echo(self.table(self.read()))
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             logger.warning("Could not read the member table: %s", error.message)
 
     def table(self, cluster: Cluster) -> str:

@@ -20,7 +20,7 @@ from .config_checks import refuse_unsafe_change
 from .member_table import dynamic, timestamp
 from .progress import notice_on_interrupt
 from .selection import confirm
-from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds, with_group
+from .session import ApiError, ClusterConnection, DcsUnreachable, Session, loop_seconds, with_group
 from .slot_losses import slot_losses
 
 logger = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ def promote(session: Session, name: str | None, *, force: bool) -> None:
 
 
 def _change(session: Session, name: str | None, action: Action, section: dict[str, Any] | None, force: bool) -> None:
-    dcs = session.own_store(name, None)
+    dcs = session.connect_to_own_group(name, None)
     cluster = dcs.read()
     leader = cluster.leader_member
     if leader is None:
@@ -85,18 +85,18 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     _report_success(dcs, action)
 
 
-def wait_for_promotion(dcs: Store, leader: str) -> None:
+def wait_for_promotion(dcs: ClusterConnection, leader: str) -> None:
     """Wait until a cluster whose section `standby_cluster` was removed has a primary, and print the result."""
     _wait_for_roles(dcs, "promote", leader)
     _report_success(dcs, "promote")
 
 
-def _report_success(dcs: Store, action: Action) -> None:
+def _report_success(dcs: ClusterConnection, action: Action) -> None:
     click.echo(f"{timestamp(fraction=False)} cluster is successfully {action}d")
     dcs.show_outcome()
 
 
-def _confirm_despite_swap(dcs: Store, cluster: Cluster, force: bool) -> None:
+def _confirm_despite_swap(dcs: ClusterConnection, cluster: Cluster, force: bool) -> None:
     """Ask again before the promotion of a cluster that `swap-cluster` has demoted in favour of another one."""
     section = dynamic(cluster).standby_cluster or {}
     if is_true(section.get(YIELDS_KEY)):
@@ -150,17 +150,17 @@ def _live_source_warning(session: Session, leader: Member, source: str) -> str:
     )
 
 
-def _read_with_retry(dcs: Store) -> Cluster:
+def _read_with_retry(dcs: ClusterConnection) -> Cluster:
     """Read the cluster's state, retrying while the DCS is down. The daemons continue with the request meanwhile."""
     while True:
         try:
             return dcs.read()
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             click.echo(f"{timestamp(fraction=False)} {error.message}")
             time.sleep(_POLL_SECONDS)
 
 
-def _verify_demotion(dcs: Store, cluster: Cluster, section: dict[str, Any]) -> None:
+def _verify_demotion(dcs: ClusterConnection, cluster: Cluster, section: dict[str, Any]) -> None:
     """Fail unless the remote server has every commit of the stopped primary. Warn if it cannot be queried."""
     demotion = cluster.status.demotion
     if demotion is None:
@@ -208,7 +208,7 @@ def _manual_check_advice(demotion: Demotion) -> str:
     )
 
 
-def _wait_for_remote(dcs: Store, demotion: Demotion, seconds: float) -> Demotion:
+def _wait_for_remote(dcs: ClusterConnection, demotion: Demotion, seconds: float) -> Demotion:
     """Wait until the remote server has all commits, is a primary, or has received nothing for `seconds`."""
     deadline = Deadline(seconds)
     while demotion.phase not in ("blocked", "closed") and (demotion.missing or not demotion.received):
@@ -223,7 +223,7 @@ def _wait_for_remote(dcs: Store, demotion: Demotion, seconds: float) -> Demotion
     return demotion
 
 
-def _wait_for_roles(dcs: Store, action: Action, former: str) -> Cluster:
+def _wait_for_roles(dcs: ClusterConnection, action: Action, former: str) -> Cluster:
     """Wait until the new and the former leader have their new roles, print the progress, and return the last view."""
     while True:
         cluster = _read_with_retry(dcs)

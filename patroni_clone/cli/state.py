@@ -17,7 +17,7 @@ from .config_checks import refuse_unsafe_change
 from .maintenance import leader_first
 from .member_table import Format, dynamic, is_paused, render
 from .selection import check_group, reachable_members
-from .session import ApiError, Session, Store, StoreUnreachable, explain_denial, loop_seconds
+from .session import ApiError, ClusterConnection, DcsUnreachable, Session, explain_denial, loop_seconds
 from .wrapping import terminal_width
 
 logger = logging.getLogger(__name__)
@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 def set_pause(session: Session, name: str | None, group: int | None, *, paused: bool, wait: bool) -> None:
     """Turn maintenance mode on or off, through the first member that responds."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     if is_paused(cluster) == paused:
         raise click.ClickException(f"Cluster is {'already' if paused else 'not'} paused")
@@ -68,14 +68,14 @@ def _last_leader_is_down(cluster: Cluster) -> bool:
     )
 
 
-def _wait_for_members(dcs: Store, cluster: Cluster, paused: bool) -> bool:
+def _wait_for_members(dcs: ClusterConnection, cluster: Cluster, paused: bool) -> bool:
     """Wait up to `loop_wait` + 1 seconds until every member has seen the change, and name those that have not."""
     action = "pause" if paused else "resume"
     click.echo(f"'{action}' request sent, waiting until it is recognized by all nodes")
     loop_wait = dynamic(cluster).timing.loop_wait
     left = [m.name for m in cluster.members]
     for _ in polls(loop_wait + 1, 1.0):
-        with suppress(StoreUnreachable):  # The request itself has already succeeded.
+        with suppress(DcsUnreachable):  # The request itself has already succeeded.
             left = [m.name for m in dcs.read().members if m.paused != paused]
         if not left:
             return True
@@ -97,7 +97,7 @@ def show_version(
     if not name:
         return
     click.echo("")
-    for member in (each for cluster in session.store(name, group).read_all().values() for each in cluster.members):
+    for member in (each for cluster in session.connect(name, group).read_all().values() for each in cluster.members):
         if members and member.name not in members:
             continue
         try:
@@ -120,7 +120,7 @@ def show_dsn(session: Session, name: str | None, group: int | None, role: str | 
     """Print a libpq connection string for the first matching member, by default the leader."""
     if role and member:
         raise click.ClickException("--role and --member are mutually exclusive options")
-    found = reachable_members(session.store(name, group).read_all(), role, member)
+    found = reachable_members(session.connect(name, group).read_all(), role, member)
     if not found:
         raise click.ClickException("Can not find a suitable member")
     address = found[0].conn_kwargs
@@ -129,9 +129,9 @@ def show_dsn(session: Session, name: str | None, group: int | None, role: str | 
 
 def remove(session: Session, name: str, group: int | None, output: Format) -> None:
     """Delete all keys of a cluster after up to three confirmations."""
-    target = session.store(name, check_group(group, session.citus_group, force=True))
-    cluster = target.read()
-    click.echo(render(name, cluster, output, group=target.group, width=terminal_width()))
+    dcs = session.connect(name, check_group(group, session.citus_group, force=True))
+    cluster = dcs.read()
+    click.echo(render(name, cluster, output, group=dcs.group, width=terminal_width()))
     if cluster.leader_name:
         click.echo("Warning: running daemons recreate their keys at once. Stop them first", err=True)
     if click.prompt("Please confirm the cluster name to remove", type=str) != name:
@@ -144,6 +144,6 @@ def remove(session: Session, name: str, group: int | None, output: Format) -> No
         question = "This cluster currently is healthy. Please specify the leader name to continue"
         if click.prompt(question, type=str) != cluster.leader_name:
             raise click.ClickException("You did not specify the current leader of the cluster")
-    with session.store_errors():
-        if not target.dcs.delete_cluster():
+    with session.dcs_errors():
+        if not dcs.client.delete_cluster():
             raise click.ClickException(f"The DCS refused to delete the keys of cluster {name}")

@@ -27,7 +27,7 @@ from ..system.threads import try_start_thread
 from ..system.worker_pool import map_in_parallel
 from . import table
 from .local_member import remembered_addresses
-from .session import ApiError, Session, StoreUnreachable
+from .session import ApiError, DcsUnreachable, Session
 from .wrapping import escaped, wrapped
 
 UNKNOWN = 3
@@ -86,19 +86,19 @@ def _overview(session: Session, name: str | None, group: int | None) -> Overview
     The result covers all groups of a Citus cluster, unless `group` selects one or the DCS is unreachable.
     The first try waits only briefly for the DCS. A second one follows unless the members confirm that the DCS is down.
     """
-    with closing(session.with_timing(_FIRST_TRY)) as hasty, suppress(StoreUnreachable):
+    with closing(session.with_timing(_FIRST_TRY)) as hasty, suppress(DcsUnreachable):
         return _try(hasty, name, group, final=False)
     return _try(session, name, group, final=True)
 
 
 def _try(session: Session, name: str | None, group: int | None, *, final: bool) -> Overview:
-    """Return the overview. Raises StoreUnreachable if this try is not `final` and the DCS may only be slow."""
+    """Return the overview. Raises DcsUnreachable if this try is not `final` and the DCS may only be slow."""
     scope = name or session.scope or ""
     default = session.citus_group if group is None else group
     members = _MembersWithoutDcs(session, evidence_of(session, scope, default, Cluster()))
 
     def read() -> list[Evidence]:
-        groups = session.store(name, group).read_all() or {default: Cluster()}
+        groups = session.connect(name, group).read_all() or {default: Cluster()}
         return [evidence_of(session, scope, number, cluster) for number, cluster in groups.items()]
 
     try:
@@ -107,7 +107,7 @@ def _try(session: Session, name: str | None, group: int | None, *, final: bool) 
         if error.__cause__ is None:  # The DCS was not even tried.
             raise
         asked = members.result()
-        if not final and isinstance(error, StoreUnreachable) and not _confirm_outage(asked.facts):
+        if not final and isinstance(error, DcsUnreachable) and not _confirm_outage(asked.facts):
             raise
         return overview(_without_dcs(asked, error))
     finally:

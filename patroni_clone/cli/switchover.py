@@ -29,7 +29,7 @@ from . import replay_progress, sites
 from .explain import show_dry_run, warn_of_faults
 from .member_table import dynamic, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule, warn_of_clones
-from .session import REQUEST_SECONDS, ApiError, Session, Store, explain_denial, with_group
+from .session import REQUEST_SECONDS, ApiError, ClusterConnection, Session, explain_denial, with_group
 from .settling import wait_until_settled
 from .wrapping import escaped
 
@@ -92,7 +92,7 @@ def run(
         raise click.ClickException("--candidate and --site are mutually exclusive options")
     if dry_run and without_archive:
         raise click.ClickException("--dry-run and --without-archive are mutually exclusive options")
-    dcs = session.own_store(name, group) if dry_run else session.store(name, group)
+    dcs = session.connect_to_own_group(name, group) if dry_run else session.connect(name, group)
     if dry_run:
         cluster = dcs.read()
         _check_site(dcs, cluster, site)
@@ -109,7 +109,7 @@ def run(
     groups = dcs.read_all()
     click.echo(dcs.table_of(groups))
     if dcs.spans_groups:
-        dcs = session.store(name, check_group(group, session.citus_group, force))
+        dcs = session.connect(name, check_group(group, session.citus_group, force))
         groups = dcs.read_all()
     cluster = groups[dcs.group]
     if action == "switchover":
@@ -143,7 +143,7 @@ def run(
             )
 
 
-def _give_up_archive(dcs: Store, cluster: Cluster, candidate: str | None, force: bool) -> None:
+def _give_up_archive(dcs: ClusterConnection, cluster: Cluster, candidate: str | None, force: bool) -> None:
     """Ask a member whose promotion has begun to stop waiting for the WAL archive."""
     leader = cluster.leader_member
     if candidate != cluster.leader_name or leader is None or leader.role != Role.PROMOTED:
@@ -154,7 +154,7 @@ def _give_up_archive(dcs: Store, cluster: Cluster, candidate: str | None, force:
         dcs.show_outcome()
 
 
-def _choose_leader(dcs: Store, cluster: Cluster, given: str | None, force: bool) -> str:
+def _choose_leader(dcs: ClusterConnection, cluster: Cluster, given: str | None, force: bool) -> str:
     current = cluster.leader_name
     if current is None:
         raise click.ClickException("This cluster has no leader")
@@ -166,7 +166,7 @@ def _choose_leader(dcs: Store, cluster: Cluster, given: str | None, force: bool)
     return given
 
 
-def _check_site(dcs: Store, cluster: Cluster, site: str | None) -> None:
+def _check_site(dcs: ClusterConnection, cluster: Cluster, site: str | None) -> None:
     if site is not None and site not in cluster.sites:
         raise click.ClickException(sites.unknown_site_message(dcs.name, cluster, site))
 
@@ -179,7 +179,7 @@ def _aim_at_site(cluster: Cluster, plan: _Plan, site: str) -> _Plan:
 
 
 def _choose_candidate(
-    dcs: Store, cluster: Cluster, action: Action, given: str | None, force: bool, site: str | None
+    dcs: ClusterConnection, cluster: Cluster, action: Action, given: str | None, force: bool, site: str | None
 ) -> str | None:
     current = cluster.leader_name
     members = cluster.members if site is None else cluster.sites[site]
@@ -238,7 +238,7 @@ def _confirm_asynchronous(cluster: Cluster, plan: _Plan) -> None:
         confirm(question, "Aborting failover", False)
 
 
-def _confirm(dcs: Store, cluster: Cluster, plan: _Plan, force: bool) -> None:
+def _confirm(dcs: ClusterConnection, cluster: Cluster, plan: _Plan, force: bool) -> None:
     demoting = f", demoting current leader {cluster.leader_name}" if cluster.leader_name else ""
     candidate, home = cluster.member(plan.candidate), cluster.status.current_site
     target = candidate.site if candidate else plan.site
@@ -252,7 +252,7 @@ def _confirm(dcs: Store, cluster: Cluster, plan: _Plan, force: bool) -> None:
         confirm(question, f"Aborting {plan.action}", force)
 
 
-def _send_request(dcs: Store, cluster: Cluster, plan: _Plan) -> bool:
+def _send_request(dcs: ClusterConnection, cluster: Cluster, plan: _Plan) -> bool:
     """Send the request to the leader, or to the candidate if there is no leader. Return True if it was accepted.
 
     If that member does not respond, the request is written to the DCS.
@@ -315,12 +315,12 @@ def _request_timeout(cluster: Cluster) -> float:
     return 2.0 * max(10, timing.loop_wait) * (1 + timing.retry_timeout) + REQUEST_SECONDS
 
 
-def _write_to_dcs(target: Store, plan: _Plan) -> None:
+def _write_to_dcs(dcs: ClusterConnection, plan: _Plan) -> None:
     leader = plan.leader if plan.action == "switchover" else None
     request = Failover(
         leader, plan.candidate or None, plan.scheduled_at, None, plan.site, plan.hold or "", plan.replay_wait
     )
-    if not target.dcs.write_failover(request):
+    if not dcs.client.write_failover(request):
         raise click.ClickException(
             f"{plan.action.title()} failed: no member responded, and the request could not be written to the DCS"
         )

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from patroni_clone.cli.session import Session, StoreUnreachable
+from patroni_clone.cli.session import DcsUnreachable, Session
 from patroni_clone.domain.timing import Timing
 from testbed.machine.ports import free_ports
 from tests.support.batman import Cluster3
@@ -33,8 +33,8 @@ def test_the_error_has_each_address_the_cause_and_the_remedy_once(
     config = tmp_path / "patronictl.yaml"
     config.write_text(yaml.safe_dump({section: {key: addresses[0] if key == "host" else addresses}}))
     session = Session(str(config), timing=Timing(retry_timeout=2), features=())
-    with closing(session), pytest.raises(StoreUnreachable) as failure:
-        session.store("batman").read()
+    with closing(session), pytest.raises(DcsUnreachable) as failure:
+        session.connect("batman").read()
     message = failure.value.message
     assert message.startswith(f"{title} is not responding properly: ")
     for fact in (*addresses, "no answer" if section == "raft" else "Connection refused", "Check that"):

@@ -45,6 +45,6 @@ def test_the_configured_cluster_is_reported_without_its_keys(batman: Cluster3) -
 def test_keys_that_vanish_during_a_command_do_not_end_it(batman: Cluster3) -> None:
     batman.config.write_text(batman.config.read_text().replace(batman.name, "another"))
     with closing(Session(str(batman.config), refuses_unknown=True, features=())) as session:
-        assert session.store(batman.name).read().members
+        assert session.connect(batman.name).read().members
         assert batman.leader.delete_cluster()
-        assert not session.store(batman.name).read().members
+        assert not session.connect(batman.name).read().members

@@ -16,7 +16,7 @@ from ...domain.values import join_host_port
 from ...reports.findings.checks import server_state
 from ...reports.probes.dcs import dcs_servers
 from ..feature import CliFeature
-from ..session import Store
+from ..session import ClusterConnection
 from . import access
 
 NO_DELAYS: Mapping[str, int] = {}
@@ -33,21 +33,21 @@ _SLOW_DCS = Topic("store").warning(
 )
 
 
-def store(target: Store) -> Iterator[CheckResult]:
+def check_dcs(dcs: ClusterConnection) -> Iterator[CheckResult]:
     """Measure a linearizable read of the whole cluster, and check which DCS servers are reachable."""
     seconds = []
     for _ in range(_READS):
         began = time.monotonic()
-        cluster = target.read()
+        cluster = dcs.read()
         seconds.append(time.monotonic() - began)
-    config = target.session.config
+    config = dcs.session.config
     name, best, slowest = section_of(config), min(seconds), max(seconds)
     slow = _SLOW_DCS(name=name, best=best * 1000, slowest=slowest * 1000)
     yield slow if best > _SLOW_SECONDS else ok("store", slow.text)
     yield from endpoints(config, name)
     yield from access.examine(config[name], name)
-    with target.session.store_errors():
-        yield from target.dcs.diagnose(cluster)
+    with dcs.session.dcs_errors():
+        yield from dcs.client.diagnose(cluster)
 
 
 def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:

@@ -21,7 +21,7 @@ from ...system import capacity
 from .. import status
 from ..config_checks import server_catalogue
 from ..member_table import dynamic
-from ..session import Session, Store, with_group
+from ..session import ClusterConnection, Session, with_group
 from ..table import dump_document
 from ..wrapping import escaped, wrapped
 from . import cluster as cluster_checks
@@ -81,7 +81,7 @@ def _examine_cluster(
     session: Session, name: str | None, group: int | None, of_machine: Sequence[CheckResult]
 ) -> tuple[Overview, list[CheckResult]]:
     """Return the overall state, and its findings together with those that only `doctor` can make."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
 
     def read() -> list[Evidence]:
         return [status.evidence_of(session, dcs.name, dcs.group, dcs.read())]
@@ -121,8 +121,8 @@ def _without_guardian(result: CheckResult) -> CheckResult:
     return replace(result, text="none is in use, and Patroni has no guardian, so a primary outlives its daemon")
 
 
-def _own_checks(session: Session, dcs: Store, cluster: Cluster) -> Iterator[CheckResult]:
-    yield from cluster_checks.store(dcs)
+def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> Iterator[CheckResult]:
+    yield from cluster_checks.check_dcs(dcs)
     settings, (known, complaints) = dynamic(cluster), logins(session.config)
     for sentence in complaints:
         yield _PASSWORD_SOURCE(problem=sentence)

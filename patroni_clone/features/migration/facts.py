@@ -108,7 +108,7 @@ def collect(session: Session, name: str | None, group: int | None) -> Facts:
     """Read the facts. Raises ClickException if the configuration is unreadable."""
     facts = _local_facts(session, name)
     try:
-        dcs = session.own_store(name, group)
+        dcs = session.connect_to_own_group(name, group)
         facts = replace(facts, cluster=dcs.read(), config=session.config)  # The connection resolves ambiguous settings.
     except click.ClickException as error:
         facts = replace(facts, dcs_error=error.message)

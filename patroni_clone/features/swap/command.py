@@ -15,7 +15,7 @@ import click
 from ...cli.member_table import timestamp
 from ...cli.progress import notice_on_interrupt
 from ...cli.selection import confirm
-from ...cli.session import Session, StoreUnreachable
+from ...cli.session import DcsUnreachable, Session
 from ...config.validation import validate_request
 from ...domain.cluster import ClusterConfig
 from ...domain.dynamic import Dynamic
@@ -36,10 +36,10 @@ def run(
     if not os.access(other_file, os.R_OK):
         raise click.ClickException(f"The file {other_file} does not exist or is not readable. Check the option --with")
     _refuse_citus(session)  # This comes first, so that PATRONI_* variables apply only to this cluster.
-    new = Side(session.store(name))
+    new = Side(session.connect(name))
     with closing(Session(other_file, None, session.insecure, features=session.features)) as other:
         _refuse_citus(other)
-        old = Side(other.store(None))
+        old = Side(other.connect(None))
         swap = _Swap(new, old, {key: value for key, value in remote.items() if value}, timeout)
         try:
             swap.run(dry_run=dry_run, force=force)
@@ -73,7 +73,7 @@ def _wait(obstacle: Callable[[], str | None], seconds: float = inf) -> str | Non
             found = obstacle()
             if found is None or time.monotonic() > began + seconds:
                 return found
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             found = error.message
         if time.monotonic() >= reported + _REPORT_SECONDS * (1 if found != last else 5):
             reported, last = time.monotonic(), found
@@ -100,8 +100,8 @@ class _Swap:
         ]
         if problems:
             raise click.ClickException("\n  ".join(("The clusters cannot be swapped. Nothing was changed.", *problems)))
-        click.echo(self._old.store.table(old.cluster))
-        click.echo(self._new.store.table(new.cluster))
+        click.echo(self._old.dcs.table(old.cluster))
+        click.echo(self._new.dcs.table(new.cluster))
         if promoted:
             click.echo(f"Cluster {new.name} is already the primary cluster.")
             click.echo(f"To promote {old.name} instead, exchange the files of -c and --with.")
@@ -153,7 +153,7 @@ class _Swap:
             raise handshake.Conflict
         try:
             handshake.demote(self._old, checked, self._new, section, f"swap-{secrets.token_hex(8)}")
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             raise click.ClickException(f"{error.message}\nThe demotion may have begun. {_REPEAT}") from error
         _report(f"demoting cluster {self._old.name}; writes stop")
 

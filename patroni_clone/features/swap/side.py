@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from ...cli.session import ApiError, Store
+from ...cli.session import ApiError, ClusterConnection
 from ...domain.cluster import ClusterConfig, Member
 from ...domain.member_status import MemberStatus
 from ...domain.peer_messages import PeerAnswer
@@ -19,13 +19,13 @@ _ANSWER_SECONDS = 3.0
 
 
 class Side:
-    """Implements `handshake.ConfigKey`. Every method raises StoreUnreachable if the DCS does not respond."""
+    """Implements `handshake.ConfigKey`. Every method raises DcsUnreachable if the DCS does not respond."""
 
-    def __init__(self, store: Store) -> None:
-        self.store, self.name = store, store.name
+    def __init__(self, dcs: ClusterConnection) -> None:
+        self.dcs, self.name = dcs, dcs.name
 
     def read_config(self) -> ClusterConfig:
-        config = self.store.read().config
+        config = self.dcs.read().config
         if config is None or not config.valid:
             raise click.ClickException(
                 f"Cluster {self.name} has no valid dynamic configuration. Check its name, and that a leader is running"
@@ -33,12 +33,12 @@ class Side:
         return config
 
     def write_config(self, data: Mapping[str, Any], revision: int) -> bool:
-        with self.store.session.store_errors():
-            return self.store.dcs.set_config_value(data, revision)
+        with self.dcs.session.dcs_errors():
+            return self.dcs.client.set_config_value(data, revision)
 
     def look(self) -> Snapshot:
         """Read the cluster's keys, and ask all its members for their WAL positions."""
-        cluster = self.store.read()
+        cluster = self.dcs.read()
         replies = map_in_parallel(self._ask, cluster.members)
         answers = {answer.name: answer for answer, _ in replies}
         return Snapshot(self.name, cluster, answers, frozenset(name for _, names in replies for name in names))
@@ -46,7 +46,7 @@ class Side:
     def _ask(self, member: Member) -> tuple[PeerAnswer, list[str]]:
         """Return the member's answer, and the application names of the servers that stream from it."""
         try:
-            response = self.store.session.request(member, "GET", "/patroni", seconds=_ANSWER_SECONDS)
+            response = self.dcs.session.request(member, "GET", "/patroni", seconds=_ANSWER_SECONDS)
         except ApiError as error:
             return PeerAnswer(member.name, str(error)), []
         document = response.json()

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.cli.overrides import overridden, warn_of_overrides
-from patroni_clone.cli.session import Session, Store
+from patroni_clone.cli.session import ClusterConnection, Session
 from patroni_clone.config.merging import merge
 from patroni_clone.domain.timing import Timing
 
@@ -50,10 +50,10 @@ def test_a_replaced_default_is_shown(tmp_path: Path, capsys: pytest.CaptureFixtu
     defaults = {"shared_preload_libraries": "pg_cron", "app.key": "k3y", "jit": "off"}
     path = tmp_path / "patroni.yml"
     path.write_text(json.dumps({"scope": "batman", "name": "db1", "postgresql": {"parameters_default": defaults}}))
-    store = Store("batman", None, None, Session(str(path), features=()))
+    dcs = ClusterConnection("batman", None, None, Session(str(path), features=()))
     after = {"postgresql": {"parameters": {"Shared_Preload_Libraries": "auto_explain", "app.key": "", "jit": "off"}}}
-    warn_of_overrides(store, {}, after)
-    warn_of_overrides(store, after, {**after, "ttl": 40})
+    warn_of_overrides(dcs, {}, after)
+    warn_of_overrides(dcs, after, {**after, "ttl": 40})
     libraries, key = capsys.readouterr().err.splitlines()
     assert "replaces shared_preload_libraries = 'pg_cron'" in libraries
     assert "replaces app.key from" in key

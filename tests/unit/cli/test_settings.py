@@ -225,7 +225,7 @@ def test_a_missing_dcs_is_reported_with_the_locations_and_the_remedy(home: Path)
     session = Session(features=())
     session.found = find(None, {}, [], no_daemons)
     with pytest.raises(click.ClickException) as caught:
-        session.store("batman")
+        session.connect("batman")
     text = caught.value.message
     assert text.startswith(
         "Can not find suitable configuration of distributed configuration store\n"
@@ -268,7 +268,7 @@ def test_list_without_anything_names_the_locations(home: Path, caplog: pytest.Lo
     assert user_file() in text
     assert "patronictl setup create" in text
     with pytest.raises(click.ClickException, match="No configuration was found in"):
-        session.store(None)
+        session.connect(None)
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read every file")

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from patroni_clone.api import RestApi
 from patroni_clone.cli.doctor.command import run
 from patroni_clone.cli.feature import CliFeature
-from patroni_clone.cli.session import Session, Store
+from patroni_clone.cli.session import ClusterConnection, Session
 from patroni_clone.dcs import DcsSettings
 from patroni_clone.domain.reporting.diagnosis import CheckResult, Severity
 from patroni_clone.domain.upgrading import Phase, Upgrade
@@ -61,16 +61,16 @@ def test_the_api_reports_an_upgrade() -> None:
 
 def test_notes_below_the_member_table() -> None:
     def last_line(session: Session) -> str:
-        return Store("batman", None, cast(Any, None), session).table(UPGRADING).splitlines()[-1]
+        return ClusterConnection("batman", None, cast(Any, None), session).table(UPGRADING).splitlines()[-1]
 
     assert last_line(Session(features=(CliFeature(notes=lambda cluster: [" Clients paused"]),))) == " Clients paused"
     assert last_line(Session(features=(UPGRADE,))) == " Upgrade 15 -> 18: convert"
 
 
 def test_a_check_reaches_the_report_of_doctor(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    def checks(store: Store, cluster: Any, facts: Any) -> Any:
+    def checks(dcs: ClusterConnection, cluster: Any, facts: Any) -> Any:
         yield CheckResult(
-            Severity.WARNING, "poolers", f"{store.name} has {[fact.name for fact in facts]}", "Resume CLUSTER"
+            Severity.WARNING, "poolers", f"{dcs.name} has {[fact.name for fact in facts]}", "Resume CLUSTER"
         )
 
     port = free_ports(1)[0]
@@ -78,7 +78,7 @@ def test_a_check_reaches_the_report_of_doctor(tmp_path: Path, capsys: pytest.Cap
     session = Session(str(tmp_path / "ctl.yml"), features=(CliFeature(checks=checks),))
     dcs = InMemory(DcsSettings("batman", "n1", {}))
     dcs.touch_member({"api_url": f"http://127.0.0.1:{port}/patroni"})
-    session._stores["batman", None] = Store("batman", None, dcs, session)
+    session._connections["batman", None] = ClusterConnection("batman", None, dcs, session)
     run(session, None, None, "json")
     last = json.loads(capsys.readouterr().out)["findings"][-1]
     assert (last["check"], last["text"], last["remedy"]) == ("poolers", "batman has ['n1']", "Resume batman")

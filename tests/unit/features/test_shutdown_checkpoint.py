@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from patroni_clone import Config
-from patroni_clone.cli.session import Session, Store
+from patroni_clone.cli.session import ClusterConnection, Session
 from patroni_clone.dcs import DcsSettings
 from patroni_clone.features.swap.after_shutdown import command, probe
 from patroni_clone.features.swap.after_shutdown.messages import Link, Source
@@ -79,7 +79,7 @@ def test_the_standby_must_also_have_the_wal_of_a_second_shutdown(tmp_path: Path,
             dcs._put(f"members/{name}", json.dumps({"api_url": api.url, "state": "running"}))
         dcs._put("leader", "a")
         dcs._put("config", json.dumps({"standby_cluster": section}))
-        side = Side(Store("new", None, dcs, Session(str(tmp_path / "patronictl.yaml"), features=())))
-        command._Promotion(side, side.store.read().leader_member, section).promote_after_shutdown(SOURCE, grace=0.01)
+        side = Side(ClusterConnection("new", None, dcs, Session(str(tmp_path / "patronictl.yaml"), features=())))
+        command._Promotion(side, side.dcs.read().leader_member, section).promote_after_shutdown(SOURCE, grace=0.01)
     assert "standby_cluster" not in side.read_config().data
     assert len(standby.asked) == 3, "the cluster was promoted before the standby had reported the second shutdown"

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from patroni_clone.cli.session import Session, Store
+from patroni_clone.cli.session import ClusterConnection, Session
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.dynamic import Dynamic
@@ -225,7 +225,8 @@ def test_a_position_counts_only_if_the_member_itself_has_reported_it(tmp_path: P
         url, session = f"http://127.0.0.1:{server.server_port}/patroni", Session(str(tmp_path), features=())
         try:
             (own, receivers), (other, none) = (
-                Side(Store(name, None, None, session))._ask(member(f"{name}1", api_url=url)) for name in ("old", "new")
+                Side(ClusterConnection(name, None, None, session))._ask(member(f"{name}1", api_url=url))
+                for name in ("old", "new")
             )
         finally:
             server.shutdown()

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.cli.session import ApiError, Session, Store
+from patroni_clone.cli.session import ApiError, ClusterConnection, Session
 from patroni_clone.domain.cluster import Member
 from tests.support.api import GivenNode, node_status, running
 
@@ -44,7 +44,7 @@ def test_a_command_for_another_cluster_is_refused(
     node, config = GivenNode(node_status()), tmp_path / "member.yml"
     config.write_text(f"scope: {scope}\netcd3:\n  host: 127.0.0.1:1\n")
     session = Session(str(config), features=())
-    session._stores[scope, None] = Store(scope, None, None, session)  # type: ignore[arg-type]
+    session._connections[scope, None] = ClusterConnection(scope, None, None, session)  # type: ignore[arg-type]
     with running(node) as (_, port), nullcontext() if scope == "batman" else refused(THIS):
         session.request(Member("n1", {"api_url": f"http://127.0.0.1:{port}/patroni"}), method, path, body, 2)
     assert bool(node.requests) is (scope == "batman")

@@ -12,7 +12,7 @@ from ....domain.reporting.diagnosis import CheckResult, Contribution, MemberFact
 from ..report import leader_report
 
 if TYPE_CHECKING:
-    from ....cli.session import Store
+    from ....cli.session import ClusterConnection
 
 
 def notes(cluster: Cluster) -> Iterator[str]:
@@ -36,7 +36,7 @@ def down_on_purpose(cluster: Cluster, member: Member) -> CheckResult | None:
     return found[1] if found else None
 
 
-def checks(dcs: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+def checks(dcs: ClusterConnection, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
     """Check the backups. The standbys check their own access to the repository."""
     from .. import findings
 

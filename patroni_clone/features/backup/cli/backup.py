@@ -9,7 +9,7 @@ import click
 
 from ....cli import table
 from ....cli.progress import Progress, notice_on_interrupt
-from ....cli.session import Session, Store, loop_seconds
+from ....cli.session import ClusterConnection, Session, loop_seconds
 from ....domain.cluster import Member
 from ....domain.values import format_size
 from ..archives import LISTING_SECONDS
@@ -29,7 +29,7 @@ def now(session: Session, name: str | None, kind: BackupType | None) -> None:
     take_backup(dcs, BackupRequest(kind))
 
 
-def take_backup(dcs: Store, request: BackupRequest) -> None:
+def take_backup(dcs: ClusterConnection, request: BackupRequest) -> None:
     """Have the leader take a backup, and show its progress until it has ended. Raises ClickException."""
     cluster = dcs.read()
     leader = leader_of(cluster)
@@ -46,7 +46,7 @@ def take_backup(dcs: Store, request: BackupRequest) -> None:
         click.echo(f"Warning: {report.restore_limit}", err=True)
 
 
-def _follow(dcs: Store, leader: Member, job: Job, timeout: float) -> LastBackup:
+def _follow(dcs: ClusterConnection, leader: Member, job: Job, timeout: float) -> LastBackup:
     """Poll the job until it has ended. The leader may be unreachable for `timeout` seconds."""
     progress = Progress()
     while job.state in ("waiting", "running"):
@@ -96,7 +96,7 @@ def show(session: Session, name: str | None, output: str) -> None:
         click.echo(f"The next backup is due at {format_time(report.next_at)}")
 
 
-def _read_listing(dcs: Store, members: list[Member]) -> Listing:
+def _read_listing(dcs: ClusterConnection, members: list[Member]) -> Listing:
     """Ask the members in turn until one is reachable."""
     errors = []
     for member in members:

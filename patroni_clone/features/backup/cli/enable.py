@@ -10,7 +10,7 @@ import click
 
 from ....cli.member_table import dynamic
 from ....cli.selection import confirm
-from ....cli.session import Session, Store, loop_seconds
+from ....cli.session import ClusterConnection, Session, loop_seconds
 from ....config import schema
 from ....config.backup_section import EXPECTED
 from ....domain.cluster import Cluster, Member
@@ -72,7 +72,7 @@ def enable(
     _back_up_further(dcs, before, first)
 
 
-def _back_up_further(dcs: Store, before: Report | None, first: Check) -> None:
+def _back_up_further(dcs: ClusterConnection, before: Report | None, first: Check) -> None:
     """Take a backup in each further repository that has none, or whose last attempt has failed."""
     stanzas = first.repositories or {}
     further = sorted(stanzas)[1:]
@@ -123,7 +123,7 @@ def _check_options(given: Mapping[str, str]) -> None:
             raise click.BadParameter(text, param_hint=option)
 
 
-def _config_of(dcs: Store, cluster: Cluster) -> Mapping[str, Any]:
+def _config_of(dcs: ClusterConnection, cluster: Cluster) -> Mapping[str, Any]:
     if cluster.config is None:
         raise click.ClickException(f"The config key does not exist in the cluster {dcs.name}")
     if not cluster.config.valid:
@@ -149,11 +149,11 @@ def _check_no_restore(cluster: Cluster) -> None:
         )
 
 
-def _ask(dcs: Store, member: Member, request: CheckRequest) -> Check:
+def _ask(dcs: ClusterConnection, member: Member, request: CheckRequest) -> Check:
     return ask(dcs, member, "POST", "/repository", Check, request, REPOSITORY_SECONDS)
 
 
-def _check_members(dcs: Store, cluster: Cluster, stanza: str, marker: str = "0") -> dict[str, Check]:
+def _check_members(dcs: ClusterConnection, cluster: Cluster, stanza: str, marker: str = "0") -> dict[str, Check]:
     """Check that the members agree about pgBackRest and the stanza, and change nothing. Raises ClickException."""
     leader, request = leader_of(cluster), CheckRequest("inspect", stanza, marker)
     for _ in range(2):  # A backup may end between two requests.
@@ -163,7 +163,7 @@ def _check_members(dcs: Store, cluster: Cluster, stanza: str, marker: str = "0")
     raise click.ClickException(problem)
 
 
-def _check_shared(dcs: Store, cluster: Cluster, stanza: str) -> None:
+def _check_shared(dcs: ClusterConnection, cluster: Cluster, stanza: str) -> None:
     """Check that the leader may use the stanza, and that all members can read it. Raises ClickException."""
     leader, marker = leader_of(cluster), secrets.token_hex(8)
     _ask(dcs, leader, CheckRequest("mark", stanza, marker))
@@ -211,7 +211,7 @@ def _confirm_replacement(checks: Mapping[str, Check], force: bool) -> None:
 # ---------------------------------------------------------------- changes
 
 
-def _create_stanza(dcs: Store, cluster: Cluster, found: Check) -> None:
+def _create_stanza(dcs: ClusterConnection, cluster: Cluster, found: Check) -> None:
     """Create the stanza before any server archives into it."""
     if found.state == "missing" or not all((found.repositories or {}).values()):
         _ask(dcs, leader_of(cluster), CheckRequest("create", found.stanza))
@@ -223,15 +223,15 @@ def _without_placeholder(config: Mapping[str, Any]) -> dict[str, Any]:
     return {"postgresql": {"parameters": {"archive_command": None}}} if discards else {}
 
 
-def _write(dcs: Store, expected: Mapping[str, Any], change: Mapping[str, Any]) -> None:
+def _write(dcs: ClusterConnection, expected: Mapping[str, Any], change: Mapping[str, Any]) -> None:
     config, wanted = dcs.read().config, patched(expected, change)
-    with dcs.session.store_errors():
-        if config is None or config.data != expected or not dcs.dcs.set_config_value(wanted, config.revision):
+    with dcs.session.dcs_errors():
+        if config is None or config.data != expected or not dcs.client.set_config_value(wanted, config.revision):
             raise click.ClickException("Config modification aborted due to concurrent changes. Run the command again")
 
 
 def _restart_members(
-    dcs: Store, cluster: Cluster, checks: Mapping[str, Check], restart: RollingRestart, force: bool
+    dcs: ClusterConnection, cluster: Cluster, checks: Mapping[str, Check], restart: RollingRestart, force: bool
 ) -> None:
     names = [name for name, check in checks.items() if check.archive_mode not in ("", "on")]
     if not names:
@@ -255,6 +255,6 @@ def _is_archiving(cluster: Cluster, stanza: str) -> bool:
     return report is not None and report.stanza == stanza and report.archiving is not None and report.archiving.on
 
 
-def _wait(dcs: Store, condition: Callable[[Cluster], bool], failure: str) -> None:
+def _wait(dcs: ClusterConnection, condition: Callable[[Cluster], bool], failure: str) -> None:
     if not wait_until(lambda: condition(dcs.read()), 2 * loop_seconds(dcs.read()), 2 * POLL_SECONDS):
         raise click.ClickException(f"{failure}. Run patronictl status, and then repeat this command")

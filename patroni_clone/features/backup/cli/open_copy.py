@@ -9,7 +9,7 @@ import click
 
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.selection import confirm
-from ....cli.session import Session, Store, loop_seconds
+from ....cli.session import ClusterConnection, Session, loop_seconds
 from ....cli.wrapping import escaped
 from ....domain.cluster import Cluster, Member
 from ....domain.values import parse_amount
@@ -85,7 +85,7 @@ def _other_way(target: object) -> str:
     )
 
 
-def _begin(dcs: Store, standbys: Sequence[Member], body: Mapping[str, object]) -> tuple[Member, Copy]:
+def _begin(dcs: ClusterConnection, standbys: Sequence[Member], body: Mapping[str, object]) -> tuple[Member, Copy]:
     """Send the request to the first standby that knows it. Raises ClickException."""
     for standby in standbys:
         try:
@@ -102,7 +102,9 @@ def _begin(dcs: Store, standbys: Sequence[Member], body: Mapping[str, object]) -
     )
 
 
-def _await(dcs: Store, cluster: Cluster, holder: Member, copy: Copy, done: Callable[[Copy], object]) -> Copy:
+def _await(
+    dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy, done: Callable[[Copy], object]
+) -> Copy:
     """Poll until the copy is closed, or `done` returns a true value. Raises ClickException."""
     progress, started = Progress(), copy.started
     while not (copy.closed or done(copy)):
@@ -114,7 +116,7 @@ def _await(dcs: Store, cluster: Cluster, holder: Member, copy: Copy, done: Calla
     return copy
 
 
-def _follow(dcs: Store, cluster: Cluster, holder: Member, copy: Copy) -> None:
+def _follow(dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy) -> None:
     """Wait until the copy is open, and show how to connect. Raises ClickException."""
     if not copy.until:
         say(f"{holder.name} is restoring a copy into {copy.directory}, and keeps streaming.")
@@ -133,7 +135,7 @@ def _follow(dcs: Store, cluster: Cluster, holder: Member, copy: Copy) -> None:
     say(f"The copy is removed on {format_time(int(copy.until))}, or when you run: {_CLOSE}")
 
 
-def _close(dcs: Store, cluster: Cluster, holder: Member, copy: Copy) -> None:
+def _close(dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy) -> None:
     ask(dcs, holder, "POST", _PATH, State, {"close": True})
     _await(dcs, cluster, holder, copy, lambda now: False)
     say(f"The copy on {holder.name} is closed.")

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import click
 
-from ....cli.session import Store
+from ....cli.session import ClusterConnection
 from ....domain.cluster import Member
 from ....domain.timing import Deadline
 from .requests import Refusal, ask
@@ -16,7 +16,7 @@ T = TypeVar("T")
 POLL_SECONDS = 0.2
 
 
-def poll(dcs: Store, member: Member, subject: str, kind: type[T], timeout: float) -> T:
+def poll(dcs: ClusterConnection, member: Member, subject: str, kind: type[T], timeout: float) -> T:
     """Pause briefly, and return the response to `GET /SUBJECT`. Raises ClickException.
 
     A failed request is repeated for `timeout` seconds, unless access was denied, as after a change of the password."""

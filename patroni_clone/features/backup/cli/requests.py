@@ -7,7 +7,7 @@ from typing import TypeVar
 import click
 from msgspec import DecodeError, json, to_builtins
 
-from ....cli.session import ApiError, Session, Store, explain_denial
+from ....cli.session import ApiError, ClusterConnection, Session, explain_denial
 from ....domain.cluster import Cluster, Member
 
 T = TypeVar("T")
@@ -23,13 +23,13 @@ class Refusal(click.ClickException):
         self.status, self.reason = status, reason
 
 
-def open_cluster(session: Session, name: str | None) -> tuple[Store, Cluster]:
+def open_cluster(session: Session, name: str | None) -> tuple[ClusterConnection, Cluster]:
     """Connect to the DCS, and read the cluster. Raises ClickException, also for Citus."""
     if session.citus_group is not None:
         raise click.ClickException(
             "Backups of Citus clusters are not supported. Run pgBackRest for each group yourself"
         )
-    dcs = session.store(name)
+    dcs = session.connect(name)
     return dcs, dcs.read()
 
 
@@ -40,7 +40,13 @@ def leader_of(cluster: Cluster) -> Member:
 
 
 def ask(
-    dcs: Store, member: Member, method: str, path: str, kind: type[T], body: object = None, seconds: float | None = None
+    dcs: ClusterConnection,
+    member: Member,
+    method: str,
+    path: str,
+    kind: type[T],
+    body: object = None,
+    seconds: float | None = None,
 ) -> T:
     """Send a request, and decode the response. Raises ClickException."""
     try:

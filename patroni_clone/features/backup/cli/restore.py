@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from ....cli.member_table import dynamic
 from ....cli.selection import confirm
-from ....cli.session import Session, Store, loop_seconds
+from ....cli.session import ClusterConnection, Session, loop_seconds
 from ....domain.cluster import Cluster, Member
 from ....domain.restoring import Restore, RestorePhase
 from ..archives import LISTING_SECONDS
@@ -77,7 +77,7 @@ def run(
         _show(dcs, cluster)
 
 
-def _show(dcs: Store, cluster: Cluster) -> None:
+def _show(dcs: ClusterConnection, cluster: Cluster) -> None:
     """Follow the restore in progress, and ask nothing."""
     key = cluster.restore
     if key and key.phase in COMMITTING:
@@ -92,7 +92,7 @@ def _show(dcs: Store, cluster: Cluster) -> None:
 
 
 def _restore(
-    dcs: Store,
+    dcs: ClusterConnection,
     cluster: Cluster,
     target: Target,
     timeline: int | None,
@@ -183,7 +183,7 @@ def choose_member(cluster: Cluster, name: str | None) -> Member:
 
 
 def _prepare(
-    dcs: Store,
+    dcs: ClusterConnection,
     cluster: Cluster,
     target: Target,
     member: Member,
@@ -210,7 +210,7 @@ def _prepare(
     return started.restore
 
 
-def archive_current_wal(dcs: Store, cluster: Cluster, target: str = "") -> None:
+def archive_current_wal(dcs: ClusterConnection, cluster: Cluster, target: str = "") -> None:
     """Have the primary archive a new commit, because recovery recognizes its target only by a later commit."""
     primary = primary_of(cluster)
     if primary is None:
@@ -223,7 +223,7 @@ def archive_current_wal(dcs: Store, cluster: Cluster, target: str = "") -> None:
         texts.warn(f"{primary.name} has not archived its latest WAL, so recent commits may be missing: {result.why}")
 
 
-def _show_impact(dcs: Store, cluster: Cluster, key: Restore, keep_config: bool = False) -> None:
+def _show_impact(dcs: ClusterConnection, cluster: Cluster, key: Restore, keep_config: bool = False) -> None:
     primary = primary_of(cluster)
     texts.say(texts.discarded(key, primary, time.time()))
     preview, member = None, cluster.member(key.member)
@@ -243,7 +243,7 @@ def _show_impact(dcs: Store, cluster: Cluster, key: Restore, keep_config: bool =
         texts.say(texts.configuration(key, preview))
 
 
-def _commit(dcs: Store, cluster: Cluster, force: bool, keep_config: bool) -> None:
+def _commit(dcs: ClusterConnection, cluster: Cluster, force: bool, keep_config: bool) -> None:
     key = cluster.restore
     if key is None or key.phase == RestorePhase.CANCELLED:
         raise click.ClickException("No restore is prepared. To prepare one, run: patronictl restore --to TARGET")
@@ -258,7 +258,7 @@ def _commit(dcs: Store, cluster: Cluster, force: bool, keep_config: bool) -> Non
     follow_commit(dcs, key)
 
 
-def _cancel(dcs: Store, cluster: Cluster, force: bool) -> None:
+def _cancel(dcs: ClusterConnection, cluster: Cluster, force: bool) -> None:
     key = cluster.restore
     if key and key.committed:
         raise click.ClickException(f"The restore has been committed, so it cannot be cancelled. {texts.undo(key)}")
@@ -271,7 +271,7 @@ def _cancel(dcs: Store, cluster: Cluster, force: bool) -> None:
     texts.say(f"The restore is cancelled. {key.member} is reinitialized {when}. To follow that, run: patronictl list")
 
 
-def _request(dcs: Store, key: Restore, action: str, keep_config: bool = False) -> Restore:
+def _request(dcs: ClusterConnection, key: Restore, action: str, keep_config: bool = False) -> Restore:
     """Send a commit or a cancellation. Any member can write the key, so the restored member may be down."""
     cluster = dcs.read()
     member = cluster.leader_member or cluster.member(key.member) or next(iter(cluster.members), None)

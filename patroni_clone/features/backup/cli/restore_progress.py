@@ -9,7 +9,7 @@ import click
 
 from ....cli.member_table import dynamic
 from ....cli.progress import Progress, notice_on_interrupt
-from ....cli.session import Store, StoreUnreachable, loop_seconds
+from ....cli.session import ClusterConnection, DcsUnreachable, loop_seconds
 from ....domain.cluster import Cluster, Member
 from ....domain.restoring import Restore, RestorePhase
 from ....domain.timing import Deadline
@@ -28,7 +28,7 @@ def primary_of(cluster: Cluster) -> Member | None:
     return leader if leader and leader.role == "primary" and leader.running else None
 
 
-def follow_preparation(dcs: Store, key: Restore) -> Restore:
+def follow_preparation(dcs: ClusterConnection, key: Restore) -> Restore:
     """Wait until the member has reached the target, and return the key. Raises ClickException if it fails."""
     progress = Progress(texts.say)
     with notice_on_interrupt(_CONTINUES):
@@ -40,7 +40,7 @@ def follow_preparation(dcs: Store, key: Restore) -> Restore:
     return current
 
 
-def follow_commit(dcs: Store, key: Restore) -> None:
+def follow_commit(dcs: ClusterConnection, key: Restore) -> None:
     """Wait until a primary runs on the restored data. Raises ClickException if the commit fails."""
     said: set[str] = set()
     promotion = None
@@ -64,7 +64,7 @@ def follow_commit(dcs: Store, key: Restore) -> None:
                     texts.say(step)
 
 
-def _states(dcs: Store, key: Restore) -> Iterator[tuple[Cluster, Restore]]:
+def _states(dcs: ClusterConnection, key: Restore) -> Iterator[tuple[Cluster, Restore]]:
     """Yield the cluster and the key of this restore at short intervals. Raises ClickException if it cannot go on.
 
     The DCS and the member may be unreachable for a while, because a restarted daemon continues the restore. A read may
@@ -75,7 +75,7 @@ def _states(dcs: Store, key: Restore) -> Iterator[tuple[Cluster, Restore]]:
     while True:
         try:
             cluster = dcs.read()
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             cause, problem = "the DCS", f"{error.message}\n{_CONTINUES}"
         else:
             current = cluster.restore

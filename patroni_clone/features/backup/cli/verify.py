@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from ....cli.progress import Progress, notice_on_interrupt
-from ....cli.session import Session, Store, loop_seconds
+from ....cli.session import ClusterConnection, Session, loop_seconds
 from ....cli.wrapping import escaped
 from ....domain.cluster import Member
 from ..target import format_time
@@ -37,7 +37,7 @@ def verify(session: Session, name: str | None, *, member: str | None, backup: st
         _report(standby, _follow(dcs, standby, state, loop_seconds(cluster)), state.running_since)
 
 
-def _follow(dcs: Store, standby: Member, state: State, timeout: float) -> State:
+def _follow(dcs: ClusterConnection, standby: Member, state: State, timeout: float) -> State:
     """Poll until the verification has ended. The standby may be unreachable for `timeout` seconds."""
     progress, started = Progress(), state.running_since
     while started and state.running_since == started:

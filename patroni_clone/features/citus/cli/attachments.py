@@ -9,21 +9,21 @@ from ....cli.feature import CliFeature
 from ....domain.cluster import Cluster
 
 if TYPE_CHECKING:
-    from ....cli.session import Store
+    from ....cli.session import ClusterConnection
     from ....domain.reporting.diagnosis import CheckResult, MemberFacts
 
 
-def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+def checks(dcs: ClusterConnection, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
     """Check all groups, whichever of them the other checks are about."""
-    if store.group is None:
+    if dcs.group is None:
         return
     from ....cli.doctor.facts import logins
     from ....domain.values import lookup
     from .checks import check_groups, check_servers, not_queried
     from .facts import collect
 
-    config, groups = store.session.config, store.read_groups()
-    yield from check_groups(groups, store.group)
+    config, groups = dcs.session.config, dcs.read_groups()
+    yield from check_groups(groups, dcs.group)
     database, login = lookup(config, "citus.database"), logins(config)[0].get("superuser")
     if not database or login is None:
         yield not_queried()

@@ -12,7 +12,7 @@ from ....domain.reporting.diagnosis import CheckResult, Effect, Topic, hint, ok
 from ..messages import hold_of
 
 if TYPE_CHECKING:
-    from ....cli.session import Store
+    from ....cli.session import ClusterConnection
     from ....domain.reporting.diagnosis import MemberFacts
 
 _POOLER_PAUSED = Topic("poolers").warning(
@@ -36,13 +36,13 @@ def notes(cluster: Cluster) -> Iterator[str]:
         yield f" Clients held for {max(0, now - min(begun)):.0f} s"
 
 
-def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+def checks(dcs: ClusterConnection, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
     """Have every member check the poolers, because each of them may become the leader.
 
     A problem that all members report is listed once."""
     from .command import ask_members, whole_pause
 
-    reports, failures = ask_members(store, cluster, "check", everywhere=True)
+    reports, failures = ask_members(dcs, cluster, "check", everywhere=True)
     for name, failure in failures.items():
         yield hint("poolers", f"the poolers were not checked: {failure}", "", name)
     problems = {name: [p for found in report for p in found.problems] for name, report in reports.items()}

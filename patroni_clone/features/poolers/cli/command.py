@@ -11,7 +11,7 @@ import click
 from msgspec import ValidationError, convert, to_builtins
 
 from ....cli.member_table import dynamic
-from ....cli.session import ApiError, Session, Store
+from ....cli.session import ApiError, ClusterConnection, Session
 from ....cli.table import draw, dump_document
 from ....domain.cluster import Cluster, Member
 from ....domain.values import join_host_port, lookup
@@ -24,7 +24,7 @@ Reports = Mapping[str, list[Inspection]]
 
 
 def ask_members(
-    store: Store, cluster: Cluster, action: str, *, everywhere: bool = False
+    dcs: ClusterConnection, cluster: Cluster, action: str, *, everywhere: bool = False
 ) -> tuple[Reports, Mapping[str, str]]:
     """Return each member's inspections, and why the other members have sent none.
 
@@ -38,7 +38,7 @@ def ask_members(
     def ask(member: Member) -> list[Inspection] | str:
         body = {"action": action, "shared": checks_shared(member)}
         try:
-            answer = store.session.request(member, "POST", "/poolers", body, _REQUEST_SECONDS)
+            answer = dcs.session.request(member, "POST", "/poolers", body, _REQUEST_SECONDS)
             if answer.status == 200:
                 return convert(answer.json(), list[Inspection])
         except (ApiError, ValidationError) as error:
@@ -61,7 +61,7 @@ def whole_pause(pooler: str) -> PoolerProblem:
 
 def run(session: Session, name: str | None, group: int | None, *, resume: bool, output: str) -> int:
     """Print the state of the poolers. Return 1 if something prevents a hold or a login, and otherwise 0."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     reports, failures = ask_members(dcs, cluster, "resume" if resume else "check")
     if output in ("json", "yaml"):

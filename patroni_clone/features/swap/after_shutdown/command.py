@@ -15,7 +15,7 @@ import click
 from ....cli import standby_cluster
 from ....cli.member_table import dynamic, timestamp
 from ....cli.progress import Progress, notice_on_interrupt
-from ....cli.session import Session, StoreUnreachable
+from ....cli.session import DcsUnreachable, Session
 from ....domain.cluster import ClusterConfig, Member
 from ....domain.dynamic import Dynamic
 from ....postgresql.copies.sort_order import PENDING_REINDEX
@@ -44,15 +44,15 @@ def run(session: Session, name: str | None, grace: float | None, accepted: Colle
     """Promote the cluster when its source has shut down cleanly, and has stayed down for `grace` seconds.
 
     `accepted` has the keys of `Link.risks` that are no obstacles."""
-    side = Side(session.own_store(name, None))
-    cluster = side.store.read()
+    side = Side(session.connect_to_own_group(name, None))
+    cluster = side.dcs.read()
     section, leader = dynamic(cluster).standby_cluster, cluster.leader_member
     if section is None:
         raise click.ClickException("Cluster is already in the required state")
     if leader is None:
         raise click.ClickException("Cluster has no leader, promotion is not possible")
     _refuse(rules.unsuitable(dynamic(cluster)))
-    click.echo(side.store.table(cluster))
+    click.echo(side.dcs.table(cluster))
     promotion = _Promotion(side, leader, section)
     try:
         link = promotion.check(accepted)
@@ -71,7 +71,7 @@ def run(session: Session, name: str | None, grace: float | None, accepted: Colle
     except rules.Unsafe as error:
         raise click.ClickException(f"{error}.\n{_REMEDY}") from None
     with notice_on_interrupt(_MAY_HAVE_BEGUN):
-        standby_cluster.wait_for_promotion(side.store, leader.name)
+        standby_cluster.wait_for_promotion(side.dcs, leader.name)
     if link.pending_reindex:
         click.echo("Before any application connects, run REINDEX DATABASE wherever patronictl status asks for it.")
     click.echo(
@@ -91,7 +91,7 @@ def _record_pending_reindex(side: Side, link: Link) -> None:
 
 def cancel(session: Session, name: str | None) -> None:
     """Remove the fence of a promotion that has not happened, so that the source accepts writes."""
-    side = Side(session.own_store(name, None))
+    side = Side(session.connect_to_own_group(name, None))
     section = Dynamic(side.read_config().data).standby_cluster
     if section is None:
         raise click.ClickException("This is a primary cluster, so its former source must stay read-only")
@@ -112,15 +112,15 @@ def cancel(session: Session, name: str | None) -> None:
 
 def promote_at_once(session: Session, name: str | None, *, force: bool) -> None:
     """Promote as Patroni does. Only a source with `remote_sslmode`, which Patroni lacks, is watched afterwards."""
-    side = Side(session.own_store(name, None))
-    before = side.store.read()
+    side = Side(session.connect_to_own_group(name, None))
+    before = side.dcs.read()
     section, leader = dynamic(before).standby_cluster or {}, before.leader_member
     try:
         standby_cluster.promote(session, name, force=force)
     finally:
         if leader and section.get("remote_sslmode") and "," not in str(section.get("host")):
             former = _former_source(section, before.initialize or "", leader.timeline or 0)
-            with suppress(StoreUnreachable):
+            with suppress(DcsUnreachable):
                 while Dynamic((config := side.read_config()).data).standby_cluster is None:
                     if side.write_config({**config.data, findings.KEY: former}, config.revision):
                         break
@@ -251,7 +251,7 @@ class _Promotion:
         """Return the configuration if the members have the WAL up to `end`, or else what is missing."""
         try:
             own = self._side.look()
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             return error.message
         config = own.cluster.config
         if config is None or own.settings.pause or own.settings.standby_cluster != self._section:
@@ -265,7 +265,7 @@ class _Promotion:
         self._may_have_begun = True
         try:
             written = self._side.write_config({**data, findings.KEY: former}, config.revision)
-        except StoreUnreachable as error:
+        except DcsUnreachable as error:
             advice = (
                 "This cluster has all commits of the source. If it stays a standby, run: patronictl promote-cluster"
             )

@@ -31,7 +31,7 @@ class _NoResponse(Unsafe):
 def ask(side: Side, member: Member, request: dict[str, Any], seconds: float | None = None) -> Link:
     """Send `POST /source`. Raises Unsafe or ClickException."""
     try:
-        answer = side.store.session.request(member, "POST", "/source", request, seconds)
+        answer = side.dcs.session.request(member, "POST", "/source", request, seconds)
     except ApiError as error:
         raise _NoResponse(f"{member.name} cannot watch the source: {error}") from None
     explain_denial(member, answer)
@@ -66,7 +66,7 @@ def remove_fence(side: Side, expected: str, order: str) -> bool:
     """Remove the fence, and then its record. Returns False like `record`, and raises like `ask`."""
     if not record(side, expected, order):
         return False
-    cluster, failure = side.store.read(), Unsafe("No member is running")
+    cluster, failure = side.dcs.read(), Unsafe("No member is running")
     for member in sorted(cluster.members, key=lambda member: member.name != cluster.leader_name):
         try:
             ask(side, member, {FENCE: order}, LONG_SECONDS)

@@ -13,7 +13,7 @@ import click
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ....cli.session import ApiError, Session, Store
+from ....cli.session import ApiError, ClusterConnection, Session
 from ....cli.table import dump_document
 from ....domain import pg_versions as pg
 from ....domain.dynamic import kind_of_slot
@@ -67,7 +67,7 @@ class Report(Struct, frozen=True):
 
 def rehearse(session: Session, name: str | None, group: int | None, wish: Wish) -> int:
     """Run the checks and print the results. Return 0 if the cluster can be upgraded or already has the version."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     if reached(look(dcs), wish):
         return 0
     view, report = check(dcs, wish)
@@ -97,11 +97,11 @@ def reached(view: View, wish: Wish) -> bool:
     return True
 
 
-def check(store: Store, wish: Wish) -> tuple[View, Report]:
+def check(dcs: ClusterConnection, wish: Wish) -> tuple[View, Report]:
     """Make every member check itself, and combine the results."""
-    view = look(store)
+    view = look(dcs)
     click.echo(f"Checking {', '.join(s.name for s in view.servers)}. This takes a few seconds", err=True)
-    examined = map_in_parallel(lambda server: _examine(store, server, wish), view.servers)
+    examined = map_in_parallel(lambda server: _examine(dcs, server, wish), view.servers)
     return view, combined(view, examined, wish)
 
 
@@ -122,7 +122,7 @@ def show(view: View, report: Report, wish: Wish, *, quiet: bool = False) -> int:
     return 1 if errors or to_accept else 0
 
 
-def _examine(dcs: Store, server: Server, request: Wish) -> Examination:
+def _examine(dcs: ClusterConnection, server: Server, request: Wish) -> Examination:
     """Return the result of a member's check. A member that cannot check itself yields a finding."""
     to = {"to": request.major // 10000} if request.major else {}
     body = {"action": "check", "bin_dir": request.bin_dir, **to}

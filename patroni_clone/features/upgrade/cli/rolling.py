@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ....cli import table
-from ....cli.session import ApiError, Session, Store, StoreUnreachable
+from ....cli.session import ApiError, ClusterConnection, DcsUnreachable, Session
 from ....domain.timing import Deadline
 from ....domain.values import format_version
 from ....system.polling import polls
@@ -69,7 +69,7 @@ def run(session: Session, name: str | None, group: int | None, options: Options)
     """Show the plan, carry it out, and return the exit code."""
     report = Report(options.as_json, options.as_yaml)
     try:
-        _run(session.own_store(name, group), options, report)
+        _run(session.connect_to_own_group(name, group), options, report)
     except NotDone as error:
         report.failed = report.failed or {"member": None, "text": str(error)}
         report.end()
@@ -79,7 +79,7 @@ def run(session: Session, name: str | None, group: int | None, options: Options)
     return 0
 
 
-def _run(dcs: Store, options: Options, report: Report) -> None:
+def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     view = _wait_until_ready(dcs, options)
     if not view.servers:
         raise NotDone(f"Cluster {dcs.name} has no members. Check the name of the cluster")
@@ -148,7 +148,7 @@ def summary(view: View, left: Sequence[Server]) -> str:
     return f"{names(others)} run {shown}. Not restarted: {rest}" if others else f"Not restarted: {rest}"
 
 
-def _wait_until_ready(dcs: Store, options: Options) -> View:
+def _wait_until_ready(dcs: ClusterConnection, options: Options) -> View:
     """Wait until a restart may begin, and return the snapshot. Raises NotDone on a timeout or a permanent obstacle."""
     deadline, announced = Deadline(BEGIN_SECONDS), False
     for _ in polls(deadline.remaining(), LOOK_SECONDS):
@@ -214,9 +214,9 @@ class Rolling:
     """The state of a rolling restart in progress."""
 
     def __init__(
-        self, store: Store, options: Options, report: Report, synchronous: int, interrupted: threading.Event
+        self, dcs: ClusterConnection, options: Options, report: Report, synchronous: int, interrupted: threading.Event
     ) -> None:
-        self._dcs, self._options, self._report, self._interrupted = store, options, report, interrupted
+        self._dcs, self._options, self._report, self._interrupted = dcs, options, report, interrupted
         self._synchronous = synchronous
         self._busy: dict[str, _Restart] = {}
         self._done: set[str] = set()
@@ -231,7 +231,7 @@ class Rolling:
         while True:
             try:
                 view = look(self._dcs)
-            except StoreUnreachable as error:
+            except DcsUnreachable as error:
                 self._wait_for([f"the DCS is unreachable: {error.message}"])
             else:
                 self._check_restarts(view)

@@ -11,7 +11,7 @@ import click
 from msgspec.structs import replace
 
 from ....cli.selection import confirm
-from ....cli.session import ApiError, Session, Store
+from ....cli.session import ApiError, ClusterConnection, Session
 from ....cli.table import dump_document
 from ....domain.cluster import Member
 from ....domain.dynamic import kind_of_slot
@@ -50,7 +50,7 @@ _OF_STANDBY_CLUSTERS: dict[str, str] = {
 
 def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
     """Start the upgrade unless it is in progress, and follow it to its end. Return 0 if all members are upgraded."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     present = dcs.read().upgrade
     if present is not None and _is_requested(present, wish):
         return _watch(dcs, present.id, wish)
@@ -101,7 +101,7 @@ def _is_requested(present: Upgrade, request: Wish) -> bool:
 
 def cancel(session: Session, name: str | None, group: int | None) -> int:
     """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     present, view = dcs.read().upgrade, look(dcs)
     lost = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
     if present is None or not (present.pending or lost):
@@ -123,7 +123,7 @@ def back(session: Session, name: str | None, group: int | None, wish: Wish, *, f
     If the command is repeated, it shows the progress. If the first member was lost before it became the leader, it
     chooses another one.
     """
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     present, view = dcs.read().upgrade, look(dcs)
     begun = present is not None and present.phase == Phase.ROLLBACK
     if not begun or view.leader is None:
@@ -208,7 +208,7 @@ def _holders(view: View, key: Upgrade) -> list[str]:
 
 def finish(session: Session, name: str | None, group: int | None, *, force: bool) -> int:
     """Give up the possibility of a rollback."""
-    dcs = session.own_store(name, group)
+    dcs = session.connect_to_own_group(name, group)
     view = look(dcs)
     if view.upgrade is not None and plan.way_back(view):
         old = f"PostgreSQL {view.upgrade.from_version}"
@@ -238,7 +238,7 @@ def _await_removal(read: Callable[[], Sequence[Member]], holders: Sequence[str],
     return 1 if left else 0
 
 
-def _send_to_any(dcs: Store, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:
+def _send_to_any(dcs: ClusterConnection, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:
     """Send a request to each member in turn until one accepts it.
 
     Raises ClickException with all refusals if none does.
@@ -252,7 +252,7 @@ def _send_to_any(dcs: Store, view: View, names: Sequence[str], body: Mapping[str
     raise click.ClickException("; ".join(refused))
 
 
-def _send(dcs: Store, view: View, name: str | None, body: Mapping[str, object]) -> str:
+def _send(dcs: ClusterConnection, view: View, name: str | None, body: Mapping[str, object]) -> str:
     """Send a request to a member, and return its response. Raises ClickException unless the member accepts it."""
     server = view.server(name)
     if server is None:
@@ -273,7 +273,7 @@ def _send(dcs: Store, view: View, name: str | None, body: Mapping[str, object]) 
 # ---------------------------------------------------------------- output
 
 
-def _watch(dcs: Store, known: str, request: Wish, members: Collection[str] = ()) -> int:
+def _watch(dcs: ClusterConnection, known: str, request: Wish, members: Collection[str] = ()) -> int:
     """Show the upgrade with the ID `known` until it ends. Ctrl-C stops only the display.
 
     `members` names the members that the caller has already seen.

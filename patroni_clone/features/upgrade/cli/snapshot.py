@@ -9,7 +9,7 @@ from typing import Any
 from msgspec import Struct
 
 from ....cli.member_table import dynamic
-from ....cli.session import ApiError, Store
+from ....cli.session import ApiError, ClusterConnection
 from ....domain.cluster import Failover, Member
 from ....domain.dynamic import Dynamic
 from ....domain.member_status import read_status
@@ -125,19 +125,19 @@ class View(Struct, frozen=True):
         return max(0, leader.position - server.position) if leader else 0
 
 
-def look(store: Store) -> View:
+def look(dcs: ClusterConnection) -> View:
     """Read the DCS, and then query all members in parallel. Raises ClickException if the DCS is unreachable."""
-    cluster = store.read()
-    servers = tuple(map_in_parallel(lambda member: _query_member(store, member), cluster.members))
+    cluster = dcs.read()
+    servers = tuple(map_in_parallel(lambda member: _query_member(dcs, member), cluster.members))
     settings = dynamic(cluster)
     active = settings.synchronous_mode != "off" and cluster.sync.active
     voters = tuple(v.lower() for v in cluster.sync.voters if v != cluster.leader_name) if active else ()
     request = None if cluster.failover is None or cluster.failover.empty else cluster.failover
     retained = cluster.status.retain_slots or ()
-    return View(store.name, cluster.leader_name, servers, settings, voters, request, cluster.upgrade, retained)
+    return View(dcs.name, cluster.leader_name, servers, settings, voters, request, cluster.upgrade, retained)
 
 
-def _query_member(dcs: Store, member: Member) -> Server:
+def _query_member(dcs: ClusterConnection, member: Member) -> Server:
     try:
         status = dcs.session.status_of(member, ASK_SECONDS)
     except ApiError as error:
