@@ -142,7 +142,7 @@ class Stopping:
                 left = self._has_clients()
                 self._note_held_up(left)
                 next_look = now + (_BACKENDS_EVERY if self.on_safe else _CLIENTS_EVERY) if left else float("inf")
-                if not left:
+                if not left and self.postmaster.alive:  # A dead postmaster has no children, but backends may survive.
                     self._call_on_safe()
             if now >= next_signal:
                 next_signal = now + _SIGNAL_EVERY

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Callable
 from typing import Any
@@ -142,6 +143,22 @@ def test_an_unknown_process_and_a_role_with_the_name_of_an_auxiliary_process_are
 def overdue(server: ImitatedServer, postmaster: Postmaster, mode: StopMode = StopMode.FAST, **options: Any) -> Stopping:
     """Return a shutdown that began 100 seconds ago, so that each of its checks is due once before its timeout."""
     return Stopping(server.runtime, postmaster, mode, 90.0, None, None, began=time.monotonic() - 100, **options)
+
+
+def test_a_stop_is_not_safe_while_a_backend_outlives_a_postmaster_that_has_just_died(primary: ImitatedServer) -> None:
+    backend, postmaster, seen = primary.leave_backend(), primary.run(), []
+
+    def die_while_the_disk_is_checked() -> bool:
+        if postmaster.alive:
+            postmaster.signal(signal.SIGKILL)
+            assert postmaster.wait(60)
+        return False
+
+    primary.runtime.disk_silent = die_while_the_disk_is_checked
+    stopping = overdue(primary, postmaster)
+    stopping.on_shutdown, stopping.on_safe = lambda _: None, lambda: seen.append(was_terminated(backend))
+    assert stopping.wait()
+    assert seen == [True]
 
 
 def terminated_by(stopping: Stopping) -> list[str]:
