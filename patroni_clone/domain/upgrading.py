@@ -36,7 +36,7 @@ class Phase(StrEnum):
     """The upgrade has ended before its commit, and nothing has changed."""
 
 
-class Finding(Struct, frozen=True):
+class UpgradeFinding(Struct, frozen=True):
     """One result of a check. `fix` tells the operator what to do."""
 
     check: str
@@ -135,14 +135,14 @@ class Upgrade(Struct, frozen=True):
 
     def outdated(self, system_identifier: str) -> bool:
         """Return True if data with this identifier predate an upgrade."""
-        gone = (*self.earlier, self.old) if self.committed else self.earlier
-        return bool(system_identifier) and system_identifier != self.identifier and system_identifier in gone
+        former = (*self.earlier, self.old) if self.committed else self.earlier
+        return bool(system_identifier) and system_identifier != self.identifier and system_identifier in former
 
 
 class Examination(Struct, frozen=True):
     """A member's findings, and the facts about its server that the upgrade depends on."""
 
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[UpgradeFinding, ...] = ()
     installed: int = 0
     """The version of the new binaries, in the format of `server_version_num`; 0 if they are not installed."""
     relations: int = 0
@@ -171,7 +171,7 @@ class Examination(Struct, frozen=True):
 def unexamined(member: str, why: str, fix: str = "Make sure that its daemon runs and is reachable") -> Examination:
     """Return the examination for a member that did not run the checks."""
     text = f"did not run the checks: {why}"
-    return Examination((Finding("members", "error", text, fix, member),))
+    return Examination((UpgradeFinding("members", "error", text, fix, member),))
 
 
 def read_examination(member: str, status: int, text: str) -> Examination:

@@ -22,7 +22,7 @@ from patroni_clone.domain.parameter import Catalogue
 from patroni_clone.domain.peer_messages import Consent, FailsafePing, PeerAnswer
 from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
-from patroni_clone.domain.upgrading import Examination, Finding
+from patroni_clone.domain.upgrading import Examination, UpgradeFinding
 from patroni_clone.features.upgrade.rest import UPGRADE
 from patroni_clone.rest.events import NO_EVENTS, EventSource
 from patroni_clone.rest.overview import Reporter
@@ -128,7 +128,7 @@ class GivenNode:
         return self.clients
 
     def examine_upgrade(self, to: int, bin_dir: str | None) -> Examination:
-        return Examination((Finding("place", "warning", f"{to} {bin_dir}"),), to)
+        return Examination((UpgradeFinding("place", "warning", f"{to} {bin_dir}"),), to)
 
     def fresh_cluster(self) -> Cluster:
         fresh = self.fresh or self.current.cluster or view()

@@ -84,14 +84,14 @@ def limited_restore_command(settings: Settings, data_dir: str) -> str:
 
 def standby_command(settings: Settings, data_dir: str) -> str:
     """Return the command that fills `data_dir` from the newest backup, and keeps the files that already match."""
-    return shlex.join([*_program(settings), f"--pg1-path={data_dir}", "--delta", "--type=standby", "restore"])
+    return shlex.join([*base_command(settings), f"--pg1-path={data_dir}", "--delta", "--type=standby", "restore"])
 
 
 def _wal_command(settings: Settings, data_dir: str) -> str:
-    return shlex.join([*_program(settings), f"--pg1-path={data_dir}"]).replace("%", "%%")
+    return shlex.join([*base_command(settings), f"--pg1-path={data_dir}"]).replace("%", "%%")
 
 
-def _program(settings: Settings) -> list[str]:
+def base_command(settings: Settings) -> list[str]:
     config = [f"--config={settings.config}"] if settings.config else []
     return [settings.program, *config, f"--stanza={settings.stanza}"]
 
@@ -269,12 +269,12 @@ class PgBackRest:
             raise BackupError(mistake)
         logging = ("--log-level-console=off", f"--log-level-stderr={log_level}")
         number = self.settings.repository if command in _FOR_ONE_REPOSITORY else 0
-        return [*_program(self.settings), *logging, *([f"--repo={number}"] if number else []), command, *arguments]
+        return [*base_command(self.settings), *logging, *([f"--repo={number}"] if number else []), command, *arguments]
 
     def _execute(self, command: str, argv: Sequence[str], timeout: float | None, **options: Any) -> str:
         if shutil.which(program := self.settings.program) is None:
-            place = "is not an executable file" if os.sep in program else "is not in the daemon's PATH"
-            raise BackupError(f"{program} {place}. Install pgBackRest, or set backup.program")
+            problem = "is not an executable file" if os.sep in program else "is not in the daemon's PATH"
+            raise BackupError(f"{program} {problem}. Install pgBackRest, or set backup.program")
         began = time.monotonic()
         done = (self._commands or Commands()).run(argv, timeout=timeout, **options)
         if done.code is None and timeout and time.monotonic() - began >= timeout:

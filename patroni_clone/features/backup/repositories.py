@@ -43,7 +43,7 @@ def answer_seconds(settings: Settings) -> int:
 def _listing(settings: Settings, number: int, directory: str, pattern: str) -> list[str]:
     limit = [*KILL_AFTER.split(), str(answer_seconds(settings))]
     path = f"{directory}/{settings.stanza}"
-    return [*limit, *pgbackrest._program(settings), f"--repo={number}", pattern, "repo-ls", path]
+    return [*limit, *pgbackrest.base_command(settings), f"--repo={number}", pattern, "repo-ls", path]
 
 
 # ---------------------------------------------------------------------------------------- in the daemon
@@ -53,7 +53,7 @@ def _configured(settings: Settings) -> list[int]:
     """Return the repositories in pgBackRest's files, the selected one first. A lost DCS does not list them."""
 
     def exists(number: int) -> bool:
-        argv = [*pgbackrest._program(settings), f"--repo={number}", "repo-ls", "one", "two"]
+        argv = [*pgbackrest.base_command(settings), f"--repo={number}", "repo-ls", "one", "two"]
         return Commands().run(argv, timeout=pgbackrest.TIMEOUT).code == _TOO_MANY_ARGUMENTS
 
     return [number for number in dict.fromkeys((*numbers(settings), *_USUAL_NUMBERS)) if number and exists(number)]
@@ -117,7 +117,7 @@ def _fetch_function(settings: Settings, data_dir: str, markers: str) -> str:
 
     The function exits the shell if it has fetched the file, and succeeds if the repository answers that it lacks it.
     Only the first call may be asynchronous, because the spool does not record which repository has answered."""
-    program, marker = f"{_quoted(*pgbackrest._program(settings))} --repo=$1", '"$m$1-$2"'
+    program, marker = f"{_quoted(*pgbackrest.base_command(settings))} --repo=$1", '"$m$1-$2"'
     listing = f"{KILL_AFTER} $2 {program} {_quoted(_NOTHING, 'repo-ls', f'archive/{settings.stanza}')}"
     fetch = f'{KILL_AFTER} $3 {program} {_quoted(f"--pg1-path={data_dir}")} archive-get %f "%p"'
     return (

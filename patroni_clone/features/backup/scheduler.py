@@ -108,7 +108,7 @@ class _Term:
         return self, *self.further.values()
 
     @property
-    def place(self) -> str:
+    def where(self) -> str:
         """The words that name a further repository in a message."""
         return "" if self.first is self else f" in repo{self.settings.repository}"
 
@@ -295,7 +295,7 @@ class Scheduler:
         wanted = request.type if request else term.retry if plan.type != "full" else None
         kind = "full" if plan.required else wanted or plan.type
         why = "An operator requested it." if request else _why_due(term.report, plan)
-        return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind), term.place)
+        return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind), term.where)
 
     @contextmanager
     def _explaining(self, tool: PgBackRest) -> Iterator[None]:
@@ -308,20 +308,20 @@ class Scheduler:
             raise
 
     def _reported(
-        self, kind: BackupType, why: str, back_up: Callable[[], tuple[LastBackup, str]], place: str = ""
+        self, kind: BackupType, why: str, back_up: Callable[[], tuple[LastBackup, str]], where: str = ""
     ) -> LastBackup:
         """Take a backup, and record its beginning and its end for `patronictl events`."""
         state, name = self._context.state, self._context.server.settings.name
-        incident = Incident("backup", secrets.token_hex(8), f"{name} is taking {_NAMES[kind]} backup{place}.", why=why)
-        logger.info("Starting %s backup%s. %s", _NAMES[kind], place, why)
+        incident = Incident("backup", secrets.token_hex(8), f"{name} is taking {_NAMES[kind]} backup{where}.", why=why)
+        logger.info("Starting %s backup%s. %s", _NAMES[kind], where, why)
         state.report(incident)
         try:
             backup, source = back_up()
         except Exception as error:
-            what = f"{name} has failed to take {_NAMES[kind]} backup{place}."
+            what = f"{name} has failed to take {_NAMES[kind]} backup{where}."
             state.report(replace(incident, status=FAILED, what=what, why=f"{error}."))
             raise
-        what = f"{name} has taken {_NAMES[backup.type]} backup{place}, {backup.label} ({format_size(backup.size)})."
+        what = f"{name} has taken {_NAMES[backup.type]} backup{where}, {backup.label} ({format_size(backup.size)})."
         what += source
         what += " It contains pages with checksum errors." if backup.checksum_errors else ""
         logger.log(logging.WARNING if backup.checksum_errors else logging.INFO, "%s", what)
@@ -465,7 +465,7 @@ class Scheduler:
         retry = (
             f". Trying again in {pause:.0f} seconds" if self._is_current(term) and self._context.is_primary() else ""
         )
-        logger.error("%s%s: %s%s", what, term.place, message, retry)
+        logger.error("%s%s: %s%s", what, term.where, message, retry)
 
 
 def _confirmed_gap(

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
-from ...domain.upgrading import Examination, Finding
+from ...domain.upgrading import Examination, UpgradeFinding
 from ...domain.values import format_version
 
 CHECKSUMS = "Data page checksum version"
 """A key of `Examination.layout`. Its value is 0 without data checksums."""
 
 
-def differences(examined: Collection[Examination]) -> Iterator[Finding]:
+def differences(examined: Collection[Examination]) -> Iterator[UpgradeFinding]:
     """Yield the findings that result from comparing all members."""
     installed = sorted({format_version(one.installed) for one in examined if one.installed})
     if len(installed) > 1:
         text = f"the members have different minor versions: {', '.join(installed)}"
-        yield Finding("binaries", "error", text, "Install the same minor version on all members")
+        yield UpgradeFinding("binaries", "error", text, "Install the same minor version on all members")
     fix = (
         "Bring their operating systems to the same release. Otherwise an index that the primary builds is invalid on "
         "a standby"
@@ -24,19 +24,19 @@ def differences(examined: Collection[Examination]) -> Iterator[Finding]:
     collations = sorted({one.collation for one in examined if one.collation})
     if disputed := _disagreements({one.member: one.collations for one in examined}):
         details = "; ".join(f"{label} has version {values}" for label, values in disputed.items())
-        yield Finding("collation", "error", f"the members would sort text differently: {details}", fix)
+        yield UpgradeFinding("collation", "error", f"the members would sort text differently: {details}", fix)
     elif len(collations) > 1:
         text = f"the members sort text differently, because they have the collation versions {', '.join(collations)}"
-        yield Finding("collation", "error", text, fix)
+        yield UpgradeFinding("collation", "error", text, fix)
     for label, values in _disagreements({one.member: one.layout for one in examined}).items():
         if label == CHECKSUMS:
             without = ", ".join(sorted(one.member for one in examined if one.layout.get(CHECKSUMS) == "0"))
             text = f"data checksums are enabled on some members, but not on {without}"
             fix = "Run pg_checksums while the member is stopped, or run: patronictl reinit CLUSTER STANDBY"
-            yield Finding("layout", "error", text, fix)
+            yield UpgradeFinding("layout", "error", text, fix)
         else:
             text = f'"{label}" differs between the members: {values}'
-            yield Finding("layout", "error", text, "Install the same build of PostgreSQL on all members")
+            yield UpgradeFinding("layout", "error", text, "Install the same build of PostgreSQL on all members")
 
 
 def _disagreements(members: Mapping[str, Mapping[str, str]]) -> dict[str, str]:

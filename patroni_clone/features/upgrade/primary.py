@@ -140,10 +140,10 @@ def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
     if before is not None and (before.pending or before.phase == Phase.FOLLOW):
         raise UpgradeError(f"the upgrade to {before.to_version} is in progress")
     assert obs is not None
-    gone: tuple[str, ...] = ()
+    earlier: tuple[str, ...] = ()
     if before is not None:
         known = (*before.earlier, before.old, before.new)
-        gone = tuple(dict.fromkeys(i for i in known if i and i != obs.server.system_identifier))
+        earlier = tuple(dict.fromkeys(i for i in known if i and i != obs.server.system_identifier))
     key = Upgrade(
         state.parts.runtime.wall().strftime("%Y%m%dT%H%M%SZ"),
         str(obs.server.server_version // 10000),
@@ -151,7 +151,7 @@ def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
         state.parts.name,
         Phase.PREPARE,
         old=obs.server.system_identifier,
-        earlier=gone,
+        earlier=earlier,
         bin_dir=procedure.bin_dir,
         archive=_archived_version(before, obs.server),
         revision=before.revision if before else 0,
@@ -222,7 +222,7 @@ def _caught_up_standbys(state: LoopState, lsn: int) -> list[Member]:
 
 def commit(state: LoopState, key: Upgrade) -> Upgrade:
     """Write the key that makes the new data the cluster's, and repeat until the DCS has reported the outcome."""
-    parts, told = state.parts, False
+    parts, logged = state.parts, False
     while True:
         try:
             if written := parts.dcs.write_upgrade(key):
@@ -235,11 +235,11 @@ def commit(state: LoopState, key: Upgrade) -> Upgrade:
         except UpgradeError:
             raise
         except Exception as error:  # whatever it is, the key may have been written
-            if not told:
+            if not logged:
                 logger.warning(
                     "The new data are complete, but the upgrade could not yet be committed in the DCS: %s", error
                 )
-            told = True
+            logged = True
         parts.runtime.sleep(_REPEAT_SECONDS)
     logger.info("Upgrade from %s to %s: %s", key.from_version, key.to_version, key.phase)
     return written
@@ -273,14 +273,14 @@ def adopt_new_data(state: LoopState, key: Upgrade) -> None:
 
 def retry_until_done(what: str, state: LoopState, work: Callable[[], None]) -> None:
     """Repeat `work` until it succeeds, because no server can be started without it."""
-    told = ""
+    logged = ""
     while True:
         try:
             return work()
         except UpgradeError as error:
-            if str(error) != told:
+            if str(error) != logged:
                 logger.error("%s; retrying until you fix this error: %s", what, error)
-            told = str(error)
+            logged = str(error)
         state.parts.runtime.sleep(_REPEAT_SECONDS)
 
 

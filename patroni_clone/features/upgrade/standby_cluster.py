@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ...dcs import DcsError
 from ...domain.ports import CriticalTask
 from ...domain.server import StopMode, Upstream
-from ...domain.upgrading import Examination, Finding, Phase
+from ...domain.upgrading import Examination, Phase, UpgradeFinding
 from ...loop import following
 from ...loop.log import DEFECT, logger
 from ...loop.state import LoopState
@@ -25,7 +25,7 @@ from .port import UpgradeError, upgrader_of
 from .standby import replay_old_wal
 from .steps import FollowUpgrade
 
-_ANEW = "Alternatively, create this standby cluster again as the manual describes"
+_RECREATE = "Alternatively, create this standby cluster again as the manual describes"
 
 
 def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTask) -> bool:
@@ -41,20 +41,20 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         made = upgrader_of(parts).read_upgrade_of(source)
         if (made.old, made.to_version) != (key.old, key.to_version):
             raise UpgradeError(
-                f"the primary cluster was upgraded from {made.from_version} to {made.to_version}. {_ANEW}"
+                f"the primary cluster was upgraded from {made.from_version} to {made.to_version}. {_RECREATE}"
             )
         key = replace(key, phase=Phase.FOLLOW, new=made.new, mark=made.mark, timeline=made.timeline)
         reason = replay_old_wal(state, key, source, task)
         primary.raise_if_cancelled(task)
         upgrader_of(parts).save_local_settings()
         if reason := reason or upgrader_of(parts).fetch(key, source):
-            raise UpgradeError(f"{reason}. {_ANEW}")
+            raise UpgradeError(f"{reason}. {_RECREATE}")
         if error := parts.server.checkpoint():
             logger.info("The checkpoint before the upgrade of this member failed: %s", error)
         if not parts.server.stop(StopMode.FAST):
             raise UpgradeError("the server did not stop")
         if reason := upgrader_of(parts).join(key, first=True):
-            raise UpgradeError(f"{reason}. {_ANEW}")
+            raise UpgradeError(f"{reason}. {_RECREATE}")
         with task as guarded:
             primary.raise_if_cancelled(guarded)
             guarded.complete(None)
@@ -80,7 +80,7 @@ def examined(state: LoopState, found: Examination) -> Examination:
     if state.dynamic(state.view).standby_cluster is None or state.view.leader_name != state.parts.name:
         return found
     text, fix = _obstacle(state)
-    finding = Finding("standby", "error", text, fix, state.parts.name)
+    finding = UpgradeFinding("standby", "error", text, fix, state.parts.name)
     return replace(found, findings=(*found.findings, finding)) if text else found
 
 
@@ -95,7 +95,7 @@ def _obstacle(state: LoopState) -> tuple[str, str]:
         return "this member has just been started", "Repeat the command"
     source = _source(state)
     if not source.conn_kwargs:
-        return "this standby cluster gets WAL only from an archive, because standby_cluster.host is not set", _ANEW
+        return "this standby cluster gets WAL only from an archive, because standby_cluster.host is not set", _RECREATE
     if source.restore_command:
         text = "standby_cluster.restore_command could fetch WAL of the old version, which has the same names"
         return text, "Remove it with patronictl edit-config, and set it again after the upgrade"

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import UPGRADE, encode_upgrade
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.server import PgState, RemotePosition, Role
-from patroni_clone.domain.upgrading import Examination, Finding, Phase, Upgrade
+from patroni_clone.domain.upgrading import Examination, Phase, Upgrade, UpgradeFinding
 from patroni_clone.features.upgrade import primary, standby_cluster
 from patroni_clone.features.upgrade.finalizing import finalize
 from patroni_clone.features.upgrade.port import UpgradeError
@@ -159,7 +159,9 @@ def test_the_primary_keeps_running_if_a_check_fails(faults: Patch) -> None:
     stops = record_calls(leader.server, "stop", "start", "follow")
     carry_out(leader, UpgradeServer(160000, way="clone"))
     assert "cannot keep file clones" in key(world).why
-    faults.setattr(leader.upgrader, "examine_again", returning(Examination((Finding("space", "error", "no space"),))))
+    faults.setattr(
+        leader.upgrader, "examine_again", returning(Examination((UpgradeFinding("space", "error", "no space"),)))
+    )
     carry_out(leader, UpgradeServer(160000))
     assert ("no space" in key(world).why, stops) == (True, [])
 

@@ -48,7 +48,7 @@ logger = logging.getLogger(__name__)
 DIRECTORY = PRIVATE_DIRECTORY
 _FROZEN, _MISSED = f"{DIRECTORY}/frozen", f"{DIRECTORY}/missed"
 """While the first file exists, nothing is fetched from the archive. The second shows that the last fetch has failed."""
-_MARKERS = f"{DIRECTORY}/repo"
+MARKERS = f"{DIRECTORY}/repo"
 """The beginning of the names of the files in which `restore_command` records what the repositories have answered."""
 _LOG = f"{DIRECTORY}/server.log"
 _SCRIPT, _LONGEST_COMMAND = f"{DIRECTORY}/restore_command", 700
@@ -150,7 +150,7 @@ class PrivateServer:
         target = parse_target(plan.target)
         os.makedirs(self._path(DIRECTORY), 0o700, exist_ok=True)
         if not again:
-            for name in (_FROZEN, *glob.glob(f"{glob.escape(self._path(_MARKERS))}*")):
+            for name in (_FROZEN, *glob.glob(f"{glob.escape(self._path(MARKERS))}*")):
                 self._remove(name)
         restore_command = self._shortened(restore_command)
         reached = self._replay(plan, target, restore_command)
@@ -232,7 +232,7 @@ class PrivateServer:
                 raise RestoreError("PostgreSQL has ended recovery instead of pausing. Choose a later target", reached)
             if paused:
                 return None if self._limits_too_low() else reached
-            if out_of_wal and reached.position > plan.wal_end and _ends_with_wal(plan, target):
+            if out_of_wal and reached.position > plan.wal_end and ends_with_wal(plan, target):
                 return reached
             if out_of_wal and (retries := retries + 1) > _RETRIES:
                 raise RestoreError(self._shortfall(plan, target, reached), reached)
@@ -389,7 +389,7 @@ class PrivateServer:
             os.unlink(self._path(name))
 
 
-def _ends_with_wal(plan: RestorePlan, target: Target) -> bool:
+def ends_with_wal(plan: RestorePlan, target: Target) -> bool:
     """Return True if the end of the archived WAL is the state at the target."""
     return target.kind == "latest" or (target.kind == "time" and plan.closed)
 

@@ -43,7 +43,7 @@ from . import catalog, inspection
 from .configuration import FOR_RECOVERY, Inheritance, in_wal, inherit, parameters_of
 from .copying import copy_intact_backup
 from .port import RestoreError
-from .private_server import _MARKERS, PrivateServer, _ends_with_wal
+from .private_server import MARKERS, PrivateServer, ends_with_wal
 from .record import STORED_CONFIG, Record, RecordFile
 
 logger = logging.getLogger(__name__)
@@ -213,15 +213,15 @@ class PgBackRestRestorer:
     def _recover(self, plan: RestorePlan, again: bool) -> Reached:
         """Replay the WAL up to the target, and describe the data."""
         private, settings, tool = self._private_server(), self._server.settings, self._reachable(self._tool(plan))
-        data_dir, to_end = os.path.abspath(settings.data_dir), _ends_with_wal(plan, parse_target(plan.target))
-        command = repositories.recovery_command(tool.settings, data_dir, _MARKERS, to_end=to_end)
+        data_dir, to_end = os.path.abspath(settings.data_dir), ends_with_wal(plan, parse_target(plan.target))
+        command = repositories.recovery_command(tool.settings, data_dir, MARKERS, to_end=to_end)
         with inspection.explaining_damage(tool, settings.data_dir, plan, self.report_damage):
             reached = private.recover(plan, command, again=again)
         if private.has_locked_tables():
             # Recovery stops just before the commit of a DROP TABLE, and would keep its lock on the lost table.
             logger.info("Ending recovery now, because an unfinished transaction has locked a table")
             self._begin_timeline(plan, plan.least_timeline)
-        unanswered = repositories.unanswered(tool.settings, os.path.join(data_dir, _MARKERS)) if to_end else ()
+        unanswered = repositories.unanswered(tool.settings, os.path.join(data_dir, MARKERS)) if to_end else ()
         warnings = (
             *(_UNKNOWN_END.format(number) for number in unanswered),
             *inspection.backup_warnings(tool, settings, plan.backup),

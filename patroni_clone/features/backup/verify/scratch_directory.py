@@ -19,7 +19,7 @@ from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.settings import PgSettings
 from ....system.files import fsync_directory
 from ..repositories import recovery_command
-from ..restore.private_server import _MARKERS, PrivateServer
+from ..restore.private_server import MARKERS, PrivateServer
 from ..settings import Settings
 
 _MARKER = "patroni.scratch"
@@ -65,7 +65,7 @@ class Scratch:
         variables = {f"PGBACKREST_{name.upper()}_PATH": str(self.path / f"{name}-path") for name in ("spool", "lock")}
         variables |= orphans.marker_environment(self.data_dir)
         prefix = shlex.join(["export", *(f"{name}={value}" for name, value in variables.items())]).replace("%", "%%")
-        fetch = recovery_command(settings, self.data_dir, _MARKERS, to_end=False)
+        fetch = recovery_command(settings, self.data_dir, MARKERS, to_end=False)
         return f"case %f in *{without_timeline(end)}) false;; *) {prefix}; {fetch};; esac"
 
     def create(self) -> None:

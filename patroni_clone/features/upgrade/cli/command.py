@@ -51,7 +51,7 @@ def run(
     as_document, as_yaml = output in ("json", "yaml"), output == "yaml"
     if back:
         return major_upgrade.back(
-            session, name, group, major.Wish(0, as_json=as_document, as_yaml=as_yaml), force=force
+            session, name, group, major.UpgradeOptions(0, as_json=as_document, as_yaml=as_yaml), force=force
         )
     if to.isdecimal() if to is not None else bin_dir is not None:
         if pending or everybody or since or leader != "switchover" or parallel != 1:
@@ -60,9 +60,11 @@ def run(
             )
         accepted = frozenset(filter(None, (accept or "").replace(" ", "").split(",")))
         seconds = None if timeout is None else _parse_timeout(timeout)
-        request = major.Wish(_parse_major(to), _check_absolute(bin_dir), accepted, as_document, keep, seconds, as_yaml)
+        request = major.UpgradeOptions(
+            _parse_major(to), _check_absolute(bin_dir), accepted, as_document, keep, seconds, as_yaml
+        )
         if dry_run:
-            return major.rehearse(session, name, group, request)
+            return major.dry_run(session, name, group, request)
         return major_upgrade.upgrade(session, name, group, request, force=force)
     if bin_dir or accept or keep != "auto":
         raise click.UsageError("--bin-dir, --accept and --keep require a major upgrade, such as --to 18")

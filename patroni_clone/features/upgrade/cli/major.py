@@ -17,20 +17,20 @@ from ....cli.session import ApiError, ClusterConnection, Session
 from ....cli.table import dump_document
 from ....domain import pg_versions as pg
 from ....domain.dynamic import kind_of_slot
-from ....domain.upgrading import Examination, Finding, read_examination, unexamined
+from ....domain.upgrading import Examination, UpgradeFinding, read_examination, unexamined
 from ....domain.values import format_major, slot_name
 from ....system.worker_pool import map_in_parallel
 from ..comparison import differences
 from ..keeping import choose_keeper
 from . import plan
-from .snapshot import Server, View, look
+from .snapshot import Server, View, take_snapshot
 
 CHECK_SECONDS = 1800.0
 """The timeout of a member's check. It is long because pg_upgrade examines every table."""
 _LABELS = {"error": "ERROR", "accept": "ACCEPT?", "warning": "WARNING"}
 
 
-class Wish(Struct, frozen=True):
+class UpgradeOptions(Struct, frozen=True):
     """The command-line options of a major upgrade."""
 
     major: int
@@ -51,7 +51,7 @@ class Report(Struct, frozen=True):
     """The findings of all members, and the amount of work for pg_upgrade."""
 
     before: int
-    findings: tuple[Finding, ...]
+    findings: tuple[UpgradeFinding, ...]
     relations: int = 0
     databases: int = 0
     installed: int = 0
@@ -59,73 +59,73 @@ class Report(Struct, frozen=True):
     keep: str = ""
     """The method by which the old data will be kept."""
 
-    def in_the_way(self, accepted: frozenset[str]) -> tuple[list[str], list[str]]:
+    def blocking_checks(self, accepted: frozenset[str]) -> tuple[list[str], list[str]]:
         """Return the checks that found errors, and the checks whose findings must still be accepted."""
         errors = sorted({f.check for f in self.findings if f.level == "error"})
         return errors, sorted({f.check for f in self.findings if f.level == "accept"} - accepted)
 
 
-def rehearse(session: Session, name: str | None, group: int | None, wish: Wish) -> int:
+def dry_run(session: Session, name: str | None, group: int | None, options: UpgradeOptions) -> int:
     """Run the checks and print the results. Return 0 if the cluster can be upgraded or already has the version."""
     dcs = session.connect_to_own_group(name, group)
-    if reached(look(dcs), wish):
+    if already_upgraded(take_snapshot(dcs), options):
         return 0
-    view, report = check(dcs, wish)
-    return show(view, report, wish)
+    view, report = check(dcs, options)
+    return show(view, report, options)
 
 
-def reached(view: View, wish: Wish) -> bool:
+def already_upgraded(view: View, options: UpgradeOptions) -> bool:
     """Return True, and print a message, if the leader already runs this version.
 
     Raises ClickException if the cluster does not exist.
     """
     if not view.servers:
         raise click.ClickException(f"There is no cluster {view.name} in the DCS, or it has no members")
-    leader, to = view.server(view.leader), format_major(wish.major)
-    if leader is None or not wish.major or leader.running // 10000 != wish.major // 10000:
+    leader, to = view.server(view.leader), format_major(options.major)
+    if leader is None or not options.major or leader.running // 10000 != options.major // 10000:
         return False
     text = f"{view.name} already runs PostgreSQL {to}"
     if behind := [s.name for s in view.servers if s.member.upgrade and s.name != view.reserve]:
         text += f", and {', '.join(behind)} will be upgraded to it"
-    if kept := plan.way_back(view):
+    if kept := plan.kept_data_obstacle(view):
         text += f". {kept}"
-    if wish.as_json:
+    if options.as_json:
         click.echo(
-            dump_document({"from": to, "to": to, "ok": True, "relations": 0, "findings": []}, as_yaml=wish.as_yaml)
+            dump_document({"from": to, "to": to, "ok": True, "relations": 0, "findings": []}, as_yaml=options.as_yaml)
         )
-    click.echo(text, err=wish.as_json)
+    click.echo(text, err=options.as_json)
     return True
 
 
-def check(dcs: ClusterConnection, wish: Wish) -> tuple[View, Report]:
+def check(dcs: ClusterConnection, options: UpgradeOptions) -> tuple[View, Report]:
     """Make every member check itself, and combine the results."""
-    view = look(dcs)
+    view = take_snapshot(dcs)
     click.echo(f"Checking {', '.join(s.name for s in view.servers)}. This takes a few seconds", err=True)
-    examined = map_in_parallel(lambda server: _examine(dcs, server, wish), view.servers)
-    return view, combined(view, examined, wish)
+    examined = map_in_parallel(lambda server: _examine(dcs, server, options), view.servers)
+    return view, combine_findings(view, examined, options)
 
 
-def show(view: View, report: Report, wish: Wish, *, quiet: bool = False) -> int:
+def show(view: View, report: Report, options: UpgradeOptions, *, quiet: bool = False) -> int:
     """Print the findings, and return the exit code. With `quiet`, JSON is printed only if the upgrade cannot start."""
-    errors, to_accept = report.in_the_way(wish.accepted)
-    if wish.as_json and not (quiet and not errors and not to_accept):
+    errors, to_accept = report.blocking_checks(options.accepted)
+    if options.as_json and not (quiet and not errors and not to_accept):
         document = {
             "from": format_major(report.before),
-            "to": format_major(wish.major or report.installed),
+            "to": format_major(options.major or report.installed),
             "ok": not errors and not to_accept,
             "relations": report.relations,
             "findings": [_as_builtins(f) for f in report.findings],
         }
-        click.echo(dump_document(document, as_yaml=wish.as_yaml))
-    elif not wish.as_json:
-        _print(view, report, wish)
+        click.echo(dump_document(document, as_yaml=options.as_yaml))
+    elif not options.as_json:
+        _print(view, report, options)
     return 1 if errors or to_accept else 0
 
 
-def _examine(dcs: ClusterConnection, server: Server, request: Wish) -> Examination:
+def _examine(dcs: ClusterConnection, server: Server, options: UpgradeOptions) -> Examination:
     """Return the result of a member's check. A member that cannot check itself yields a finding."""
-    to = {"to": request.major // 10000} if request.major else {}
-    body = {"action": "check", "bin_dir": request.bin_dir, **to}
+    to = {"to": options.major // 10000} if options.major else {}
+    body = {"action": "check", "bin_dir": options.bin_dir, **to}
     try:
         answer = dcs.session.request(server.member, "POST", "/upgrade", body, CHECK_SECONDS)
     except ApiError as error:
@@ -133,16 +133,16 @@ def _examine(dcs: ClusterConnection, server: Server, request: Wish) -> Examinati
     return read_examination(server.name, answer.status, answer.text)
 
 
-def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
+def combine_findings(view: View, examined: Sequence[Examination], options: UpgradeOptions) -> Report:
     """Merge the findings of all members with those that only a comparison reveals. Duplicates are listed once."""
-    method = _rollback_method(view, examined, wish.keep)
+    method = _rollback_method(view, examined, options.keep)
     found = [
         *_cluster_findings(view),
-        *_rollback_findings(view, examined, wish, method),
+        *_rollback_findings(view, examined, options, method),
         *(finding for one in examined for finding in one.findings),
     ]
     found += differences(examined)
-    merged: dict[tuple[str, str, str], Finding] = {}
+    merged: dict[tuple[str, str, str], UpgradeFinding] = {}
     for finding in found:
         known = merged.get((finding.check, finding.level, finding.text))
         member = ", ".join(filter(None, (known.member if known else "", finding.member)))
@@ -156,30 +156,32 @@ def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
     return Report(before, findings, largest.relations, largest.databases, installed, method)
 
 
-def _cluster_findings(view: View) -> Iterator[Finding]:
-    if reason := plan.permanent_obstacle(view) or plan.way_back(view):
-        yield Finding("state", "error", reason)
+def _cluster_findings(view: View) -> Iterator[UpgradeFinding]:
+    if reason := plan.permanent_obstacle(view) or plan.kept_data_obstacle(view):
+        yield UpgradeFinding("state", "error", reason)
     for reason in plan.unready(view, [view.reserve]):
-        yield Finding("state", "error", reason, f"For details, run patronictl explain {shlex.quote(view.name)}")
+        yield UpgradeFinding("state", "error", reason, f"For details, run patronictl explain {shlex.quote(view.name)}")
     for name in view.absent():
         fix = (
             "Start it first, to check that it can run the new version. If it stays down for more than a day, "
             "it needs a new base backup"
         )
-        yield Finding("members", "warning", "is down, so it was not checked", fix, name)
+        yield UpgradeFinding("members", "warning", "is down, so it was not checked", fix, name)
     if slots := _external_slots(view):
         text = (
             f"the permanent slots {', '.join(slots)} serve external consumers, such as a standby cluster, which will "
             "stop replicating"
         )
-        yield Finding("standby", "accept", text, "Upgrade standby clusters within a day. Set up other consumers again")
+        yield UpgradeFinding(
+            "standby", "accept", text, "Upgrade standby clusters within a day. Set up other consumers again"
+        )
     if (leader := view.server(view.leader)) and (slots := recreated_slots(view, leader.running // 10000)):
         text = (
             f"the permanent logical slots {', '.join(slots)} will be created again after writes have resumed, so "
             "their consumers will skip commits without an error"
         )
         fix = "Keep the writers stopped until pg_replication_slots shows these slots again"
-        yield Finding("slots", "warning", text, fix)
+        yield UpgradeFinding("slots", "warning", text, fix)
 
 
 def recreated_slots(view: View, old_version: float) -> list[str]:
@@ -217,17 +219,21 @@ def _rollback_method(view: View, examined: Sequence[Examination], wanted: str) -
     return choose_keeper(wanted, standbys, with_space, strict=view.settings.strict)[0]
 
 
-def _rollback_findings(view: View, examined: Sequence[Examination], request: Wish, method: str) -> Iterator[Finding]:
+def _rollback_findings(
+    view: View, examined: Sequence[Examination], options: UpgradeOptions, method: str
+) -> Iterator[UpgradeFinding]:
     """Report what it costs to keep the old data by this method, or that it is impossible."""
-    if view.settings.standby_cluster is not None or request.keep == "none" or method == "clone":
+    if view.settings.standby_cluster is not None or options.keep == "none" or method == "clone":
         return
-    if request.keep == "clone":
+    if options.keep == "clone":
         without = [s.name for s, found in zip(view.servers, examined, strict=False) if not found.clones]
         text = (
             f"{', '.join(without)} cannot keep the old data as file clones, which require XFS or Btrfs, free space, "
             "and no tablespaces"
         )
-        yield Finding("keep", "error", text, "Use --keep copy or --keep replica to keep the old data on a standby")
+        yield UpgradeFinding(
+            "keep", "error", text, "Use --keep copy or --keep replica to keep the old data on a standby"
+        )
         return
     eligible = [s.name for s in view.replicas if not s.tags.nofailover]
     strict = view.settings.strict
@@ -235,54 +241,56 @@ def _rollback_findings(view: View, examined: Sequence[Examination], request: Wis
     if method == "copy":
         size = max(found.size for found in examined) >> 20
         text = f"a standby copies its {size} MB of data for a rollback, and is down during the copy{risk}"
-        yield Finding("keep", "warning", text, "To skip the copy, use --keep none. A rollback is then impossible")
-    elif request.keep == "copy":
+        yield UpgradeFinding(
+            "keep", "warning", text, "To skip the copy, use --keep none. A rollback is then impossible"
+        )
+    elif options.keep == "copy":
         text = (
             "no standby can copy the old data for a rollback. The standby needs enough free disk space and no "
             "tablespaces, and commits must not depend on it"
         )
         fix = "Free disk space on a standby, or use --keep none, which makes a rollback impossible"
-        yield Finding("keep", "error", text, fix)
-    elif len(eligible) == 1 and request.keep == "replica":
+        yield UpgradeFinding("keep", "error", text, fix)
+    elif len(eligible) == 1 and options.keep == "replica":
         text = f"{eligible[0]} stays down with the old data until `--finish`, and no other member can be promoted"
-        yield Finding("keep", "error" if strict else "warning", text + (" or confirm commits" if strict else ""))
+        yield UpgradeFinding("keep", "error" if strict else "warning", text + (" or confirm commits" if strict else ""))
     elif len(eligible) == 1 and not strict:
         text = (
             f"no rollback is possible after the upgrade, because {eligible[0]} cannot copy the old data. "
             "A copy needs enough free disk space and no tablespaces"
         )
         fix = f"Take a backup first, or free disk space on {eligible[0]}, or use --keep replica, which leaves it down"
-        yield Finding("keep", "accept", text, fix)
+        yield UpgradeFinding("keep", "accept", text, fix)
     elif len(eligible) < 2:
         text = "there are too few standbys to keep the old data on one, so no rollback is possible after the upgrade"
-        yield Finding("keep", "accept", text, "Take a backup first")
-    elif request.keep == "auto":
+        yield UpgradeFinding("keep", "accept", text, "Take a backup first")
+    elif options.keep == "auto":
         text = f"no standby can copy the old data, so one stays down with them until `--finish`{risk}"
         fix = (
             f"Run patronictl upgrade {shlex.quote(view.name)} --finish soon after the upgrade, or use --keep none. "
             "Both give up the rollback. A copy needs disk space for the data twice, no tablespaces, and a standby on "
             "which commits do not depend"
         )
-        yield Finding("keep", "warning", text, fix)
+        yield UpgradeFinding("keep", "warning", text, fix)
     elif risk:
         text = "a standby stays down with the old data until `--finish`, so writes stop if another member fails"
-        yield Finding("keep", "warning", text, "Finish the upgrade soon, or use --keep copy")
+        yield UpgradeFinding("keep", "warning", text, "Finish the upgrade soon, or use --keep copy")
 
 
-def _print(view: View, report: Report, request: Wish) -> None:
+def _print(view: View, report: Report, options: UpgradeOptions) -> None:
     for finding in report.findings:
-        accepted = finding.level == "accept" and finding.check in request.accepted
+        accepted = finding.level == "accept" and finding.check in options.accepted
         label = "accepted" if accepted else _LABELS[finding.level]
         where = f" {finding.member}:" if finding.member else ""
         click.echo(f"{label:<8} {finding.check}:{where} {finding.text}")
         if finding.fix and not accepted:
             click.echo(f"{'':<8} {finding.fix}")
-    if unknown := set(request.accepted) - {finding.check for finding in report.findings}:
+    if unknown := set(options.accepted) - {finding.check for finding in report.findings}:
         click.echo(f"--accept: there is no finding called {', '.join(sorted(unknown))}")
-    errors, to_accept = report.in_the_way(request.accepted)
-    to = request.major or report.installed
+    errors, to_accept = report.blocking_checks(options.accepted)
+    to = options.major or report.installed
     upgrade = (
-        f"{view.name} from PostgreSQL {format_major(report.before)} to {format_major(to) if to else request.bin_dir}"
+        f"{view.name} from PostgreSQL {format_major(report.before)} to {format_major(to) if to else options.bin_dir}"
     )
     if errors:
         click.echo(f"Not ready to upgrade {upgrade}. Fix the errors of these checks first: {', '.join(errors)}")
@@ -294,6 +302,6 @@ def _print(view: View, report: Report, request: Wish) -> None:
         click.echo(f"pg_upgrade has to convert {report.relations} tables and indexes in {report.databases} databases")
 
 
-def _as_builtins(finding: Finding) -> dict[str, Any]:
+def _as_builtins(finding: UpgradeFinding) -> dict[str, Any]:
     document = {name: getattr(finding, name) for name in ("check", "member", "level", "text", "fix")}
     return {**document, "objects": list(finding.objects)} if finding.objects else document

@@ -43,7 +43,7 @@ class Step(Struct, frozen=True):
     """The member to switch over to first, or an empty string."""
 
 
-def just_after_the_newest(view: View) -> datetime | None:
+def just_after_last_start(view: View) -> datetime | None:
     """Return a time just after the latest server start.
 
     It depends only on the members' clocks, not on this machine's.
@@ -85,10 +85,10 @@ def permanent_obstacle(view: View) -> str:
         return f"The cluster is paused. Resume it with: patronictl resume {shlex.quote(view.name)}"
     if view.request is not None and view.request.scheduled_at is not None:
         return f"In this cluster, {view.handover}. Cancel it with: patronictl flush {shlex.quote(view.name)} switchover"
-    return way_back(view) if view.reserve else ""
+    return kept_data_obstacle(view) if view.reserve else ""
 
 
-def way_back(view: View) -> str:
+def kept_data_obstacle(view: View) -> str:
     """Return a message that names the members that keep data for a rollback and how to end that, or an empty string."""
     key = view.upgrade
     if key is None or key.phase not in (Phase.FOLLOW, Phase.DONE) or not (key.reserve or key.holders):
@@ -111,13 +111,13 @@ def unready(view: View, busy: Collection[str] = ()) -> list[str]:
     for server in view.servers:
         if server.name in busy or any(name in busy for name in upstreams(view, server)):
             continue
-        reason = trouble(view, server)
+        reason = health_problem(view, server)
         if reason and not server.streams_after_restart:
             found.append(f"{server.name} {reason}")
     return found
 
 
-def trouble(view: View, server: Server) -> str:
+def health_problem(view: View, server: Server) -> str:
     """Return a clause such as `does not stream` if a member is unhealthy, and otherwise an empty string."""
     if server.problem:
         return f"does not respond ({server.problem})"
@@ -163,7 +163,7 @@ def order(view: View) -> list[Server]:
         depth = max((chain.index(server.name) + 1 for chain in followers if server.name in chain), default=0)
         urgent, eligible = server.streams_after_restart, not server.tags.nofailover
         leads = server.name == view.leader
-        return leads, not urgent, -depth if urgent else depth, eligible, view.listed(server), server.name
+        return leads, not urgent, -depth if urgent else depth, eligible, view.is_synchronous(server), server.name
 
     return sorted(view.servers, key=key)
 
@@ -176,10 +176,10 @@ def may_begin(view: View, server: Server, busy: Collection[str], synchronous: in
         return False
     if server.streams_after_restart:
         return True  # No commit depends on it now.
-    if view.listed(server):
+    if view.is_synchronous(server):
         if len(view.synchronous) < synchronous:
             return False
-        if any(view.listed(other) for other in view.servers if other.name in busy):
+        if any(view.is_synchronous(other) for other in view.servers if other.name in busy):
             return False
     eligible = [s for s in view.replicas if not s.tags.nofailover]
     left = [s for s in eligible if s.name != server.name and s.name not in busy and s.streaming]
@@ -188,9 +188,9 @@ def may_begin(view: View, server: Server, busy: Collection[str], synchronous: in
 
 def successors(view: View) -> list[Server]:
     """Return the switchover candidates, the best first."""
-    found = [s for s in view.replicas if not s.tags.nofailover and not trouble(view, s) and s.streaming]
+    found = [s for s in view.replicas if not s.tags.nofailover and not health_problem(view, s) and s.streaming]
     if view.synchronous:
-        found = [s for s in found if view.listed(s)]
+        found = [s for s in found if view.is_synchronous(s)]
     return sorted(found, key=lambda s: (-s.tags.failover_priority, view.lag(s), s.name))
 
 

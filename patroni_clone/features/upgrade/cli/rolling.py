@@ -26,11 +26,11 @@ from ....domain.values import format_version
 from ....system.polling import polls
 from ....system.threads import start_thread
 from . import plan
-from .snapshot import Server, View, look, names
+from .snapshot import Server, View, names, take_snapshot
 
 BEGIN_SECONDS = 60.0
 """How long to wait for the cluster to become ready, because an earlier run may have just ended."""
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 STEADY_SECONDS = 2.0
 """How long a restarted member must stay healthy, because some servers start and fail a moment later."""
 RETRY_SECONDS = 3.0
@@ -86,7 +86,7 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     if problem := plan.refusal(view, options.to):
         raise NotDone(problem)
     if options.everybody:
-        options = replace(options, wanted=replace(options.wanted, since=plan.just_after_the_newest(view)))
+        options = replace(options, wanted=replace(options.wanted, since=plan.just_after_last_start(view)))
     limits = plan.limits_to_lower(view, options.wanted)
     reason = f"the standbys cannot lower {limits} before the primary does"
     if limits and options.leader == "skip":
@@ -94,9 +94,9 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     steps = plan.steps(view, options.wanted, options.leader)
     report.plan(view, steps)
     if limits:
-        report.tell(f"{view.leader} will restart without a switchover, because {reason}")
+        report.print_line(f"{view.leader} will restart without a switchover, because {reason}")
     for warning in plan.warnings(view, steps):
-        report.tell(warning)
+        report.print_line(warning)
     if options.dry_run:
         if missing := plan.unready(view):
             raise NotDone(f"The restarts could not begin now: {'; '.join(missing)}")
@@ -114,10 +114,10 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     if pending and options.wanted.pending:
         raise NotDone(_still_pending(view, pending))
     if pending:
-        report.tell(
+        report.print_line(
             f"A restart is still pending on {names(pending)}. Run patronictl upgrade {shlex.quote(view.name)} --pending"
         )
-    report.tell(summary(view, left))
+    report.print_line(summary(view, left))
 
 
 def _still_pending(view: View, servers: Sequence[Server]) -> str:
@@ -151,8 +151,8 @@ def summary(view: View, left: Sequence[Server]) -> str:
 def _wait_until_ready(dcs: ClusterConnection, options: Options) -> View:
     """Wait until a restart may begin, and return the snapshot. Raises NotDone on a timeout or a permanent obstacle."""
     deadline, announced = Deadline(BEGIN_SECONDS), False
-    for _ in polls(deadline.remaining(), LOOK_SECONDS):
-        view = look(dcs)
+    for _ in polls(deadline.remaining(), POLL_SECONDS):
+        view = take_snapshot(dcs)
         if obstacle := plan.permanent_obstacle(view):
             raise NotDone(obstacle)
         missing = plan.unready(view)
@@ -175,7 +175,7 @@ class _Restart:
     def __init__(self, server: Server, ask: Callable[[], tuple[int, str]], successor: str = "") -> None:
         self.name, self.before, self.successor = server.name, server, successor
         self.began = time.monotonic()
-        self.well_since: float | None = None
+        self.healthy_since: float | None = None
         self.answer: tuple[int, str] | None = None
         self._ask, self._retry_at = ask, float("inf")
         self._send()
@@ -230,7 +230,7 @@ class Rolling:
         announced = False
         while True:
             try:
-                view = look(self._dcs)
+                view = take_snapshot(self._dcs)
             except DcsUnreachable as error:
                 self._wait_for([f"the DCS is unreachable: {error.message}"])
             else:
@@ -243,7 +243,7 @@ class Rolling:
             if self._interrupted.is_set() and not announced:
                 announced = True
                 click.echo(f"No further restart will begin. Waiting for {', '.join(self._busy)}", err=True)
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
 
     def _left(self, view: View) -> list[Server]:
         """Return the members that still have to be restarted, in order."""
@@ -266,18 +266,18 @@ class Rolling:
             server = view.server(name)
             problem = self._problem(view, server, restart)
             if not problem and server:
-                restart.well_since = restart.well_since or now
-                if now - restart.well_since >= STEADY_SECONDS:
+                restart.healthy_since = restart.healthy_since or now
+                if now - restart.healthy_since >= STEADY_SECONDS:
                     self._mark_finished(view, server, restart)
                 continue
-            restart.well_since = None
+            restart.healthy_since = None
             refused = restart.failure(server)
             if not refused and now - restart.began < self._options.timeout:
                 continue
             del self._busy[name]
             late = f"not done within {self._options.timeout:.0f} seconds"
             text = f"{refused or late}; it {problem}"
-            self._report.tell(f"{_time_of_day()} {name}: {text}")
+            self._report.print_line(f"{_time_of_day()} {name}: {text}")
             self._report.failed = {"member": name, "text": text}
             self._failure = f"{name} was not restarted successfully"
             self._waiting_since = now
@@ -286,7 +286,7 @@ class Rolling:
         """Return a clause that describes why a member's restart is not complete, or an empty string."""
         if server is None:
             return "has no member key in the DCS"
-        if problem := plan.trouble(view, server):
+        if problem := plan.health_problem(view, server):
             return problem
         if restart.successor and server.name == view.leader:
             return "is still the leader"
@@ -315,7 +315,7 @@ class Rolling:
             way = "streaming" if server.streaming else "running"
             behind = view.lag(server) >> 20
             text = f"{version}, {way}, {behind} MB behind ({self._waiting_since - restart.began:.0f} s)"
-        self._report.tell(f"{_time_of_day()} {server.name}: {text}")
+        self._report.print_line(f"{_time_of_day()} {server.name}: {text}")
 
     def _note_lowered_limits(self, view: View, server: Server, before: Server) -> None:
         """Let the standbys follow a primary that has lowered its limits, or stop if that is up to another cluster."""
@@ -416,7 +416,7 @@ class Report:
         if not self._as_json:
             click.echo(table.draw(list(rows[0]), rows, title=f"{view.name}: PostgreSQL {to or '?'}"))
 
-    def tell(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         """Print a line about the progress."""
         click.echo(text, err=self._as_json)
         sys.stdout.flush()
@@ -433,7 +433,7 @@ def _row(view: View, step: plan.Step) -> dict[str, str]:
     role = "Leader" if server.name == view.leader else "Replica"
     if server.name == view.leader and view.settings.standby_cluster is not None:
         role = "Standby Leader"
-    elif view.listed(server):
+    elif view.is_synchronous(server):
         role = "Quorum Standby" if view.settings.synchronous_mode == "quorum" else "Sync Standby"
     shown = f"{step.number} {step.text}" if step.number else step.text
     running, installed = (format_version(v) if v else "?" for v in (server.running, server.installed))

@@ -22,11 +22,11 @@ from ....domain.values import format_major, lookup
 from ....rules.data_version import FAILED
 from ....system.polling import polls
 from . import major, plan
-from .major import Wish
-from .snapshot import View, look
+from .major import UpgradeOptions
+from .snapshot import View, take_snapshot
 
-LOOK_SECONDS = 1.0
-SILENT_SECONDS = 120.0
+POLL_SECONDS = 1.0
+DCS_TIMEOUT_SECONDS = 120.0
 """How long the DCS may be unreachable while the command follows an upgrade."""
 _REMOVAL_SECONDS = 120.0
 _KEEP = {"auto": True, "none": False}
@@ -41,58 +41,58 @@ _PHASES: dict[str, str] = {
 }
 
 
-_OF_STANDBY_CLUSTERS: dict[str, str] = {
+_STANDBY_CLUSTER_PHASES: dict[str, str] = {
     Phase.PREPARE: "fetches the PostgreSQL {to} data from the primary cluster",
     Phase.FOLLOW: "follows the primary cluster with PostgreSQL {to}",
     Phase.DONE: "follows the primary cluster with PostgreSQL {to}",
 }
 
 
-def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
+def upgrade(session: Session, name: str | None, group: int | None, options: UpgradeOptions, *, force: bool) -> int:
     """Start the upgrade unless it is in progress, and follow it to its end. Return 0 if all members are upgraded."""
     dcs = session.connect_to_own_group(name, group)
     present = dcs.read().upgrade
-    if present is not None and _is_requested(present, wish):
-        return _watch(dcs, present.id, wish)
-    if major.reached(look(dcs), wish):
+    if present is not None and _is_requested(present, options):
+        return _watch(dcs, present.id, options)
+    if major.already_upgraded(take_snapshot(dcs), options):
         return 0
-    view, report = major.check(dcs, wish)
-    if not wish.major and report.installed:
-        wish = replace(wish, major=report.installed)
-        if present is not None and _is_requested(present, wish):
-            return _watch(dcs, present.id, wish)
-    if code := major.show(view, report, wish, quiet=wish.as_json):
+    view, report = major.check(dcs, options)
+    if not options.major and report.installed:
+        options = replace(options, major=report.installed)
+        if present is not None and _is_requested(present, options):
+            return _watch(dcs, present.id, options)
+    if code := major.show(view, report, options, quiet=options.as_json):
         return code
-    to = format_major(wish.major)
+    to = format_major(options.major)
     question = f"Upgrade {view.name} from {format_major(report.before)} to {to}?"
     if view.settings.standby_cluster is None:
         size = f"{report.relations} tables and indexes in {report.databases} databases"
         question += f" Writes stop while {view.leader} converts {size}"
     if not force and not click.confirm(question):
         return 1
-    deadline = Deadline(SILENT_SECONDS)
+    deadline = Deadline(DCS_TIMEOUT_SECONDS)
     body = {
         "action": "start",
-        "to": wish.major // 10000,
-        "bin_dir": wish.bin_dir,
+        "to": options.major // 10000,
+        "bin_dir": options.bin_dir,
         # Left to choose, a leader of an earlier release would keep a standby down, contrary to the plan.
-        "keep": "copy" if report.keep == "copy" else _KEEP.get(wish.keep, wish.keep),
+        "keep": "copy" if report.keep == "copy" else _KEEP.get(options.keep, options.keep),
     }
-    body |= {} if wish.timeout is None else {"timeout": wish.timeout}  # An older daemon does not know this field.
+    body |= {} if options.timeout is None else {"timeout": options.timeout}  # An older daemon does not know this field.
     _send(dcs, view, view.leader, body)
     former = present.id if present is not None else ""
-    for _ in polls(deadline.remaining(), LOOK_SECONDS):  # The leader writes the key in its next cycle.
+    for _ in polls(deadline.remaining(), POLL_SECONDS):  # The leader writes the key in its next cycle.
         key = dcs.read().upgrade
         if key is not None and key.id != former:
-            return _watch(dcs, key.id, wish)
+            return _watch(dcs, key.id, options)
     raise click.ClickException(f"{view.leader} did not begin the upgrade. See its log")
 
 
-def _is_requested(present: Upgrade, request: Wish) -> bool:
+def _is_requested(present: Upgrade, options: UpgradeOptions) -> bool:
     """Return True if `present` is the requested upgrade. Raises ClickException if another one is in progress."""
     if present.phase == Phase.CANCELLED:
         return False
-    if present.to_version == format_major(request.major) or (not request.major and present.bin_dir == request.bin_dir):
+    if present.to_version == format_major(options.major) or (not options.major and present.bin_dir == options.bin_dir):
         return True
     if present.pending or present.phase == Phase.FOLLOW:
         raise click.ClickException(f"An upgrade to PostgreSQL {present.to_version} is in progress")
@@ -102,7 +102,7 @@ def _is_requested(present: Upgrade, request: Wish) -> bool:
 def cancel(session: Session, name: str | None, group: int | None) -> int:
     """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
     dcs = session.connect_to_own_group(name, group)
-    present, view = dcs.read().upgrade, look(dcs)
+    present, view = dcs.read().upgrade, take_snapshot(dcs)
     lost = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
     if present is None or not (present.pending or lost):
         raise click.ClickException(
@@ -111,25 +111,25 @@ def cancel(session: Session, name: str | None, group: int | None) -> int:
     if lost:
         _expect_no_pause(view)
     # To cancel a failed rollback, prefer the member with the most WAL of the new version.
-    there = sorted((s for s in view.servers if s.member.upgrade and not s.problem), key=lambda s: -s.position)
-    eligible = [s.name for s in there] if lost else [present.leader]
+    reachable = sorted((s for s in view.servers if s.member.upgrade and not s.problem), key=lambda s: -s.position)
+    eligible = [s.name for s in reachable] if lost else [present.leader]
     click.echo(_send_to_any(dcs, view, eligible or [present.leader], {"action": "cancel"}))
     return 0
 
 
-def back(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
+def back(session: Session, name: str | None, group: int | None, options: UpgradeOptions, *, force: bool) -> int:
     """Roll back to the data that a member has kept from before the upgrade.
 
     If the command is repeated, it shows the progress. If the first member was lost before it became the leader, it
     chooses another one.
     """
     dcs = session.connect_to_own_group(name, group)
-    present, view = dcs.read().upgrade, look(dcs)
+    present, view = dcs.read().upgrade, take_snapshot(dcs)
     begun = present is not None and present.phase == Phase.ROLLBACK
     if not begun or view.leader is None:
         _expect_no_pause(view)
     if present is not None and begun and _rollback_in_progress(view, present):
-        return _watch(dcs, present.id, wish)
+        return _watch(dcs, present.id, options)
     eligible = _holders(view, present) if present is not None and present.committed else []
     if present is not None and begun and view.leader is None and not eligible:
         raise click.ClickException(
@@ -154,8 +154,8 @@ def back(session: Session, name: str | None, group: int | None, wish: Wish, *, f
     if not force and (typed := click.prompt(f"Type {view.name} to roll back to PostgreSQL {old}")) != view.name:
         raise click.ClickException(f"Nothing was done, because {typed!r} is not the name of the cluster, {view.name}")
     # A member may have been cloned again since, so several are tried.
-    click.echo(_send_to_any(dcs, view, eligible, {"action": "back"}), err=wish.as_json)
-    return _watch(dcs, present.id, wish, [*view.absent(), *(server.name for server in view.servers)])
+    click.echo(_send_to_any(dcs, view, eligible, {"action": "back"}), err=options.as_json)
+    return _watch(dcs, present.id, options, [*view.absent(), *(server.name for server in view.servers)])
 
 
 def _may_have_logical_slots(view: View) -> bool:
@@ -193,24 +193,26 @@ def _holders(view: View, key: Upgrade) -> list[str]:
     """
     if key.phase == Phase.ROLLBACK and view.leader is not None:
         return []
-    there = [s for s in view.servers if not s.problem]
-    beside = sorted((s.name for s in there if s.name in key.holders), key=lambda name: name != key.leader)
-    if key.phase != Phase.ROLLBACK and not beside and key.reserve:
+    reachable = [s for s in view.servers if not s.problem]
+    holders = sorted((s.name for s in reachable if s.name in key.holders), key=lambda name: name != key.leader)
+    if key.phase != Phase.ROLLBACK and not holders and key.reserve:
         kept = view.server(key.reserve)
         if view.leader is not None or (kept is not None and not kept.problem):
             return [key.reserve]
     # In the phase `back`, the members with the new version count as outdated.
-    old = [s for s in there if bool(s.member.upgrade) != (key.phase == Phase.ROLLBACK)] if view.leader is None else []
-    names = [*beside, *(s.name for s in sorted(old, key=lambda s: -s.position) if s.name not in beside)]
-    barred = {s.name for s in there if s.tags.nofailover}
+    old = (
+        [s for s in reachable if bool(s.member.upgrade) != (key.phase == Phase.ROLLBACK)] if view.leader is None else []
+    )
+    names = [*holders, *(s.name for s in sorted(old, key=lambda s: -s.position) if s.name not in holders)]
+    barred = {s.name for s in reachable if s.tags.nofailover}
     return sorted(names, key=lambda name: name in barred)
 
 
 def finish(session: Session, name: str | None, group: int | None, *, force: bool) -> int:
     """Give up the possibility of a rollback."""
     dcs = session.connect_to_own_group(name, group)
-    view = look(dcs)
-    if view.upgrade is not None and plan.way_back(view):
+    view = take_snapshot(dcs)
+    if view.upgrade is not None and plan.kept_data_obstacle(view):
         old = f"PostgreSQL {view.upgrade.from_version}"
         confirm(f"Remove the data of {old}? {view.name} can then no longer be rolled back", "Nothing was done", force)
     elif view.upgrade is not None and view.upgrade.phase == Phase.ROLLBACK and view.upgrade.slots:
@@ -218,20 +220,22 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
         question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
         confirm(question, "Nothing was done", force)
     click.echo(_send(dcs, view, view.leader, {"action": "finish"}))
-    holders = view.upgrade.holders if view.upgrade is not None and plan.way_back(view) else ()
+    holders = view.upgrade.holders if view.upgrade is not None and plan.kept_data_obstacle(view) else ()
     deadline = Deadline(_REMOVAL_SECONDS + 2 * view.settings.timing.loop_wait)
     return _await_removal(lambda: dcs.read().members, holders, deadline) if holders else 0
 
 
 def _await_removal(read: Callable[[], Sequence[Member]], holders: Sequence[str], deadline: Deadline) -> int:
     """Wait until no member lists data for a rollback, and name those that may still have them. Return the exit code."""
-    for _ in polls(deadline.remaining(), LOOK_SECONDS):
-        listed = {member.name: parse_kept(member.data.get("kept")) for member in read()}
-        left = {name: each.path for name, kept in listed.items() for each in kept if each.reason == FOR_ROLLBACK}
+    for _ in polls(deadline.remaining(), POLL_SECONDS):
+        is_synchronous = {member.name: parse_kept(member.data.get("kept")) for member in read()}
+        left = {
+            name: each.path for name, kept in is_synchronous.items() for each in kept if each.reason == FOR_ROLLBACK
+        }
         if not left:
             break
     for name in holders:
-        if name not in listed:
+        if name not in is_synchronous:
             click.echo(f"{name} is down. It removes its old data when its daemon runs again")
     for name, path in left.items():
         click.echo(f"{name} has not removed {path} yet. If patronictl status keeps listing it, remove it manually")
@@ -273,36 +277,36 @@ def _send(dcs: ClusterConnection, view: View, name: str | None, body: Mapping[st
 # ---------------------------------------------------------------- output
 
 
-def _watch(dcs: ClusterConnection, known: str, request: Wish, members: Collection[str] = ()) -> int:
-    """Show the upgrade with the ID `known` until it ends. Ctrl-C stops only the display.
+def _watch(dcs: ClusterConnection, upgrade_id: str, options: UpgradeOptions, members: Collection[str] = ()) -> int:
+    """Show the upgrade with the ID `upgrade_id` until it ends. Ctrl-C stops only the display.
 
     `members` names the members that the caller has already seen.
     """
     printed: set[str] = set()
     seen = set(members)
-    deadline = Deadline(SILENT_SECONDS)
+    deadline = Deadline(DCS_TIMEOUT_SECONDS)
     try:
         while True:
             try:
-                view, key = look(dcs), dcs.read().upgrade
+                view, key = take_snapshot(dcs), dcs.read().upgrade
             except click.ClickException:
                 if deadline.passed:
                     raise
-                time.sleep(LOOK_SECONDS)
+                time.sleep(POLL_SECONDS)
                 continue
-            deadline = Deadline(SILENT_SECONDS)
-            if key is None or key.id != known:
+            deadline = Deadline(DCS_TIMEOUT_SECONDS)
+            if key is None or key.id != upgrade_id:
                 raise click.ClickException("Another upgrade has begun in the meantime. Repeat the command to see it")
             seen.update(server.name for server in view.servers)
-            for line in _news(view, key):
+            for line in _progress_lines(view, key):
                 if line not in printed:
                     printed.add(line)
-                    click.echo(f"{datetime.now():%H:%M:%S} {line}", err=request.as_json)
+                    click.echo(f"{datetime.now():%H:%M:%S} {line}", err=options.as_json)
             if key.phase == Phase.CANCELLED and not (view.settings.pause and view.leader is None):
-                return _ended(view, key, request, seen)
-            if key.phase in (Phase.DONE, Phase.ROLLBACK) and not _left(view, key):
-                return _ended(view, key, request, seen)
-            time.sleep(LOOK_SECONDS)
+                return _print_result(view, key, options, seen)
+            if key.phase in (Phase.DONE, Phase.ROLLBACK) and not _unfinished(view, key):
+                return _print_result(view, key, options, seen)
+            time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         click.echo(
             "The upgrade continues on the members. Repeat the command to see its progress, or use --cancel to cancel "
@@ -312,7 +316,7 @@ def _watch(dcs: ClusterConnection, known: str, request: Wish, members: Collectio
         return 1
 
 
-def _news(view: View, key: Upgrade) -> list[str]:
+def _progress_lines(view: View, key: Upgrade) -> list[str]:
     """Return lines that describe the current state of the upgrade."""
     if view.settings.pause and view.leader is None:
         return [
@@ -323,7 +327,7 @@ def _news(view: View, key: Upgrade) -> list[str]:
         return []
     words = {"to": key.to_version, "before": key.from_version, "leader": key.leader}
     standby = view.settings.standby_cluster is not None
-    phase = _OF_STANDBY_CLUSTERS.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
+    phase = _STANDBY_CLUSTER_PHASES.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
     lines = [f"{key.leader}: {phase.format(**words)}"]
     first = view.server(key.leader)
     if key.phase == Phase.FOLLOW and not standby and not (first and first.primary and _runs_target(first.running, key)):
@@ -370,23 +374,23 @@ def _runs_target(running: int, key: Upgrade) -> bool:
     return running // 10000 == int(key.to_version)
 
 
-def _left(view: View, key: Upgrade) -> list[str]:
+def _unfinished(view: View, key: Upgrade) -> list[str]:
     """Return the members that do not run the target version yet, and the reasons why the cluster is not ready."""
     left = [s.name for s in view.servers if s.name != key.reserve and not _runs_target(s.running, key)]
     busy = [key.reserve] if key.reserve else []
     return left + plan.unready(view, busy)
 
 
-def _ended(view: View, key: Upgrade, request: Wish, seen: Collection[str] = ()) -> int:
+def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Collection[str] = ()) -> int:
     """Print the summary, and return the exit code. `seen` names the members that were in the DCS during the command."""
     changed = key.phase != Phase.CANCELLED
     pause = round(key.opened - key.stopped, 1) if key.opened else None
     down = view.absent([*key.members, *seen])
     dropped = key.slots if key.phase == Phase.ROLLBACK else ()
-    if request.as_json:
+    if options.as_json:
         content = {"from": key.from_version, "to": key.to_version, "ok": changed, "why": key.why}
         kept = {"seconds_without_writes": pause, "way_back": key.reserve or ", ".join(key.holders) or None}
-        click.echo(dump_document({**content, **kept, "down": down, "dropped_slots": dropped}, as_yaml=request.as_yaml))
+        click.echo(dump_document({**content, **kept, "down": down, "dropped_slots": dropped}, as_yaml=options.as_yaml))
     elif not changed:
         click.echo(f"Error: {view.name} still runs PostgreSQL {key.from_version}: {key.why}", err=True)
     elif key.phase == Phase.ROLLBACK:
@@ -407,7 +411,7 @@ def _ended(view: View, key: Upgrade, request: Wish, seen: Collection[str] = ()) 
                 "Copy the consumers' data again, unless they had read everything and the writers are still stopped"
             )
         click.echo(f"Earlier backups can restore only PostgreSQL {key.from_version}. Take a new backup now")
-    for name in down if changed and not request.as_json else ():
+    for name in down if changed and not options.as_json else ():
         click.echo(
             f"{name} is down, and may still have PostgreSQL {key.from_version}. It will catch up when it is started"
         )

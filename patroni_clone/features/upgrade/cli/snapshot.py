@@ -115,7 +115,7 @@ class View(Struct, frozen=True):
     def replicas(self) -> tuple[Server, ...]:
         return tuple(s for s in self.servers if s.name != self.leader)
 
-    def listed(self, server: Server) -> bool:
+    def is_synchronous(self, server: Server) -> bool:
         """Return True if the server is a synchronous standby."""
         return server.name.lower() in self.synchronous
 
@@ -125,7 +125,7 @@ class View(Struct, frozen=True):
         return max(0, leader.position - server.position) if leader else 0
 
 
-def look(dcs: ClusterConnection) -> View:
+def take_snapshot(dcs: ClusterConnection) -> View:
     """Read the DCS, and then query all members in parallel. Raises ClickException if the DCS is unreachable."""
     cluster = dcs.read()
     servers = tuple(map_in_parallel(lambda member: _query_member(dcs, member), cluster.members))

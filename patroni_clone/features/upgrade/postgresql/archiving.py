@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from ....domain.upgrading import Finding
+from ....domain.upgrading import UpgradeFinding
 from ....domain.wal_names import status_directory
 from ....postgresql.server.child_programs import Commands
 from ....system.polling import polls
@@ -37,7 +37,7 @@ def _waiting_files(wal_dir: str) -> list[str]:
     return sorted(name.removesuffix(".ready") for name in marks if name.endswith(".ready"))
 
 
-def check_archiver(query: Query, wal_dir: str, commands: Commands) -> Iterator[Finding]:
+def check_archiver(query: Query, wal_dir: str, commands: Commands) -> Iterator[UpgradeFinding]:
     """Let the primary archive a segment, because an idle one reports no failure. Raises QueryError, OSError."""
     if not is_on(query):
         return
@@ -56,7 +56,7 @@ def check_archiver(query: Query, wal_dir: str, commands: Commands) -> Iterator[F
         "backup could be restored to the time just before the upgrade"
     )
     fix = "Repair the archiving, or let it catch up. PostgreSQL's log shows its errors"
-    yield Finding(UNARCHIVED, "accept", text, fix)
+    yield UpgradeFinding(UNARCHIVED, "accept", text, fix)
 
 
 def expect_archived(wal_dir: str) -> None:
@@ -79,7 +79,7 @@ def pgbackrest_programs(wal_commands: Iterable[str], *, managed: bool) -> set[st
     return found
 
 
-def check_pgbackrest(program: str, data_dir: str, version: str, commands: Commands) -> Iterator[Finding]:
+def check_pgbackrest(program: str, data_dir: str, version: str, commands: Commands) -> Iterator[UpgradeFinding]:
     """Create a stanza for the scratch cluster in `data_dir`, in a repository beside that directory.
 
     pgBackRest gets neither its files nor its environment variables, so that it cannot reach a real repository."""
@@ -92,7 +92,9 @@ def check_pgbackrest(program: str, data_dir: str, version: str, commands: Comman
     done = commands.run(argv, timeout=_SECONDS, c_locale=True)
     if done.code == _VERSION_NOT_SUPPORTED:
         text = f"{program} does not support PostgreSQL {version}, so no backup would be taken and WAL would accumulate"
-        yield Finding("pgbackrest", "accept", text, "Upgrade pgBackRest on all members and on a repository host first")
+        yield UpgradeFinding(
+            "pgbackrest", "accept", text, "Upgrade pgBackRest on all members and on a repository host first"
+        )
     elif not done.ok:
         text = f"{program} could not be tested with PostgreSQL {version}: {done.tail() or 'it has not finished'}"
-        yield Finding("pgbackrest", "warning", text, "Check in its release notes that it supports this version")
+        yield UpgradeFinding("pgbackrest", "warning", text, "Check in its release notes that it supports this version")

@@ -29,7 +29,7 @@ from .target import Target
 logger = logging.getLogger(__name__)
 
 _REPLACING = ("pg_hba.conf", "pg_ident.conf", "pg_hosts.conf")
-_NOT_TAKEN = (
+_NOT_CARRIED_OVER = (
     *("PG_VERSION", "postmaster.", "postgresql.auto.conf", "recovery.", "standby.signal", "backup_label"),
     *("backup_manifest", "tablespace_map", "current_logfiles", "patroni.guardian", "pg_hba.conf.refused"),
     *("pg_xlog", "pg_clog", "pg_upgrade_output.d", "pgsql_tmp"),
@@ -49,7 +49,7 @@ _TLS_FILES = """
 SELECT setting FROM pg_catalog.pg_settings WHERE pg_catalog.current_setting('ssl') = 'on' AND setting <> ''
    AND name IN ('ssl_cert_file', 'ssl_key_file', 'ssl_ca_file', 'ssl_crl_file', 'ssl_dh_params_file')
 """
-_OF_ONE_SERVER = frozenset(
+_LOCATION_PARAMETERS = frozenset(
     (
         "data_directory",
         "config_file",
@@ -77,7 +77,7 @@ def base_settings(query: Query, settings: PgSettings) -> dict[str, str]:
     return {
         str(name): str(value or "")
         for name, value, file in query(_IN_FILES)
-        if file not in ours and name not in _OF_ONE_SERVER
+        if file not in ours and name not in _LOCATION_PARAMETERS
     }
 
 
@@ -135,7 +135,7 @@ def plugins(settings: PgSettings, target: Target, base: Mapping[str, str]) -> di
     return GucCheck(target.program("postgres")).accepted(found) if found else {}
 
 
-class Places(Struct, frozen=True):
+class Directories(Struct, frozen=True):
     """The directories in which a server of this member has its files."""
 
     data_dir: str
@@ -145,7 +145,7 @@ class Places(Struct, frozen=True):
     """The base name of the configuration file."""
 
     @classmethod
-    def of(cls, settings: PgSettings) -> Places:
+    def of(cls, settings: PgSettings) -> Directories:
         apart = settings.config_dir if settings.config_dir != settings.data_dir else ""
         return cls(settings.data_dir, apart, settings.config_base_name)
 
@@ -153,7 +153,7 @@ class Places(Struct, frozen=True):
     def configuration(self) -> str:
         return self.config_dir or self.data_dir
 
-    def moved(self, text: str, new: Places) -> str:
+    def moved(self, text: str, new: Directories) -> str:
         """Return `text` with the new directories in place of the old ones, which will be removed."""
         directories = {self.data_dir: new.data_dir, self.configuration: new.configuration}
         either = "|".join(re.escape(directory) for directory in sorted(directories, key=len, reverse=True))
@@ -165,7 +165,7 @@ def tls_files(query: Query) -> list[str]:
     return [str(row[0]) for row in query(_TLS_FILES)]
 
 
-def expect(files: Sequence[str], old: Places, made: Places) -> None:
+def expect(files: Sequence[str], old: Directories, made: Directories) -> None:
     """Raise FileNotFoundError if the new data lack one of these files."""
     for name in files:
         path = os.path.join(made.data_dir, old.moved(name, made))
@@ -173,21 +173,27 @@ def expect(files: Sequence[str], old: Places, made: Places) -> None:
             raise FileNotFoundError(errno.ENOENT, "the new server would not start, as TLS needs this file", path)
 
 
-def of_others(config_dir: str) -> bool:
+def has_foreign_files(config_dir: str) -> bool:
     """Return True if a separate configuration directory has files, and the daemon has not put them there."""
     names = os.listdir(config_dir) if os.path.isdir(config_dir) else []
     return bool(names) and not any(name.endswith(".base.conf") for name in names)
 
 
 def carry_over(
-    old: Places, made: Places, postgres: str, base: Mapping[str, str], data_dir: str = "", *, scratch: bool = False
+    old: Directories,
+    made: Directories,
+    postgres: str,
+    base: Mapping[str, str],
+    data_dir: str = "",
+    *,
+    scratch: bool = False,
 ) -> None:
     """Carry over access rules, certificates, the daemon's own files, and the settings that `postgres` accepts.
 
     `made` is where the new data are now, and `data_dir` their final path. `scratch` marks a disposable copy, which gets
     no hard links. Raises OSError.
     """
-    new = Places(data_dir or made.data_dir, made.config_dir, old.base_name)
+    new = Directories(data_dir or made.data_dir, made.config_dir, old.base_name)
     copy = _copy_for_trial if scratch else partial(_link_or_copy, old.data_dir)
     _carry_files(old, old.data_dir, made.data_dir, new, copy)
     with open(os.path.join(made.data_dir, "postgresql.conf"), encoding="utf-8", errors="surrogateescape") as file:
@@ -202,39 +208,45 @@ def carry_over(
     _carry_settings(old, made.data_dir, new, postgres)
 
 
-def configure(old: Places, new: Places, postgres: str, base: Mapping[str, str], text: str = "") -> None:
+def configure(old: Directories, new: Directories, postgres: str, base: Mapping[str, str], text: str = "") -> None:
     """Fill a separate configuration directory. `text` is the file that the new initdb has written. Raises OSError."""
     os.makedirs(new.config_dir, exist_ok=True)
     _carry_files(old, old.configuration, new.config_dir, new, shutil.copy2)  # the old configuration stays
     _write_base(old, new.config_dir, new, postgres, base, text)
 
 
-def _carry_files(old: Places, source: str, directory: str, new: Places, copy: Callable[[str, str], object]) -> None:
+def _carry_files(
+    old: Directories, source: str, directory: str, new: Directories, copy: Callable[[str, str], object]
+) -> None:
     """Carry over everything in a directory that belongs to the user, because the configuration may name any of it."""
     own = ("postgresql.conf", f"{old.base_name}.conf", f"{old.base_name}.base.conf")
     backups = tuple(f"{name}.backup" for name in (*own, f"{old.base_name}.custom.conf"))
     for entry in list(os.scandir(source)):
-        goal = os.path.join(directory, entry.name)
+        destination = os.path.join(directory, entry.name)
         if entry.name in _REPLACING:
-            shutil.copy2(entry.path, goal)  # this follows a link, and replaces initdb's trusting file
-        elif not (entry.name in own or entry.name.startswith((*_NOT_TAKEN, *backups)) or os.path.lexists(goal)):
-            _carry(entry, goal, lambda path: old.moved(path, new), copy)
+            shutil.copy2(entry.path, destination)  # this follows a link, and replaces initdb's trusting file
+        elif not (
+            entry.name in own or entry.name.startswith((*_NOT_CARRIED_OVER, *backups)) or os.path.lexists(destination)
+        ):
+            _carry(entry, destination, lambda path: old.moved(path, new), copy)
 
 
-def _carry(entry: os.DirEntry[str], goal: str, moved: Callable[[str], str], copy: Callable[[str, str], object]) -> None:
+def _carry(
+    entry: os.DirEntry[str], destination: str, moved: Callable[[str], str], copy: Callable[[str, str], object]
+) -> None:
     """Carry over a file, link or directory. Raises OSError only if the disk is full."""
     try:
         if entry.is_symlink():
             target = os.path.join(os.path.dirname(entry.path), os.readlink(entry.path))
-            os.symlink(moved(os.path.normpath(target)), goal)  # a relative link could resolve differently there
+            os.symlink(moved(os.path.normpath(target)), destination)  # a relative link could resolve differently there
         elif entry.is_dir():
             entries = list(os.scandir(entry.path))
-            os.mkdir(goal, 0o700)
+            os.mkdir(destination, 0o700)
             for inner in entries:
-                _carry(inner, os.path.join(goal, inner.name), moved, copy)
-            os.chmod(goal, entry.stat().st_mode & 0o7777 | 0o700)
+                _carry(inner, os.path.join(destination, inner.name), moved, copy)
+            os.chmod(destination, entry.stat().st_mode & 0o7777 | 0o700)
         elif entry.is_file():
-            copy(entry.path, goal)
+            copy(entry.path, destination)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise
@@ -244,28 +256,30 @@ def _carry(entry: os.DirEntry[str], goal: str, moved: Callable[[str], str], copy
         )
 
 
-def _link_or_copy(data_dir: str, source: str, goal: str) -> None:
+def _link_or_copy(data_dir: str, source: str, destination: str) -> None:
     """Link a file, because copying logs or core files would lengthen the outage. Small files at the top of the data
     directory, which the daemon rewrites, are copied, and so are small files that cannot be linked."""
     small = os.path.getsize(source) <= _LARGE
     if small and os.path.dirname(source) == data_dir:
-        shutil.copy2(source, goal)
+        shutil.copy2(source, destination)
         return
     try:
-        os.link(source, goal)
+        os.link(source, destination)
     except OSError:
         if not small:
             raise
-        shutil.copy2(source, goal)
+        shutil.copy2(source, destination)
 
 
-def _copy_for_trial(source: str, goal: str) -> None:
+def _copy_for_trial(source: str, destination: str) -> None:
     """Copy a small file, refer to a large one by a symbolic link, and skip a log."""
     if not source.endswith(_LOGS):
-        (shutil.copy2 if os.path.getsize(source) <= _SMALL else os.symlink)(source, goal)
+        (shutil.copy2 if os.path.getsize(source) <= _SMALL else os.symlink)(source, destination)
 
 
-def _write_base(old: Places, directory: str, new: Places, postgres: str, base: Mapping[str, str], text: str) -> None:
+def _write_base(
+    old: Directories, directory: str, new: Directories, postgres: str, base: Mapping[str, str], text: str
+) -> None:
     """Write the base file: the new version's default configuration, followed by the old version's settings."""
     accepted = GucCheck(postgres).accepted(base) if base else {}
     if refused := sorted(base.keys() - accepted.keys()):
@@ -282,7 +296,7 @@ def _write_base(old: Places, directory: str, new: Places, postgres: str, base: M
         file.write(text)
 
 
-def _carry_settings(old: Places, made: str, new: Places, postgres: str) -> None:
+def _carry_settings(old: Directories, made: str, new: Directories, postgres: str) -> None:
     """Carry over the settings of ALTER SYSTEM that the new version accepts."""
     lines, given = _altered_lines(old.data_dir), altered_settings(old.data_dir)
     accepted = GucCheck(postgres).accepted(given) if given else {}

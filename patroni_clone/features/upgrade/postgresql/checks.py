@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from ....config import version_placeholder
 from ....domain import pg_versions as pg
-from ....domain.upgrading import Examination, Finding, Level
+from ....domain.upgrading import Examination, Level, UpgradeFinding
 from ....domain.values import format_major, format_version, identifier, mapping_at
 from ....postgresql.configuration.pgpass import secret_environment
 from ....postgresql.server import postmaster
@@ -29,7 +29,7 @@ from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.temporary_server import scratch_options
 from ....reports.probes.client_programs import find_older_pg_dump
 from . import archiving, layout
-from .carry_over import Places, of_others, plugins, slots
+from .carry_over import Directories, has_foreign_files, plugins, slots
 from .collations import collation_versions
 from .compatibility import Compatibility, listed
 from .conversion import Conversion
@@ -38,7 +38,7 @@ from .facts import Facts, gather
 from .failure import explain
 from .first_start import Trial
 from .kept import can_clone, can_copy
-from .scratch_server import EmptyServerError
+from .scratch_server import ScratchServerError
 from .target import Target
 
 QUERY_SECONDS = 60.0
@@ -74,7 +74,7 @@ class Checker:
         self._runtime, self._settings, self._target = runtime, runtime.settings, target
         self._commands = commands
         self._major = runtime.major
-        self._found: list[Finding] = []
+        self._found: list[UpgradeFinding] = []
         self._facts = Facts(primary=False)
         self._collation = ""
         self._collations: Mapping[str, str] = {}
@@ -131,15 +131,15 @@ class Checker:
             self._found += check()
         return Examination(tuple(self._found))
 
-    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> Finding:
-        return Finding(check, level, text, fix, self._settings.name)
+    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> UpgradeFinding:
+        return UpgradeFinding(check, level, text, fix, self._settings.name)
 
-    def _error(self, check: str, text: str, fix: str = "") -> Finding:
+    def _error(self, check: str, text: str, fix: str = "") -> UpgradeFinding:
         return self._finding(check, "error", text, fix)
 
     # -- files
 
-    def _check_binaries(self) -> Iterator[Finding]:
+    def _check_binaries(self) -> Iterator[UpgradeFinding]:
         target, wanted = self._target, format_major(self._target.major)
         if target.major <= self._major:
             down = "" if target.major == self._major else f". They cannot be downgraded to {wanted}"
@@ -161,7 +161,7 @@ class Checker:
         for older in find_older_pg_dump(target.major, self._settings.port):
             yield self._finding("clients", "warning", older.text, older.remedy)
 
-    def _check_paths(self) -> Iterator[Finding]:
+    def _check_paths(self) -> Iterator[UpgradeFinding]:
         data_dir, new = self._settings.data_dir, self._target.data_dir
         programs = os.path.expanduser(str(self._section.get("bin_dir") or ""))
         if os.path.realpath(programs) != os.path.realpath(self._target.bin_dir):
@@ -191,7 +191,7 @@ class Checker:
                     "Move it out of the data directory",
                 )
 
-    def _no_version(self, name: str, path: str) -> Finding:
+    def _no_version(self, name: str, path: str) -> UpgradeFinding:
         fix = (
             f"Write {{version}} instead of {format_major(self._major)}, and reload the member. Its directories do not "
             "change"
@@ -213,10 +213,10 @@ class Checker:
     def _has_version(self, path: str) -> bool:
         return re.search(rf"(?<!\d){re.escape(format_major(self._major))}(?!\d)", path) is not None
 
-    def _check_configuration(self) -> Iterator[Finding]:
+    def _check_configuration(self) -> Iterator[UpgradeFinding]:
         """Check a separate configuration directory, and parameters that name files in directories that will be
         removed."""
-        old, new = Places.of(self._settings), self._target.config_dir
+        old, new = Directories.of(self._settings), self._target.config_dir
         if new and os.path.realpath(new) == os.path.realpath(old.config_dir):
             text = f"postgresql.config_dir is {new} for both versions, but each needs its own configuration"
             fix = (
@@ -224,22 +224,22 @@ class Checker:
                 "member is stopped"
             )
             yield self._error("place", text, fix)
-        elif new and of_others(new):
+        elif new and has_foreign_files(new):
             text = f"{new} is not empty. Packages of some distributions create a cluster there"
             yield self._error("place", text, "Remove it if it is not needed")
         elif new and not os.access(_existing(new), os.W_OK):
             text = f"{new} cannot be created by the daemon's OS user"
             yield self._error("place", text, f"As root, run install -d -o OS_USER {new}")
-        later = Places(self._target.data_dir, new)
+        later = Directories(self._target.data_dir, new)
         given = {str(k): str(v) for k, v in mapping_at(self._section, "parameters").items()}
         if lost := sorted(name for name, value in given.items() if old.moved(value, later) != value):
             text = f"{listed(lost)} in postgresql.parameters refer to files of the old version, which will be removed"
             fix = "Use paths relative to the data directory, or move the files to a separate directory"
             yield self._error("place", text, fix)
 
-    def _check_old_paths(self) -> Iterator[Finding]:
+    def _check_old_paths(self) -> Iterator[UpgradeFinding]:
         """Find absolute paths into the old data directory. They pass every trial, and break when it is removed."""
-        old, new = Places(self._settings.data_dir), Places(self._target.data_dir)
+        old, new = Directories(self._settings.data_dir), Directories(self._target.data_dir)
         fix = "Use paths relative to the data directory, or move the files out of it"
         for path, text in self._facts.read_configuration():
             if old.moved(text, new) != text:
@@ -250,7 +250,7 @@ class Checker:
                 text = f"postgresql.{key} refers to {old.data_dir}, which will be removed"
                 yield self._finding("place", level, text, fix)
 
-    def _check_wal_directory(self) -> Iterator[Finding]:
+    def _check_wal_directory(self) -> Iterator[UpgradeFinding]:
         """Check that, if the WAL has a separate directory, the new version can get one beside it."""
         wal = os.path.join(self._settings.data_dir, "pg_wal")
         directory = os.path.realpath(wal)
@@ -277,7 +277,7 @@ class Checker:
                 os.unlink(probe)
         return ""
 
-    def _check_space(self) -> Iterator[Finding]:
+    def _check_space(self) -> Iterator[UpgradeFinding]:
         needed = 3 * sum(d.catalog_bytes for d in self._facts.databases) + _GIGABYTE  # new data, seed, and trial
         parent = os.path.dirname(self._target.data_dir)
         free = shutil.disk_usage(parent).free
@@ -294,13 +294,13 @@ class Checker:
         login = self._runtime.long_conn_kwargs()
         return run_once({**login, "dbname": database} if database else login, sql, timeout=QUERY_SECONDS)
 
-    def _check_server(self) -> Iterator[Finding]:
+    def _check_server(self) -> Iterator[UpgradeFinding]:
         try:
             self._facts = gather(self._query, self._settings, self._major, self._target.major)
         except QueryError as error:
             yield self._error("server", f"the running server does not respond: {error}", "See its log")
 
-    def _check_primary(self) -> Iterator[Finding]:
+    def _check_primary(self) -> Iterator[UpgradeFinding]:
         if not self._facts.primary:
             return
         rows = self._facts.rows
@@ -335,7 +335,7 @@ class Checker:
             text = f"the subscriptions {listed(names)} will lose their replication position"
             yield self._finding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
 
-    def _check_privileges(self) -> Iterator[Finding]:
+    def _check_privileges(self) -> Iterator[UpgradeFinding]:
         """Check the privileges of the rewind role, with which standbys fetch files from the upgraded primary."""
         role = self._settings.rewind.username or ""
         found = self._query(_MAY_READ.format(role=role.replace("'", "''"))) if role else [(True,)]
@@ -355,7 +355,7 @@ class Checker:
         command = version_placeholder.wal_commands(self._settings.raw).get("restore_command", "")
         return bool(mapping_at(self._settings.dynamic.data, "backup")) and " archive-get " in command
 
-    def _check_archiver(self) -> Iterator[Finding]:
+    def _check_archiver(self) -> Iterator[UpgradeFinding]:
         if not self._facts.primary:
             return
         try:
@@ -364,7 +364,7 @@ class Checker:
         except (QueryError, OSError) as error:
             yield self._error("server", f"WAL archiving could not be tested: {error}", "See the server's log")
 
-    def _check_archive(self) -> Iterator[Finding]:
+    def _check_archive(self) -> Iterator[UpgradeFinding]:
         given, running = version_placeholder.wal_commands(self._settings.raw), self._facts.commands
         old, new = {**running, **given}, {**running, **version_placeholder.wal_commands(self._section)}
         shared = [name for name, text in old.items() if text == new.get(name)]
@@ -399,7 +399,7 @@ class Checker:
 
     # -- an empty server of the new version
 
-    def _check_empty_server(self) -> Iterator[Finding]:
+    def _check_empty_server(self) -> Iterator[UpgradeFinding]:
         directory = f"{self._target.data_dir}.upgrade-check"
         try:
             with EmptyServer(self._target, directory, self._commands.run) as server:
@@ -415,7 +415,7 @@ class Checker:
                 # This would repeat that error.
                 if not any(f.level == "error" and f.check == "trial" for f in self._found):
                     yield from self._check_real_configuration(server)
-        except (EmptyServerError, OSError) as error:
+        except (ScratchServerError, OSError) as error:
             fix = (
                 "Install the libraries that this member's configuration and ALTER SYSTEM name, or remove them from "
                 "those settings"
@@ -424,7 +424,7 @@ class Checker:
         except QueryError as error:
             yield self._error("trial", f"a query of the check has failed: {error}")
 
-    def _check_file_format(self, server: EmptyServer) -> Iterator[Finding]:
+    def _check_file_format(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         """pg_upgrade compares the format of both versions, but only on the primary."""
         old = layout.read(self._settings.program("pg_controldata"), self._settings.data_dir)
         new = layout.read(self._target.program("pg_controldata"), server.data_dir)
@@ -433,7 +433,7 @@ class Checker:
             text = f"the new programs cannot read this member's table files: {difference}"
             yield self._error("binaries", text, "Install a build that has the same compile-time options as the old one")
 
-    def _check_pgbackrest(self, server: EmptyServer) -> Iterator[Finding]:
+    def _check_pgbackrest(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         managed, version = self._has_backups(), format_major(self._target.major)
         commands = list({**self._facts.commands, **version_placeholder.wal_commands(self._section)}.values())
         if managed:
@@ -442,16 +442,16 @@ class Checker:
             for finding in archiving.check_pgbackrest(program, server.data_dir, version, self._commands):
                 yield replace(finding, member=self._settings.name)
 
-    def _check_real_configuration(self, server: EmptyServer) -> Iterator[Finding]:
+    def _check_real_configuration(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         server.shut_down()
         try:
             with Trial(self._runtime, self._target, self._section) as trial:
                 trial.run(server.data_dir, self._facts.base, converted=False)
-        except EmptyServerError as error:
+        except ScratchServerError as error:
             text = f"the new version does not start with this member's configuration files: {error}"
             yield self._error("trial", text, "Correct the configuration, and repeat the command")
 
-    def _run_pg_upgrade_check(self, server: EmptyServer) -> Iterator[Finding]:
+    def _run_pg_upgrade_check(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         """Run `pg_upgrade --check` against the running server, which it can reach only through a Unix socket."""
         settings = self._settings
         address = postmaster.read_pid_file(settings.data_dir)

@@ -9,13 +9,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from ....domain import pg_versions as pg
-from ....domain.upgrading import Finding, Level
+from ....domain.upgrading import Level, UpgradeFinding
 from ....domain.values import format_major
 from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.server.connection import QueryError
 from ....postgresql.server.runtime import ServerRuntime
 from . import collations
-from .carry_over import Places, effective
+from .carry_over import Directories, effective
 from .empty_server import EmptyServer
 from .facts import Facts, Query
 
@@ -44,10 +44,10 @@ class Compatibility:
         self.collations: Mapping[str, str] = {}
         """After `check`, the new version of each collation in use."""
 
-    def check(self, query: Query) -> Iterator[Finding]:
+    def check(self, query: Query) -> Iterator[UpgradeFinding]:
         """Start the server and run the checks. `query` asks the old one.
 
-        Raises EmptyServerError, QueryError, OSError."""
+        Raises ScratchServerError, QueryError, OSError."""
         wanted = effective(self._settings, self._target, self._facts.base, self._role)
         accepted = GucCheck(self._target.program("postgres")).accepted(wanted)
         if refused := sorted(set(wanted) - set(accepted)):
@@ -63,17 +63,17 @@ class Compatibility:
         yield from self._check_stored_settings()
         yield from self._check_collations()
 
-    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> Finding:
-        return Finding(check, level, text, fix, self._settings.name)
+    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> UpgradeFinding:
+        return UpgradeFinding(check, level, text, fix, self._settings.name)
 
     def _custom_conf(self) -> str:
         """Return where the new version's `custom_conf` is now. A file in the member's directories is carried over."""
         given = os.path.expanduser(str(self._section.get("custom_conf") or ""))
-        new = Places(self._target.data_dir, self._target.config_dir)
+        new = Directories(self._target.data_dir, self._target.config_dir)
         path = os.path.normpath(os.path.join(new.configuration, given))
-        return new.moved(path, Places.of(self._settings)) if given else ""
+        return new.moved(path, Directories.of(self._settings)) if given else ""
 
-    def _check_libraries(self, archive_library: str) -> Iterator[Finding]:
+    def _check_libraries(self, archive_library: str) -> Iterator[UpgradeFinding]:
         users: dict[str, list[str]] = {plugin: [] for plugin in self._facts.plugins}
         for database in self._facts.databases:
             for library in database.libraries:
@@ -92,7 +92,7 @@ class Compatibility:
                 fix = f"Install it for PostgreSQL {format_major(self._target.major)}, or drop what uses it"
                 yield self._finding("trial", "error", text, fix)
 
-    def _check_access_rules(self, query: Query) -> Iterator[Finding]:
+    def _check_access_rules(self, query: Query) -> Iterator[UpgradeFinding]:
         """Let the new version parse pg_hba.conf, because a server does not start with a line that it cannot parse.
 
         The view also reports lines that merely cannot match, such as each `hostssl` line on this server without TLS.
@@ -110,7 +110,7 @@ class Compatibility:
                 "trial", "error", text, "Correct these lines, in postgresql.pg_hba if they come from there"
             )
 
-    def _check_extensions(self) -> Iterator[Finding]:
+    def _check_extensions(self) -> Iterator[UpgradeFinding]:
         """pg_upgrade keeps the installed version of an extension. The new installation must offer that version or, as
         pgvector does, scripts that update it."""
         query = self._server.query
@@ -133,7 +133,7 @@ class Compatibility:
             text = f"the new version comes with newer releases of {listed(later)}"
             yield self._finding("extensions", "warning", text, "After the upgrade, run ALTER EXTENSION name UPDATE")
 
-    def _check_stored_settings(self) -> Iterator[Finding]:
+    def _check_stored_settings(self) -> Iterator[UpgradeFinding]:
         """pg_upgrade fails if it cannot restore a setting of a role, database or function, but `--check` passes."""
         self._server.query("CREATE ROLE patroni_probe")
         for setting, owners in self._facts.stored_settings.items():
@@ -148,7 +148,7 @@ class Compatibility:
                 fix = f"Remove it with ALTER ROLE, ALTER DATABASE or ALTER FUNCTION ... RESET {name}"
                 yield self._finding("settings", "error", text, fix)
 
-    def _check_collations(self) -> Iterator[Finding]:
+    def _check_collations(self) -> Iterator[UpgradeFinding]:
         """The new programs may use another ICU or C library than those that have built the indexes."""
         used = [(database.name, one) for database in self._facts.databases for one in database.collations]
         self.collations = collations.versions(self._server, (collation for _, collation in used))

@@ -40,7 +40,7 @@ from ....postgresql.server.temporary_server import scratch_options
 from ....system.files import fsync_directory, memory_file
 from ....system.polling import polls_before
 from . import failure
-from .carry_over import of_others
+from .carry_over import has_foreign_files
 from .target import Target
 
 logger = logging.getLogger(__name__)
@@ -135,7 +135,7 @@ class Conversion(Struct, frozen=True):
             raise ConversionError(
                 f"{found[0]} exists, but this daemon did not create it. Remove it if it is not needed"
             )
-        if not found and of_others(self.config_dir):
+        if not found and has_foreign_files(self.config_dir):
             raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
         former = self.replaced_dir  # left by an earlier upgrade
         with replaced_version.lock:

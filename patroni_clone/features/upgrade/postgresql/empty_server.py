@@ -12,7 +12,7 @@ from ....postgresql.server.child_programs import Completed
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.orphans import marker_environment
 from ....postgresql.server.temporary_server import ISOLATED, REPORTING, SMALL
-from .scratch_server import START_SECONDS, EmptyServerError, ScratchServer
+from .scratch_server import START_SECONDS, ScratchServer, ScratchServerError
 from .target import Target
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
@@ -56,23 +56,23 @@ def initdb_options(query: Query, major: int, to: int) -> list[str]:
 class EmptyServer(ScratchServer):
     """A context manager that stops the server and removes its directory on exit."""
 
-    def __init__(self, target: Target, place: str, run: Callable[..., Completed]) -> None:
-        """`place` is the directory to create for it. For `run`, see `Commands.run`."""
-        super().__init__(place, os.path.join(place, "data"))
+    def __init__(self, target: Target, directory: str, run: Callable[..., Completed]) -> None:
+        """`directory` is the directory to create for it. For `run`, see `Commands.run`."""
+        super().__init__(directory, os.path.join(directory, "data"))
         self.target, self._run, self._user = target, run, ""
 
     def initialize(self, options: Sequence[str]) -> None:
-        """Run initdb with the result of `initdb_options`. Raises EmptyServerError."""
+        """Run initdb with the result of `initdb_options`. Raises ScratchServerError."""
         self._user = options[0].partition("=")[2]
         argv = [self.target.program("initdb"), *options, "--auth=trust", "--no-sync", self.data_dir]
         done = self._run(argv, env=marker_environment(self._directory), c_locale=True)
         if not done.ok:
-            raise EmptyServerError(f"initdb: {done.tail()}")
+            raise ScratchServerError(f"initdb: {done.tail()}")
 
     def start(self, parameters: Mapping[str, str], include: str = "") -> None:
         """Start with these parameters, except those that reach outside its directory or would hinder the checks.
 
-        `include` names a file that is read before them. Raises EmptyServerError.
+        `include` names a file that is read before them. Raises ScratchServerError.
         """
         fixed = {
             **REPORTING,  # PostgreSQL refuses a bad value in the file even if an option overrides it.
@@ -100,7 +100,7 @@ class EmptyServer(ScratchServer):
         try:
             self.query("SELECT 1")
         except QueryError as error:
-            raise EmptyServerError(f"it refuses connections: {error}") from None
+            raise ScratchServerError(f"it refuses connections: {error}") from None
 
     def query(self, sql: str, parameters: Sequence[Any] | None = None) -> Sequence[tuple[Any, ...]]:
         """Run a statement on this server. Raises QueryError."""

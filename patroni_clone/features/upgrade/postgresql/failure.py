@@ -42,22 +42,23 @@ def _read_causes(path: str) -> list[str]:
         return []
 
 
-def report(done: Completed, work_dir: str, new_dir: str, goal: str) -> str:
-    """Explain a failed conversion, and move its logs to the new directory `goal`, which the rollback does not remove.
-    Only the owner may read it, because the logs contain password hashes."""
+def report(done: Completed, work_dir: str, new_dir: str, destination: str) -> str:
+    """Explain a failed conversion, and move its logs to a new directory that the rollback does not remove.
+
+    Only the owner may read `destination`, because the logs contain password hashes."""
     text = explain(done, work_dir)
     directories = (Path(work_dir), Path(new_dir, "pg_upgrade_output.d"))  # before PostgreSQL 15, and since
     try:
         files = [path for directory in directories for ending in ("*.log", "*.txt") for path in directory.rglob(ending)]
         if not files:
             return text
-        os.mkdir(goal, 0o700)
+        os.mkdir(destination, 0o700)
         for path in files:
-            shutil.move(path, os.path.join(goal, path.name))
-            text = text.replace(str(path), os.path.join(goal, path.name))
+            shutil.move(path, os.path.join(destination, path.name))
+            text = text.replace(str(path), os.path.join(destination, path.name))
     except OSError as error:
-        logger.warning("The logs of pg_upgrade could not be kept in %s: %s", goal, error)
+        logger.warning("The logs of pg_upgrade could not be kept in %s: %s", destination, error)
         with contextlib.suppress(OSError):
-            os.rmdir(goal)
+            os.rmdir(destination)
         return text
-    return f"{text.rstrip('.')}. The logs of pg_upgrade are in {goal}"
+    return f"{text.rstrip('.')}. The logs of pg_upgrade are in {destination}"

@@ -30,8 +30,8 @@ from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.settings import PgSettings, without_timeouts
 from ....postgresql.server.temporary_server import SMALL
 from . import seed
-from .carry_over import Places, carry_over
-from .scratch_server import START_SECONDS, EmptyServerError, ScratchServer
+from .carry_over import Directories, carry_over
+from .scratch_server import START_SECONDS, ScratchServer, ScratchServerError
 from .target import Target
 
 _ISOLATED = {
@@ -51,18 +51,18 @@ class Trial(ScratchServer):
         self._root = os.path.join(directory, "root")
         super().__init__(directory, self._root + target.data_dir)
         self._old, self._role, self._target = runtime.settings, runtime.role, target
-        self._scratch = Places(self.data_dir, target.config_dir and self._root + target.config_dir)
+        self._scratch = Directories(self.data_dir, target.config_dir and self._root + target.config_dir)
         self._settings = self._relocate(section)
 
     def run(self, source: str, base: Mapping[str, str], *, converted: bool, linked: Collection[str] = ()) -> None:
         """Start a copy of the stopped cluster in `source`, without its `linked` files. `base`: see `base_settings`.
 
-        If the cluster is `converted`, the server gets its real amount of memory and must admit the daemon. Otherwise it
-        is an empty cluster that knows no passwords, and the old server still runs. Raises EmptyServerError, OSError."""
+        A `converted` cluster gets its real amount of memory and must admit the daemon. Any other one is empty and has
+        no passwords, and the old server still runs. Raises ScratchServerError, OSError."""
         try:
             self._link_surroundings()
             seed.copy_catalogs(source, self.data_dir, format_major(self._target.major), linked)
-            carry_over(Places.of(self._old), self._scratch, self._target.program("postgres"), base, scratch=True)
+            carry_over(Directories.of(self._old), self._scratch, self._target.program("postgres"), base, scratch=True)
             argv = [self._target.program("postgres"), *self._files(), *self._write_configuration()]
             self._check_log_directory()
             with _reserved_port(self._settings.local_host if converted else "") as port:
@@ -72,12 +72,12 @@ class Trial(ScratchServer):
                 self._launch(argv, options, 10 * START_SECONDS)
                 if converted:
                     self._log_in(port)
-        except (ConfigError, EmptyServerError) as error:
-            raise EmptyServerError(str(error).replace(self._root, "")) from None
+        except (ConfigError, ScratchServerError) as error:
+            raise ScratchServerError(str(error).replace(self._root, "")) from None
 
     def _relocate(self, section: Mapping[str, Any]) -> PgSettings:
         """Return the member's settings for the new version, with the copy in place of its directories."""
-        final = Places(self._target.data_dir, self._target.config_dir)
+        final = Directories(self._target.data_dir, self._target.config_dir)
 
         def move(value: Any) -> Any:
             if isinstance(value, Mapping):
@@ -126,7 +126,7 @@ class Trial(ScratchServer):
             return
         path = os.path.normpath(os.path.join(self.data_dir, self._show("log_directory")))
         if not os.access(path if os.path.isdir(path) else os.path.dirname(path), os.W_OK | os.X_OK):
-            raise EmptyServerError(f"log_directory: the server cannot write to {path}")
+            raise ScratchServerError(f"log_directory: the server cannot write to {path}")
 
     def _addresses(self, port: int, *, tcp: bool) -> dict[str, str]:
         """Return where the server listens. It uses the configured socket directories, but a port that no client knows.
@@ -147,7 +147,7 @@ class Trial(ScratchServer):
         try:
             run_once(login, "SELECT 1", timeout=START_SECONDS)
         except QueryError as error:
-            raise EmptyServerError(f"it starts, but the daemon cannot log in: {error}") from None
+            raise ScratchServerError(f"it starts, but the daemon cannot log in: {error}") from None
 
 
 @contextlib.contextmanager

@@ -32,9 +32,9 @@ _FICLONE = 0x40049409
 _UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTTY, errno.EXDEV, errno.EINVAL, errno.ENOSYS)
 
 
-def separate(source: str, goal: str, *, only_clone: bool = False) -> None:
+def separate(source: str, destination: str, *, only_clone: bool = False) -> None:
     """Create a reflink of a file or, if that is unsupported and not `only_clone`, a copy. Raises OSError."""
-    with open(source, "rb") as old, open(goal, "xb") as new:
+    with open(source, "rb") as old, open(destination, "xb") as new:
         os.fchmod(new.fileno(), os.fstat(old.fileno()).st_mode & 0o777)
         try:
             fcntl.ioctl(new.fileno(), _FICLONE, old.fileno())

@@ -22,30 +22,30 @@ _FAILURE_WORDS = ("FATAL", "PANIC", "ERROR", "DETAIL", "HINT", "CONTEXT", "could
 _Self = TypeVar("_Self", bound="ScratchServer")
 
 
-class EmptyServerError(Exception):
+class ScratchServerError(Exception):
     """A scratch server could not be created or started. The message quotes the server's log."""
 
 
 class ScratchServer:
-    """A context manager that creates the directory `place`, and stops the server and removes it on exit."""
+    """A context manager that creates the directory `directory`, and stops the server and removes it on exit."""
 
-    def __init__(self, place: str, data_dir: str) -> None:
-        """`data_dir` is located below `place`."""
+    def __init__(self, directory: str, data_dir: str) -> None:
+        """`data_dir` is located below `directory`."""
         self.data_dir = data_dir
-        self._directory, self._mark = place, os.path.join(place, _MARK)
+        self._directory, self._mark = directory, os.path.join(directory, _MARK)
         self._sockets = ""
         self._server: ScratchProcess | None = None
 
     def __enter__(self: _Self) -> _Self:
-        """Raises EmptyServerError, OSError."""
+        """Raises ScratchServerError, OSError."""
         if problem := stop_orphans(self._directory) or stop_orphans(self.data_dir):  # left by a daemon that was killed
-            raise EmptyServerError(problem)
+            raise ScratchServerError(problem)
         self._remove()
         try:
             os.makedirs(self._directory, 0o700)
         except FileExistsError:
             text = f"{self._directory} exists, but this daemon did not create it. Rename it"
-            raise EmptyServerError(text) from None
+            raise ScratchServerError(text) from None
         with open(self._mark, "w", encoding="utf-8"):
             pass
         self._sockets = tempfile.mkdtemp(prefix="pg-")  # the path of a socket must be short
@@ -65,20 +65,20 @@ class ScratchServer:
             shutil.rmtree(self._directory)
 
     def _launch(self, argv: Sequence[str], parameters: Mapping[str, str], seconds: float = START_SECONDS) -> None:
-        """Start the postmaster and wait until it accepts connections. Raises EmptyServerError."""
+        """Start the postmaster and wait until it accepts connections. Raises ScratchServerError."""
         log = os.path.join(self._directory, "start.log")
         env = child_environment(marker_environment(self._directory), for_server=True, c_locale=True)
         try:
             self._server = server = ScratchProcess(argv, parameters, data_dir=self.data_dir, log=log, env=env)
         except OSError as error:
-            raise EmptyServerError(str(error)) from None
+            raise ScratchServerError(str(error)) from None
         if not wait_until(lambda: server.ready or not server.running, seconds):
-            raise EmptyServerError(f"it did not accept connections within {seconds:.0f} seconds")
+            raise ScratchServerError(f"it did not accept connections within {seconds:.0f} seconds")
         if server.running:
             return
         lines = [" ".join(line.split()) for line in lines_in_log(log, _FAILURE_WORDS)]
         lines = [line for line in lines if "background workers" not in line and "max_worker_processes" not in line]
-        raise EmptyServerError(" | ".join(lines[-4:]) or "it exited without a message")
+        raise ScratchServerError(" | ".join(lines[-4:]) or "it exited without a message")
 
     def stop(self) -> None:
         """Stop the server without a checkpoint."""

@@ -30,14 +30,14 @@ from ....postgresql.permissions import directory_mode
 from ....postgresql.server.fsync import flush_disks
 from ....system.files import fsync_directory
 
-PLACE = "pgsql_tmp.upgrade"
+DIRECTORY = "pgsql_tmp.upgrade"
 """The seed's directory inside the new data directory. Base backups skip this name, and restarts keep it."""
-WAL_PLACE = UPGRADE_WAL
+WAL_DIRECTORY = UPGRADE_WAL
 _CHUNK = 8 << 20
 _DAY = 86400
 _TIMELINES = 50
 """The number of timelines to search. They restart at 1 with the new version, and the seed is kept for only a day."""
-_PRIMARY_ONLY = ("postmaster.pid", "postmaster.opts", "pg_upgrade_output.d", "pg_replslot/", PLACE, WAL_PLACE)
+_PRIMARY_ONLY = ("postmaster.pid", "postmaster.opts", "pg_upgrade_output.d", "pg_replslot/", DIRECTORY, WAL_DIRECTORY)
 """Files that belong to the primary alone. A standby would retain WAL for the primary's slots."""
 _DISPENSABLE = ("_fsm", "_vm")
 """Suffixes of files that a standby may lack.
@@ -90,20 +90,20 @@ def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
 
     That segment is copied, because pg_upgrade starts the server again, which writes to it. The others are linked.
     """
-    source, directory = os.path.join(old_dir, "pg_wal"), os.path.join(new_dir, WAL_PLACE)
+    source, directory = os.path.join(old_dir, "pg_wal"), os.path.join(new_dir, WAL_DIRECTORY)
     os.mkdir(directory, 0o700)
     for name in os.listdir(source):
-        kept, goal = os.path.join(source, name), os.path.join(directory, name)
+        kept, destination = os.path.join(source, name), os.path.join(directory, name)
         if name == last or (is_history(name) and name[:8] <= last[:8]):
-            shutil.copyfile(kept, goal)
+            shutil.copyfile(kept, destination)
         elif is_segment(name) and without_timeline(name) <= without_timeline(last):
-            os.link(kept, goal)
+            os.link(kept, destination)
 
 
 def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[int, int]:
     """Write the seed into the new data before their first start. Return its size and the number of links. Raises
     OSError."""
-    directory = os.path.join(new_dir, PLACE)
+    directory = os.path.join(new_dir, DIRECTORY)
     os.mkdir(directory, 0o700)
     known = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
     found_links: list[Link] = []
@@ -128,7 +128,7 @@ def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[in
     segments = [name for name in os.listdir(wal) if is_segment(name)]
     with open(os.path.join(directory, "links"), "w", encoding="utf-8") as listed:
         json.dump({"wal": min(segments, default=""), "links": [[link.new, link.old] for link in found_links]}, listed)
-    kept = os.path.join(new_dir, WAL_PLACE)
+    kept = os.path.join(new_dir, WAL_DIRECTORY)
     with open(os.path.join(directory, "wal"), "w", encoding="utf-8") as listed:
         json.dump(sorted(os.listdir(kept)) if os.path.isdir(kept) else [], listed)
     for name in ("seed", "links", "wal"):
@@ -136,41 +136,42 @@ def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[in
     return os.path.getsize(os.path.join(directory, "seed")), len(found_links)
 
 
-def copy_catalogs(data_dir: str, goal: str, version: str, linked: Collection[str] = ()) -> None:
-    """Copy a stopped new cluster into the existing directory `goal`, without the `linked` files and the seed. Its WAL
-    directory and its tablespaces become plain directories there. Raises OSError."""
-    skipped = ("pg_upgrade_output.d", "postmaster.", PLACE, WAL_PLACE)
+def copy_catalogs(data_dir: str, destination: str, version: str, linked: Collection[str] = ()) -> None:
+    """Copy a stopped new cluster into an existing directory, without the `linked` files and the seed.
+
+    Its WAL directory and its tablespaces become plain directories there. Raises OSError."""
+    skipped = ("pg_upgrade_output.d", "postmaster.", DIRECTORY, WAL_DIRECTORY)
     wal = os.path.join(data_dir, "pg_wal")
     inner = (os.path.join("pg_wal", entry.name) for entry in os.scandir(wal) if entry.is_dir())
     for name in (*_directories(data_dir, version), "pg_wal", *inner):
         if not name.startswith(skipped):
-            os.makedirs(os.path.join(goal, name), 0o700, exist_ok=True)
+            os.makedirs(os.path.join(destination, name), 0o700, exist_ok=True)
     for name, _ in (*_files(data_dir, version), *_wal_behind_a_link(wal)):
         if name not in linked and not name.startswith(skipped):
-            shutil.copyfile(os.path.join(data_dir, name), os.path.join(goal, name))
+            shutil.copyfile(os.path.join(data_dir, name), os.path.join(destination, name))
 
 
-def describe(new_dir: str, upgrade: Upgrade) -> None:
+def write_upgrade(new_dir: str, upgrade: Upgrade) -> None:
     """Store the upgrade's description for standby clusters, which cannot see the `/upgrade` key. Raises OSError."""
-    with open(os.path.join(new_dir, PLACE, "about"), "w", encoding="utf-8", opener=_private) as file:
+    with open(os.path.join(new_dir, DIRECTORY, "about"), "w", encoding="utf-8", opener=_private) as file:
         file.write(json.dumps(to_builtins(upgrade)))
 
 
-def described(query: Query) -> Upgrade:
-    """Read what `describe` has written on another server. Raises SeedError, QueryError."""
-    _expect(query, f"{PLACE}/about")
-    return convert(json.loads(b"".join(_read(query, f"{PLACE}/about"))), Upgrade)
+def read_upgrade(query: Query) -> Upgrade:
+    """Read what `write_upgrade` has written on another server. Raises SeedError, QueryError."""
+    _expect(query, f"{DIRECTORY}/about")
+    return convert(json.loads(b"".join(_read(query, f"{DIRECTORY}/about"))), Upgrade)
 
 
-def hand_on(fetched: str, new_dir: str, upgrade: Upgrade) -> None:
+def keep_for_standbys(fetched: str, new_dir: str, upgrade: Upgrade) -> None:
     """Keep a fetched seed for the other members of a standby cluster. Raises OSError."""
-    directory = os.path.join(new_dir, PLACE)
+    directory = os.path.join(new_dir, DIRECTORY)
     os.mkdir(directory, 0o700)
     for name in ("seed", "links"):
         os.link(os.path.join(fetched, name), os.path.join(directory, name))
     with open(os.path.join(directory, "wal"), "w", encoding="utf-8", opener=_private) as listed:
         json.dump([], listed)
-    describe(new_dir, upgrade)
+    write_upgrade(new_dir, upgrade)
 
 
 def _wal_behind_a_link(wal: str) -> Iterator[tuple[str, os.stat_result]]:
@@ -181,30 +182,30 @@ def _wal_behind_a_link(wal: str) -> Iterator[tuple[str, os.stat_result]]:
                 yield f"pg_wal/{name}", os.stat(path)
 
 
-def links(place: str) -> list[tuple[str, str]]:
+def links(directory: str) -> list[tuple[str, str]]:
     """Return the new and the old name of each file that both versions share, according to a seed. Raises OSError."""
-    with open(os.path.join(place, "links"), encoding="utf-8") as listed:
+    with open(os.path.join(directory, "links"), encoding="utf-8") as listed:
         return [(new, old) for new, old in json.load(listed)["links"]]
 
 
 def remove_if_expired(data_dir: str) -> None:
     """Remove an expired seed, because it contains password hashes, and later members must be cloned anyway."""
-    directory = os.path.join(data_dir, PLACE)
+    directory = os.path.join(data_dir, DIRECTORY)
     with suppress(OSError):
         if time.time() - os.stat(directory).st_mtime > _DAY:
-            shutil.rmtree(os.path.join(data_dir, WAL_PLACE), ignore_errors=True)
+            shutil.rmtree(os.path.join(data_dir, WAL_DIRECTORY), ignore_errors=True)
             shutil.rmtree(directory)
 
 
-def fetch(query: Query, place: str) -> None:
-    """Fetch the seed from the upgraded primary into `place`, using SQL. Raises QueryError, OSError.
+def fetch(query: Query, directory: str) -> None:
+    """Fetch the seed from the upgraded primary into `directory`, using SQL. Raises QueryError, OSError.
 
     Raises SeedError if the primary no longer has the seed or the WAL since the upgrade.
     """
-    _expect(query, f"{PLACE}/seed")
+    _expect(query, f"{DIRECTORY}/seed")
     for name in ("links", "seed"):
-        _fetch_file(query, f"{PLACE}/{name}", os.path.join(place, name))
-    with open(os.path.join(place, "links"), encoding="utf-8") as listed:
+        _fetch_file(query, f"{DIRECTORY}/{name}", os.path.join(directory, name))
+    with open(os.path.join(directory, "links"), encoding="utf-8") as listed:
         _expect_wal(query, json.load(listed)["wal"])
 
 
@@ -213,13 +214,13 @@ def fetch_wal(query: Query, wal_dir: str, first: str) -> None:
 
     Local segments with these names may be incomplete, and are replaced. Raises SeedError, QueryError, OSError.
     """
-    _expect(query, f"{PLACE}/wal")
-    for name in json.loads(b"".join(_read(query, f"{PLACE}/wal"))):
+    _expect(query, f"{DIRECTORY}/wal")
+    for name in json.loads(b"".join(_read(query, f"{DIRECTORY}/wal"))):
         if is_history(name) or (is_segment(name) and without_timeline(name) >= without_timeline(first)):
             made = os.path.join(wal_dir, f"{name}.patroni")
             try:
-                _expect(query, f"{WAL_PLACE}/{name}")
-                _fetch_file(query, f"{WAL_PLACE}/{name}", made)
+                _expect(query, f"{WAL_DIRECTORY}/{name}")
+                _fetch_file(query, f"{WAL_DIRECTORY}/{name}", made)
                 with open(made, "rb") as file:
                     os.fsync(file.fileno())
                 os.rename(made, os.path.join(wal_dir, name))
@@ -262,10 +263,12 @@ def _private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def plant(old_dir: str, new_dir: str, wal_dir: str, fetched: str, give: Callable[[str, str], None] = os.link) -> None:
+def create_standby_data(
+    old_dir: str, new_dir: str, wal_dir: str, fetched: str, link: Callable[[str, str], None] = os.link
+) -> None:
     """Create the new data of a standby whose old server has stopped exactly at the primary's shutdown checkpoint.
 
-    `fetched` is the directory of the seed, and `give` creates a new file from an old one. Raises SeedError, OSError.
+    `fetched` is the directory of the seed, and `link` creates a new file from an old one. Raises SeedError, OSError.
     """
     mode = directory_mode(old_dir)
     os.makedirs(new_dir, mode)
@@ -285,11 +288,11 @@ def plant(old_dir: str, new_dir: str, wal_dir: str, fetched: str, give: Callable
     missing = []
     for new, old in links(fetched):
         try:
-            give(os.path.join(old_dir, old), os.path.join(new_dir, new))
+            link(os.path.join(old_dir, old), os.path.join(new_dir, new))
         except FileNotFoundError:
             if not new.endswith(_DISPENSABLE) and not _unlogged(os.path.join(new_dir, new)):
                 missing.append(old)
-    if give is not os.link:
+    if link is not os.link:
         flush_disks({os.path.dirname(os.path.join(new_dir, new)) for new, _ in links(fetched)})
     if missing:
         raise SeedError(f"this member lacks {len(missing)} files of the old cluster, such as {missing[0]}")

@@ -18,7 +18,7 @@ PROGRAMS = (
     *("pg_restore", "pg_rewind", "pg_upgrade", "pg_waldump", "postgres", "psql", "vacuumdb"),
 )
 """The programs that pg_upgrade and the daemon run."""
-TO_SERVE = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
+SERVER_PROGRAMS = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
 """The programs that the daemon needs in order to run a server."""
 
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from ....domain import pg_versions as pg
 from ....domain.server import Upstream
-from ....domain.upgrading import Examination, Finding, Upgrade
+from ....domain.upgrading import Examination, Upgrade, UpgradeFinding
 from ....domain.values import format_major, mapping_at, parse_int, parse_lsn
 from ....postgresql.configuration.conninfo import source_conn
 from ....postgresql.configuration.pgpass import secret_environment
@@ -37,8 +37,8 @@ from .cleanup import remove_former
 from .conversion import FORMER, KEPT, Conversion, ConversionError
 from .empty_server import initdb_options
 from .first_start import Trial
-from .scratch_server import EmptyServerError
-from .target import TO_SERVE, Target, version_in
+from .scratch_server import ScratchServerError
+from .target import SERVER_PROGRAMS, Target, version_in
 
 logger = logging.getLogger(__name__)
 
@@ -93,12 +93,14 @@ class Upgrader(port.Upgrader):
     def _examine(self, to: int, bin_dir: str | None, commands: Commands) -> Examination:
         if not self._one_at_a_time.acquire(blocking=False):
             text = "another check is in progress on this member"
-            return Examination((Finding("state", "error", text, "Repeat the command", self._runtime.settings.name),))
+            return Examination(
+                (UpgradeFinding("state", "error", text, "Repeat the command", self._runtime.settings.name),)
+            )
         try:
             to = to or version_in(bin_dir or "") // 10000 * 10000
             if not to:
                 text, fix = f"{bin_dir} contains no PostgreSQL programs", "Give their directory with --bin-dir"
-                return Examination((Finding("binaries", "error", text, fix, self._runtime.settings.name),))
+                return Examination((UpgradeFinding("binaries", "error", text, fix, self._runtime.settings.name),))
             return self._checker(to, bin_dir, commands).examine()
         finally:
             self._one_at_a_time.release()
@@ -183,8 +185,8 @@ class Upgrader(port.Upgrader):
             text = "pg_upgrade took %.1f s. %d files are hard links, and each standby needs another %d MB"
             logger.info(text, seconds, links, size >> 20)
             new = controldata.read_head(conversion.new_dir).system_identifier
-            seed.describe(conversion.new_dir, replace(upgrade, new=new))
-            linked = [name for name, _ in seed.links(os.path.join(conversion.new_dir, seed.PLACE))]
+            seed.write_upgrade(conversion.new_dir, replace(upgrade, new=new))
+            linked = [name for name, _ in seed.links(os.path.join(conversion.new_dir, seed.DIRECTORY))]
             self._try_start(conversion, target, linked)
             if keep:
                 kept.detach(conversion.new_dir, linked)
@@ -205,7 +207,7 @@ class Upgrader(port.Upgrader):
         try:
             with Trial(self._runtime, target, self._section_for(conversion.version)) as trial:
                 trial.run(conversion.new_dir, self._base, converted=True, linked=frozenset(linked))
-        except EmptyServerError as error:
+        except ScratchServerError as error:
             raise ConversionError(f"the trial start of PostgreSQL {conversion.version} has failed: {error}") from None
         logger.info("The trial start of PostgreSQL %s took %.1f s", conversion.version, time.monotonic() - began)
 
@@ -219,7 +221,7 @@ class Upgrader(port.Upgrader):
             logger.warning(
                 "Standbys that are down will need a new base backup, because no WAL can be kept for them: %s", error
             )
-            shutil.rmtree(os.path.join(conversion.new_dir, seed.WAL_PLACE), ignore_errors=True)
+            shutil.rmtree(os.path.join(conversion.new_dir, seed.WAL_DIRECTORY), ignore_errors=True)
 
     def _record_local_settings(self) -> None:
         """Record the running server's base settings and TLS files. Raises QueryError."""
@@ -230,8 +232,8 @@ class Upgrader(port.Upgrader):
         return run_once(self._runtime.long_conn_kwargs(), sql, timeout=QUERY_SECONDS)
 
     def _carry_over(self, conversion: Conversion, target: Target) -> None:
-        old = carry_over.Places.of(self._runtime.settings)
-        made = carry_over.Places(conversion.new_dir, conversion.config_dir)
+        old = carry_over.Directories.of(self._runtime.settings)
+        made = carry_over.Directories(conversion.new_dir, conversion.config_dir)
         carry_over.carry_over(old, made, target.program("postgres"), self._base, conversion.target_dir)
         carry_over.expect(self._files, old, made)
 
@@ -351,7 +353,7 @@ class Upgrader(port.Upgrader):
 
     def read_upgrade_of(self, source: Upstream) -> Upgrade:
         found: list[Upgrade] = []
-        if reason := self._fetch_from(source, lambda query: found.append(seed.described(query))):
+        if reason := self._fetch_from(source, lambda query: found.append(seed.read_upgrade(query))):
             raise UpgradeError(reason)
         return found[0]
 
@@ -366,12 +368,14 @@ class Upgrader(port.Upgrader):
             timeline = parse_int(labels.get("Latest checkpoint's TimeLineID", ""))
             if (at, timeline) != (upgrade.mark, upgrade.timeline):
                 raise seed.SeedError("its last checkpoint is not the one with which the old leader stopped")
-            give = kept.separate if keep else os.link
-            seed.plant(conversion.data_dir, conversion.new_dir, conversion.wal_dir, conversion.work_dir, give)
+            link = kept.separate if keep else os.link
+            seed.create_standby_data(
+                conversion.data_dir, conversion.new_dir, conversion.wal_dir, conversion.work_dir, link
+            )
             self._expect_same_format(conversion, target)
             if first:
                 self._try_start(conversion, target, [name for name, _ in seed.links(conversion.work_dir)])
-                seed.hand_on(conversion.work_dir, conversion.new_dir, upgrade)
+                seed.keep_for_standbys(conversion.work_dir, conversion.new_dir, upgrade)
             self._carry_over(conversion, target)
             conversion.completed()
             if first:
@@ -408,10 +412,10 @@ class Upgrader(port.Upgrader):
             raise seed.SeedError(f"its table files have a different format from the primary's: {difference}")
 
     def switch_binaries(self, upgrade: Upgrade) -> None:
-        old, target = carry_over.Places.of(self._runtime.settings), self._target(upgrade.version)
+        old, target = carry_over.Directories.of(self._runtime.settings), self._target(upgrade.version)
         with _as_upgrade_error(OSError, what="the configuration cannot be written: "):
             if target.config_dir and not os.path.exists(os.path.join(target.config_dir, f"{old.base_name}.base.conf")):
-                new = carry_over.Places(target.data_dir, target.config_dir, old.base_name)
+                new = carry_over.Directories(target.data_dir, target.config_dir, old.base_name)
                 carry_over.configure(old, new, target.program("postgres"), self._base)
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
         directory = self._runtime.settings.data_dir
@@ -425,7 +429,7 @@ class Upgrader(port.Upgrader):
     def missing_binaries(self, version: str) -> str:
         directory = os.path.expanduser(str(self._section_for(version).get("bin_dir") or ""))
         names = self._runtime.settings.bin_name
-        paths = [os.path.join(directory, str(names.get(name) or name)) for name in TO_SERVE]
+        paths = [os.path.join(directory, str(names.get(name) or name)) for name in SERVER_PROGRAMS]
         return ", ".join(path for path in paths if shutil.which(path) is None)
 
     def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:

@@ -18,7 +18,7 @@ from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, kept, seed, settle
-from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_over
+from patroni_clone.features.upgrade.postgresql.carry_over import Directories, carry_over
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
 from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
 from patroni_clone.features.upgrade.postgresql.target import Target
@@ -59,8 +59,8 @@ def old_programs(member: Member) -> dict[str, str]:
 
 
 def carry(member: Member, conversion: Conversion) -> None:
-    made = Places(conversion.new_dir, conversion.config_dir)
-    carry_over(Places.of(member.settings), made, f"{NEW}/postgres", {}, conversion.target_dir)
+    made = Directories(conversion.new_dir, conversion.config_dir)
+    carry_over(Directories.of(member.settings), made, f"{NEW}/postgres", {}, conversion.target_dir)
 
 
 def test_a_conversion_that_fails_is_undone_and_the_next_one_succeeds(where: Path) -> None:
@@ -169,7 +169,7 @@ def test_a_replica_that_was_down_replays_what_it_missed_and_comes_along_by_links
             os.chmod(planned.data_dir, 0o750)  # backups are made by another OS user of the group
             planned.begin()
             seed.fetch(new.query, planned.work_dir)
-            seed.plant(planned.data_dir, planned.new_dir, planned.wal_dir, planned.work_dir)
+            seed.create_standby_data(planned.data_dir, planned.new_dir, planned.wal_dir, planned.work_dir)
             carry(replica, planned)
             planned.completed()
             made = [Path(planned.new_dir, name) for name in ("", "base", "postgresql.base.conf", "global/pg_control")]
@@ -316,7 +316,7 @@ def test_the_data_from_before_stay_whole_beside_the_new_ones(where: Path, monkey
         assert leader.server.stop(on_shutdown=marks.append)
         old = read_head(leader.settings.data_dir).system_identifier
         key = Upgrade("a", "15", "18", "n5", "convert", old=old, mark=marks[0].checkpoint, timeline=1)
-        (partial_wal := Path(f"{leader.settings.data_dir}-18.new", seed.WAL_PLACE)).mkdir()  # No WAL can be saved.
+        (partial_wal := Path(f"{leader.settings.data_dir}-18.new", seed.WAL_DIRECTORY)).mkdir()  # No WAL can be saved.
         new = converting.convert(key)
         assert not partial_wal.exists()
         key = replace(key, phase="follow", new=new, holders=("n6",))

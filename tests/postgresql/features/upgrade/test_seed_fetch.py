@@ -29,15 +29,15 @@ def test_a_standby_is_cloned_if_the_leader_no_longer_provides_its_files(tmp_path
         with pytest.raises(UpgradeError, match="the leader has removed"):
             upgrader.read_upgrade_of(leader.upstream)
 
-        write(data / seed.PLACE / "seed", "")
-        write(data / seed.PLACE / "links", json.dumps({"wal": f"{SEGMENT[:-2]}FF"}))
+        write(data / seed.DIRECTORY / "seed", "")
+        write(data / seed.DIRECTORY / "links", json.dumps({"wal": f"{SEGMENT[:-2]}FF"}))
         assert "has removed pg_wal/" in upgrader.fetch(key, leader.upstream)
         assert Conversion.noted(str(member.data)) is None
 
         names = [SEGMENT, f"{SEGMENT[:-1]}2"]
-        write(data / seed.PLACE / "wal", json.dumps(names))
+        write(data / seed.DIRECTORY / "wal", json.dumps(names))
         for name in names:
-            write(data / seed.WAL_PLACE / name, "fetched")
+            write(data / seed.WAL_DIRECTORY / name, "fetched")
         member.set_control({"Latest checkpoint's REDO WAL file": names[1]})
         assert upgrader.catch_up(leader.upstream) == ""
         assert files_in(member.data / "pg_wal") == {names[0]: "rows", names[1]: "fetched"}

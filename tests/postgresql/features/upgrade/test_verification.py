@@ -159,7 +159,7 @@ def fail_on_full_disk(*_: object) -> None:
 def assert_refusals_keep_the_old_data(replica: Member, upgraded: Member, key: Upgrade) -> None:
     """A returned reason leads to a new base backup, so a temporary fault must raise an error instead."""
     coming, source, data_dir = upgrader(replica, replica.config), upgraded.upstream, Path(replica.settings.data_dir)
-    seed_dir = Path(upgraded.settings.data_dir, seed.PLACE)
+    seed_dir = Path(upgraded.settings.data_dir, seed.DIRECTORY)
     assert coming.catch_up(source) == ""
     assert "its last checkpoint is not" in coming.join(replace(key, timeline=2))
 
@@ -207,7 +207,7 @@ def assert_refusals_keep_the_old_data(replica: Member, upgraded: Member, key: Up
     (seed_dir / "links").write_text('{"wal": "000000010000000000000000"}')
     assert "has removed pg_wal/" in coming.fetch(key, source)
     (seed_dir / "seed").unlink()
-    assert f"has removed {seed.PLACE}/seed" in coming.fetch(key, source)
+    assert f"has removed {seed.DIRECTORY}/seed" in coming.fetch(key, source)
     upgraded.query("DROP OWNED BY rewind_user")
     assert "may not read the files" in coming.fetch(key, source)
     upgraded.query("ALTER ROLE rewind_user NOLOGIN")

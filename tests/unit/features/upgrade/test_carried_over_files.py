@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.features.upgrade.postgresql import seed
-from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_over, expect
+from patroni_clone.features.upgrade.postgresql.carry_over import Directories, carry_over, expect
 
 
 @pytest.fixture
@@ -24,7 +24,9 @@ def directories(tmp_path: Path) -> tuple[Path, Path]:
 
 
 def carried(old: Path, new: Path) -> None:
-    carry_over(Places(str(old)), Places(str(new)), "/bin/true", {"log_directory": f"{old}/log", "a.b": f"{old}x"})
+    carry_over(
+        Directories(str(old)), Directories(str(new)), "/bin/true", {"log_directory": f"{old}/log", "a.b": f"{old}x"}
+    )
 
 
 def test_access_rules_and_certificates_behind_links(directories: tuple[Path, Path], tmp_path: Path) -> None:
@@ -41,9 +43,9 @@ def test_access_rules_and_certificates_behind_links(directories: tuple[Path, Pat
     assert (new / "pg_hba.conf").read_text() == "reject\n"
     assert (new / "server.crt").resolve() == tmp_path / "cert"
     assert (new / "server.key").resolve() == new / "keys" / "one", "the old data are going to be removed"
-    expect(["server.crt", f"{old}/server.key"], Places(str(old)), Places(str(new)))
+    expect(["server.crt", f"{old}/server.key"], Directories(str(old)), Directories(str(new)))
     with pytest.raises(FileNotFoundError, match="TLS"):
-        expect(["other.crt"], Places(str(old)), Places(str(new)))
+        expect(["other.crt"], Directories(str(old)), Directories(str(new)))
 
 
 def test_settings_name_the_new_directories(directories: tuple[Path, Path]) -> None:
@@ -64,7 +66,7 @@ def test_replicas_get_no_slots_of_the_leader(directories: tuple[Path, Path]) -> 
     (new / "pg_replslot" / "changes").mkdir(parents=True)
     (new / "pg_replslot" / "changes" / "state").touch()
     seed.make(str(old), str(new), 170000, 180000)
-    with tarfile.open(new / seed.PLACE / "seed") as archive:
+    with tarfile.open(new / seed.DIRECTORY / "seed") as archive:
         names = archive.getnames()
     assert "pg_replslot" in names
     assert not any(name.startswith("pg_replslot/") for name in names)

@@ -74,7 +74,7 @@ def test_the_housekeeper_notices_a_full_disk_between_its_periods(member: Upgrade
 @pytest.mark.parametrize("note", ["before", "former"])
 def test_old_data_and_wal_stay_until_their_space_is_needed(member: Upgraded, note: str) -> None:
     member.note.rename(f"{member.data}.{note}")
-    (wal := member.data / seed.WAL_PLACE).mkdir(parents=True)
+    (wal := member.data / seed.WAL_DIRECTORY).mkdir(parents=True)
     for member.free, stay in ((4 * GIGABYTE, True), (0, False)):
         assert member.keeper.relieve_disks()
         assert (member.old.exists(), wal.exists(), member.deletions()) == (stay, stay, 0 if stay else 2)

@@ -18,7 +18,7 @@ from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, cleanup, kept, layout, seed
 from patroni_clone.features.upgrade.postgresql.carry_over import (
-    Places,
+    Directories,
     base_settings,
     carry_over,
     parameters,
@@ -76,7 +76,7 @@ class Standby:
         return Target.of(self.member.settings, 180000, self.sections["18"], None)
 
     def join(self, key: Upgrade = KEY) -> str:
-        shutil.copytree(self.primary / seed.PLACE, self.begin().work_dir, dirs_exist_ok=True)
+        shutil.copytree(self.primary / seed.DIRECTORY, self.begin().work_dir, dirs_exist_ok=True)
         return self.upgrader.join(key)
 
     def is_unchanged(self) -> bool:
@@ -241,12 +241,12 @@ def test_the_saved_wal_does_not_change_when_pg_upgrade_writes_the_last_segment(s
     last, _ = (write(standby.old / "pg_wal" / f"{SEGMENT[:-1]}{number}", "stopped") for number in (2, 3))
     seed.keep_wal(str(standby.old), str(standby.primary), last.name)
     last.write_text("pg_upgrade")
-    assert files_in(standby.primary / seed.WAL_PLACE) == {SEGMENT: "rows", last.name: "stopped"}
+    assert files_in(standby.primary / seed.WAL_DIRECTORY) == {SEGMENT: "rows", last.name: "stopped"}
 
 
 def test_the_seed_and_its_wal_are_removed_after_a_day(standby: Standby, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=1 << 40, free=1 << 39))
-    paths = standby.primary / seed.PLACE, write(standby.primary / seed.WAL_PLACE / SEGMENT)
+    paths = standby.primary / seed.DIRECTORY, write(standby.primary / seed.WAL_DIRECTORY / SEGMENT)
     for remain in (True, False):
         seed.remove_if_expired(str(standby.primary))
         assert [path.exists() for path in paths] == [remain] * 2
@@ -265,7 +265,7 @@ def test_no_table_is_copied_during_the_outage(tmp_path: Path, monkeypatch: pytes
 @pytest.mark.parametrize("scratch", [False, True])
 def test_the_new_server_does_not_write_to_small_files_of_the_old_one(standby: Standby, scratch: bool) -> None:
     own = write(standby.old / "server.key")
-    carry_over(Places(str(standby.old)), Places(str(standby.primary)), "true", {}, scratch=scratch)
+    carry_over(Directories(str(standby.old)), Directories(str(standby.primary)), "true", {}, scratch=scratch)
     assert not own.samefile(standby.primary / own.name)
 
 
@@ -282,7 +282,9 @@ def test_settings_that_the_new_version_refuses_are_dropped_and_logged(
 ) -> None:
     write(standby.old / "postgresql.auto.conf", "altered_and_removed = 1\nwork_mem = 5MB\n")
     postgres = os.path.join(bin_dir(), "postgres")
-    carry_over(Places(str(standby.old)), Places(str(standby.primary)), postgres, {"configured_and_removed": "1"})
+    carry_over(
+        Directories(str(standby.old)), Directories(str(standby.primary)), postgres, {"configured_and_removed": "1"}
+    )
     assert files_in(standby.primary)["postgresql.auto.conf"] == "work_mem = 5MB\n"
     assert "settings of the old one: configured_and_removed" in caplog.text
     assert "ALTER SYSTEM settings: altered_and_removed" in caplog.text
@@ -304,7 +306,7 @@ def test_a_large_file_that_cannot_be_linked_is_not_copied_during_the_outage(
     os.truncate(write(standby.old / "core"), 17 << 20)
     write(standby.old / "certificates/small")
     monkeypatch.setattr(os, "link", raising(OSError(errno.EXDEV, "another file system")))
-    carry_over(Places(str(standby.old)), Places(str(standby.primary)), "true", {})
+    carry_over(Directories(str(standby.old)), Directories(str(standby.primary)), "true", {})
     assert [(standby.primary / name).exists() for name in ("core", "certificates/small")] == [False, True]
 
 
@@ -316,8 +318,8 @@ def test_the_seed_lists_the_saved_wal_and_the_tables_in_tablespaces(tmp_path: Pa
     (new / names[0]).hardlink_to(old / names[1])
     seed.keep_wal(str(old), str(new), SEGMENT)
     seed.make(str(old), str(new), 150000, 180000)
-    assert seed.links(str(new / seed.PLACE)) == [names]
-    assert SEGMENT in (new / seed.PLACE / "wal").read_text()
+    assert seed.links(str(new / seed.DIRECTORY)) == [names]
+    assert SEGMENT in (new / seed.DIRECTORY / "wal").read_text()
 
 
 def test_files_are_not_cloned_on_a_disk_without_space_for_their_changes(

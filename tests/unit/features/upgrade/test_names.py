@@ -11,7 +11,7 @@ import pytest
 from patroni_clone.features.upgrade.postgresql import kept
 from patroni_clone.features.upgrade.postgresql.conversion import FORMER, KEPT, Conversion
 from patroni_clone.features.upgrade.postgresql.empty_server import EmptyServer
-from patroni_clone.features.upgrade.postgresql.scratch_server import EmptyServerError
+from patroni_clone.features.upgrade.postgresql.scratch_server import ScratchServerError
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.directory import replaced_version
 from patroni_clone.postgresql.directory.sidecar_notes import Note, upgrading
@@ -51,7 +51,7 @@ def test_a_check_removes_only_what_it_has_made(tmp_path: Path) -> None:
     directory = made(tmp_path / "check", 15)
     target = Target(180000, "/nowhere", "", "")
     with (
-        pytest.raises(EmptyServerError, match=f"{directory} exists"),
+        pytest.raises(ScratchServerError, match=f"{directory} exists"),
         EmptyServer(target, str(directory), Commands().run),
     ):
         pass

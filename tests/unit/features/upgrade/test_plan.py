@@ -66,7 +66,7 @@ def test_the_members_that_need_a_restart() -> None:
 
 def test_all_means_every_server_that_runs_now() -> None:
     late = server("b", started=NOON + timedelta(days=1, microseconds=5))
-    since = plan.just_after_the_newest(view(late))
+    since = plan.just_after_last_start(view(late))
     assert since == NOON + timedelta(days=1, seconds=1)
     assert all(Wanted(since=since).needs(s) for s in view(late).servers)
 
