@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from .dcs import DcsError
 from .domain.cluster import Cluster, Member
 from .domain.node import Node
-from .domain.parameter import Catalogue
 from .domain.server import Role
 from .domain.values import mapping_at
 from .log.remarks import log_failure
@@ -37,17 +36,15 @@ from .rest.endpoint import (
     Endpoint,
     Handler,
 )
-from .rest.events import NO_EVENTS, EventSource, asks_all
+from .rest.events import asks_all
 from .rest.feature import RestFeature
 from .rest.forward import Forwarder
-from .rest.handlers import Handlers
+from .rest.handlers import NO_SERVICES, DaemonServices, Handlers
 from .rest.http import Encoder, HttpRequest, Reply, Response, error_page
 from .rest.listener import bind, look_up, wait_for_name_server
-from .rest.overview import Reporter
 from .rest.routes import CHECK, routes
 from .rest.server import Deferred, HttpServer
 from .rest.settings import RestConfigError, Settings, read_settings
-from .rest.status import LogLoad
 from .rest.tls_renewal import TlsFiles
 from .rules.reason_codes import Code
 from .rules.steps import Decision, Reason, done
@@ -69,52 +66,28 @@ _PUBLIC_FIELDS = ("leader", "candidate", "member", "scheduled_at", "schedule", "
 class RestApi:
     """The REST API of `node`.
 
-    `config` is the effective configuration, of which `restapi`, `ctl`, `citus`, `name` and `scope` are used. `logs`
-    provides the state of the log queue for the status document.
+    `config` is the effective configuration, of which `restapi`, `ctl`, `citus`, `name` and `scope` are used.
+    `on_operation` is called, from any thread, when a request for a change has been granted or refused.
     """
 
     def __init__(
         self,
         node: Node,
         config: Mapping[str, Any],
-        logs: LogLoad | None = None,
+        services: DaemonServices = NO_SERVICES,
         on_operation: Callable[[Decision], None] = lambda decision: None,
-        remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
-        session_lost: Callable[[], bool] = lambda: False,
         *,
         features: Iterable[RestFeature],
-        events: EventSource = NO_EVENTS,
-        reporter: Reporter | None = None,
-        reload_losses: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        """Raises RestConfigError if `restapi.listen` is missing or malformed.
-
-        `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
-        returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
-        PostgreSQL has closed the HA loop's session. `reporter` computes the overall state. Without one,
-        GET /overview uses only the member keys, and /metrics omits that state. `reload_losses` returns the
-        irreversible effects that a reload would have.
-        """
+        """Raises RestConfigError if `restapi.listen` is missing or malformed."""
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
-        self._node, self._session_lost, self._features = node, session_lost, features
+        self._node, self._services, self._features = node, services, features
         self._settings = _read_settings(config)
         self._access = Access(self._settings)
-        self._known_peers = events.known_peers
         self._waiter = operations.Waiter(node, citus=bool(config.get("citus")))
         self._forwarder = Forwarder(node, config)
-        client_for = self._forwarder.client_for
-        self._handlers = Handlers(
-            node,
-            self._waiter,
-            logs,
-            remarks,
-            features=features,
-            event_source=events,
-            client_for=client_for,
-            reporter=reporter,
-            reload_losses=reload_losses,
-        )
+        self._handlers = Handlers(node, self._waiter, services, features, self._forwarder.client_for)
         dcs_threads = self._settings.threads - STATUS_THREADS - 1
         self._pools = {
             STATUS: WorkerPool("api-status", STATUS_THREADS),
@@ -277,7 +250,7 @@ class RestApi:
         server = self._node.status().server
         if server.starting and server.role is Role.PRIMARY:
             return True
-        return server.running and (not server.error if server.in_recovery is None else self._session_lost())
+        return server.running and (not server.error if server.in_recovery is None else self._services.session_lost())
 
     def _record_operation(self, endpoint: Endpoint, request: HttpRequest, response: Response) -> None:
         """Record a granted or refused change in the decision log.
@@ -296,7 +269,7 @@ class RestApi:
 
     def _peer_urls(self, others: Sequence[Member]) -> Iterator[str]:
         """Yield the `api_url` of `others` and of the members as last known."""
-        cluster = self._node.status().cluster or Cluster(failsafe=self._known_peers())
+        cluster = self._node.status().cluster or Cluster(failsafe=self._services.events.known_peers())
         yield from (member.api_url or "" for member in (*cluster.members, *others))
         yield from map(str, (cluster.failsafe or {}).values())
 

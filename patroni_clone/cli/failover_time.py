@@ -18,9 +18,8 @@ from ..domain.member_status import MemberStatus
 from ..domain.python310 import UTC
 from ..domain.timing import Deadline, Timing
 from ..domain.values import lookup, parse_int, slot_name
-from ..reports.forecast.outages import DCS_ELECTION_SECONDS
-from ..reports.forecast.outages import expected as expected_outages
-from ..reports.forecast.risks import for_program as outages_for_program
+from ..reports.forecast.outages import DCS_ELECTION_SECONDS, expected_outages
+from ..reports.forecast.risks import adjust_for_patroni
 from ..system.polling import polls
 from ..watchdog.settings import Settings as WatchdogSettings
 from .session import ApiError, ClusterConnection, Session, loop_seconds, with_group
@@ -89,7 +88,7 @@ def _show_effects(dcs: ClusterConnection, cluster: Cluster, config: Mapping[str,
     if expected := expected_outages(cluster, dynamic, datetime.now(UTC), status.crash_recovery_seconds):
         condition = "the cluster is resumed and " if dynamic.pause else ""
         click.echo(f"\nExpected write outage, provided that {condition}a standby can be promoted:")
-        for outage in outages_for_program(expected, status):
+        for outage in adjust_for_patroni(expected, status):
             click.echo(f"  - {outage.text[0].upper()}{outage.text[1:]}.")
             if outage.failure == "machine" and outage.seconds:  # Only the members know where the DCS servers run.
                 longest = outage.seconds + DCS_ELECTION_SECONDS

@@ -42,11 +42,12 @@ from ..peers.survey import Survey
 from ..postgresql.directory.election_file import ElectionFile
 from ..postgresql.directory.kept_verdict import NotedVerdict
 from ..reports.events.incident_reports import guardian_kill
-from ..reports.inspector.switchover import refusal as switchover_refusal
+from ..reports.inspector.switchover import probe_switchover
 from ..reports.loop_reports import LoopReports
 from ..reports.probes.leader_watch import LeaderWatch
 from ..reports.recording.recorder import Recorder
 from ..rest.events import EventSource
+from ..rest.handlers import DaemonServices
 from ..rest.listener import wait_for_name_server
 from ..rest.overview import Reporter
 from ..rest.settings import RestConfigError, advertised_url, read_settings
@@ -318,7 +319,7 @@ class _Daemon:
         self._election_note = ElectionFile(lambda: self._server.settings.data_dir, str(config.effective["scope"]))
         self._survey = Survey(config.effective, str(config.effective["scope"]))
         self._leader_watch = LeaderWatch(config.effective)
-        self._check_switchover = partial(switchover_refusal, self._survey, str(config.effective["scope"]))
+        self._check_switchover = partial(probe_switchover, self._survey, str(config.effective["scope"]))
         parts = Parts(
             name=config.effective["name"],
             scope=config.effective["scope"],
@@ -352,7 +353,7 @@ class _Daemon:
 
     def _make_rest(self) -> None:
         from ..reports.inspector.collector import Inspector
-        from ..reports.inspector.configuration_file import checks as configuration_file_checks
+        from ..reports.inspector.configuration_file import configuration_file_checks
 
         server, checks = self._server, [feature.checks for feature in self._features]
         checks.append(partial(configuration_file_checks, self._config))
@@ -380,20 +381,17 @@ class _Daemon:
             self._inspector.inspect,
             ask_for_metrics=lambda members: self._survey.ask(members, monitoring=True),
             ask_leader=self._survey.ask_leader,
-            check_switchover=self._check_switchover,
         )
-        self._rest = RestApi(
-            self._loop,
-            self._config.effective,
-            self._logs,
-            self._recorder.noted,
-            self._remarks,
-            self._server.runtime.heartbeat.is_lost,
-            features=features,
+        services = DaemonServices(
+            logs=self._logs,
+            remarks=self._remarks,
+            reload_losses=self._config.reload_losses,
+            session_lost=server.runtime.heartbeat.is_lost,
+            check_switchover=self._check_switchover,
             events=EventSource(self._recorder.events, remaining_peers, self._recorder.incidents),
             reporter=self._reporter,
-            reload_losses=self._config.reload_losses,
         )
+        self._rest = RestApi(self._loop, effective, services, self._recorder.noted, features=features)
 
     def _follow_data_directory(self) -> None:
         """Move the claim, the guardian and the known peers to the data directory of another major version."""

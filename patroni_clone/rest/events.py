@@ -33,16 +33,11 @@ class EventSource(Struct, frozen=True):
     """Returns what this member knows of each incident, oldest first."""
 
 
-NO_EVENTS = EventSource()
-
-
 def asks_all(request: HttpRequest) -> bool:
     return is_true(request.query.get("all"))
 
 
-def answer(
-    request: HttpRequest, node: Node, source: EventSource, client_for: Callable[[HttpRequest], ApiClient] | None
-) -> Response:
+def events_response(request: HttpRequest, node: Node, source: EventSource, client: ApiClient) -> Response:
     """Answer GET /events. Raises a Reply with status 400 if the query is invalid."""
     selection, status = _selection(request.query), node.status()
     listed = {member.name: member.api_url or "" for member in status.cluster.members} if status.cluster else {}
@@ -50,8 +45,8 @@ def answer(
     events, problem = source.read(selection)
     problems = {status.name: problem} if problem else {}
     report = Report(events, members, problems=problems, incidents=selection.parts(source.incidents()))
-    if asks_all(request) and client_for is not None:
-        client, others = client_for(request), {name: url for name, url in members.items() if name != status.name}
+    if asks_all(request):
+        others = {name: url for name, url in members.items() if name != status.name}
         answers = event_poll.poll(
             others, status.scope, selection, lambda url: client.request("GET", url, timeout=event_poll.ANSWER_SECONDS)
         )

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from ..dcs import DcsError
@@ -19,9 +20,9 @@ from ..domain.replay import MAX_WAIT_SECONDS, REPLAY_WAIT, parse_wait_seconds
 from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.reporting.hints import without_commands
 from ..domain.reporting.inspection import Inspection
-from ..reports.forecast.explain import explain as explained
-from ..reports.forecast.explanation import AwaitedLines, Explanation, Facts
-from ..reports.forecast.site_loss import outcomes as site_loss_outcomes
+from ..reports.forecast.explain import explain
+from ..reports.forecast.explanation import AwaitedLines, ExplainFacts, Explanation
+from ..reports.forecast.site_loss import site_losses
 from ..rules.data_version import comparable
 from ..rules.replication import slot_copies
 from ..rules.step_down.unable_primary import describe_faults
@@ -29,6 +30,15 @@ from .http import Reply, error_page, refuse
 from .overview import Ask, leader_confirms_view
 
 ACTIONS = ("switchover", "failover")
+
+
+class ExplainSources(Struct, frozen=True):
+    """The optional inputs of an explanation, which come from the features and from the members' inspections."""
+
+    awaited: Sequence[AwaitedLines] = ()
+    expectations: Sequence[Callable[[MemberFacts], Iterable[str]]] = ()
+    inspect: Callable[[], Inspection] = Inspection
+    survey: Ask = lambda members: ()
 
 
 def _request(query: Mapping[str, str]) -> Failover | None:
@@ -50,15 +60,7 @@ def _request(query: Mapping[str, str]) -> Failover | None:
     return Failover(leader if action == "switchover" else None, candidate, site=site, replay_wait=wait)
 
 
-def explain(
-    query: Mapping[str, str],
-    node: Node,
-    *,
-    features: Iterable[AwaitedLines],
-    inspect: Callable[[], Inspection] = Inspection,
-    survey: Ask = lambda members: (),
-    expectations: Iterable[Callable[[MemberFacts], Iterable[str]]] = (),
-) -> Explanation:
+def explain_cluster(query: Mapping[str, str], node: Node, sources: ExplainSources) -> Explanation:
     """Explain the cluster as this member sees it, even while the DCS is unreachable.
 
     Raises a Reply with status 503 if the member has never been able to read the cluster state.
@@ -73,18 +75,7 @@ def explain(
             cluster, age, silent = node.fresh_cluster(), 0.0, False
         except DcsError as error:
             refuse(503, f"{status.name} has not read the cluster state yet, because the DCS is unreachable: {error}")
-    return explain_view(
-        node,
-        cluster,
-        status.dynamic,
-        request,
-        age=age,
-        silent=silent,
-        features=features,
-        inspect=inspect,
-        survey=survey,
-        expectations=expectations,
-    )
+    return explain_view(node, cluster, status.dynamic, request, sources, age=age, silent=silent)
 
 
 def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
@@ -114,13 +105,10 @@ def explain_view(
     cluster: Cluster,
     dynamic: Dynamic,
     request: Failover | None,
+    sources: ExplainSources,
     *,
     age: float = 0.0,
     silent: bool = False,
-    features: Iterable[AwaitedLines],
-    inspect: Callable[[], Inspection] = Inspection,
-    survey: Ask = lambda members: (),
-    expectations: Iterable[Callable[[MemberFacts], Iterable[str]]] = (),
 ) -> Explanation:
     """Query the other members once, and explain this view of the cluster, which was read `age` seconds ago."""
     status, now = node.status(), time.monotonic()
@@ -142,25 +130,26 @@ def explain_view(
         recovery_seconds=server.recovery_seconds,
     )
     # Asking a member again that has not answered would double the wait.
-    members = survey([m for m in cluster.members if m.name in answers and not answers[m.name].error])
+    members = sources.survey([m for m in cluster.members if m.name in answers and not answers[m.name].error])
     silent = silent and not leader_confirms_view(status, members)
     own = next((each.inspection for each in members if each.name == status.name), None)
     connection_limit = () if problem or (own and own.probes) else describe_connection_limit(node)
-    facts = Facts(
+    facts = ExplainFacts(
         *(status.scope, cluster, dynamic, answers, datetime.now(UTC), age, request, silent),
         told_by=status.name,
         decided=status.message,
         trouble=(*describe_faults(status, now), *describe_crashes(status), *connection_limit),
-        inspection=Inspection() if request or silent else own or inspect(),
+        inspection=Inspection() if request or silent else own or sources.inspect(),
         members=members,
     )
     candidate, site = (request.candidate, request.site) if request else (None, None)
     slots = (
         () if silent else tuple(map(without_commands, slot_copies.before_promotion(cluster, dynamic, candidate, site)))
     )
-    found = explained(facts, features=features)
+    found = explain(facts, features=sources.awaited)
     # Without a request, a standby that would yield now may have most WAL when the leader fails.
     successors = {each.name for each in found.candidates if each.able or (each.yields_to and request is None)}
-    added = [line for lines in expectations for each in members if each.name in successors for line in lines(each)]
+    candidates = [each for each in members if each.name in successors]
+    added = [line for lines in sources.expectations for each in candidates for line in lines(each)]
     guarantees = replace(found.guarantees, texts=(*found.guarantees.texts, *added))
-    return replace(found, guarantees=guarantees, sites=site_loss_outcomes(facts), slot_warnings=slots)
+    return replace(found, guarantees=guarantees, sites=site_losses(facts), slot_warnings=slots)

@@ -22,6 +22,7 @@ from ..config.redact import concealed, mask_for
 from ..domain.cluster import Cluster
 from ..domain.node import Node, Reload
 from ..domain.parameter import Catalogue
+from ..domain.ports import SwitchoverCheck
 from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.reporting.inspection import InspectionRequest
 from ..domain.server import PgState
@@ -30,9 +31,10 @@ from ..log.log_once import LogOnce
 from ..peers.httpclient import ADDRESSEE, CLUSTER, ApiClient
 from ..reports.forecast.explanation import AwaitedLines
 from ..system.worker_pool import WorkerPool
-from . import events, operations, unknown_fields, wal_tail
+from . import operations, unknown_fields, wal_tail
 from .documents import cluster_document, failsafe_ping, misdirected
-from .explain import explain
+from .events import EventSource, events_response
+from .explain import ExplainSources, explain_cluster
 from .health_checks import bad_query, health, liveness, readiness
 from .http import BARE, JSON, HttpRequest, Response, error_page, json_object, json_response, refuse, text
 from .metrics import MetricSource, metrics
@@ -61,6 +63,26 @@ class FeatureReports(Struct, frozen=True, kw_only=True):
     """Returns what `explain` lists under "What to expect" about a member that could be promoted."""
 
 
+class DaemonServices(Struct, frozen=True, kw_only=True):
+    """What the daemon provides to the REST API besides the HA loop."""
+
+    logs: LogLoad | None = None
+    """The state of the log queue, for the status document."""
+    remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: ()
+    """Returns the problems in the member's own configuration."""
+    reload_losses: Callable[[], Sequence[str]] = tuple
+    """Returns the irreversible effects that a reload would have."""
+    session_lost: Callable[[], bool] = lambda: False
+    """Returns True, without blocking, if PostgreSQL has closed the HA loop's session."""
+    check_switchover: SwitchoverCheck | None = None
+    events: EventSource = EventSource()
+    reporter: Reporter | None = None
+    """Without a reporter, GET /overview uses only the member keys, and /metrics omits the overall state."""
+
+
+NO_SERVICES = DaemonServices()
+
+
 class Handlers:
     """The endpoints of one member, one method each. They raise Reply to finish early, and DcsError if the DCS fails."""
 
@@ -68,20 +90,13 @@ class Handlers:
         self,
         node: Node,
         waiter: operations.Waiter,
-        logs: LogLoad | None,
-        remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
-        *,
-        features: Iterable[FeatureReports],
-        reporter: Reporter | None = None,
-        event_source: events.EventSource = events.NO_EVENTS,
-        client_for: Callable[[HttpRequest], ApiClient] | None = None,
-        reload_losses: Callable[[], Sequence[str]] = tuple,
+        services: DaemonServices,
+        features: Sequence[FeatureReports],
+        client_for: Callable[[HttpRequest], ApiClient],
     ) -> None:
-        self._event_source, self._client_for, self._reload_losses = event_source, client_for, reload_losses
-        self._features = tuple(features)
-        self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
-        self.reporter = reporter or Reporter(node)
-        self._last_summary = reporter.last_summary if reporter else lambda: None
+        self.node, self.waiter = node, waiter
+        self._services, self._features, self._client_for = services, features, client_for
+        self.reporter = services.reporter or Reporter(node)
         self._facts: Facts | None = None
         self._page = Page()
         self._parts = WorkerPool("api-inspection-parts", 2, limit=8, rare=True)
@@ -97,7 +112,7 @@ class Handlers:
         status, now = self.node.status(), time.monotonic()
         facts = self._facts
         if facts is None or not facts.is_current(status, now):
-            self._facts = facts = Facts(status, now, self._logs)
+            self._facts = facts = Facts(status, now, self._services.logs)
         return facts
 
     def _warn_of_query(self, request: HttpRequest) -> None:
@@ -119,7 +134,7 @@ class Handlers:
             server = self.node.live_status()
         if server.state is PgState.RUNNING and not server.postmaster_alive:
             server = replace(server, state=PgState.STOPPED)
-        return Facts(replace(self.node.status(), server=server), time.monotonic(), self._logs)
+        return Facts(replace(self.node.status(), server=server), time.monotonic(), self._services.logs)
 
     def health(self, request: HttpRequest, *, live: bool = False) -> Response:
         """Answer a health check. With `live`, query PostgreSQL first.
@@ -145,9 +160,8 @@ class Handlers:
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
         sources = [feature.metrics for feature in self._features]
-        body = metrics(
-            facts, features=sources, overview=self._last_summary(), inspection=self.reporter.last_inspection()
-        )
+        summary = self._services.reporter and self.reporter.last_summary()
+        body = metrics(facts, features=sources, overview=summary, inspection=self.reporter.last_inspection())
         return Response(200, body.encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
@@ -172,7 +186,7 @@ class Handlers:
             # PostgreSQL may refuse connections only briefly, and the HA loop notices when that changes.
             status = self.node.wait_for_change(status.serial, 1.0)
             server = self.node.live_status()
-        facts = Facts(replace(status, server=server), time.monotonic(), self._logs)
+        facts = Facts(replace(status, server=server), time.monotonic(), self._services.logs)
         added = {name: value for feature in self._features for name, value in feature.status().items()}
         return json_response(200, {**facts.document(), **added})
 
@@ -192,16 +206,13 @@ class Handlers:
         return json_response(200, cluster_document(cluster, operations.dynamic_of(cluster, self.node), scope))
 
     def explain(self, request: HttpRequest) -> Response:
-        awaited = [feature.awaited for feature in self._features]
-        found = explain(
-            request.query,
-            self.node,
-            features=awaited,
+        sources = ExplainSources(
+            awaited=[feature.awaited for feature in self._features],
+            expectations=[feature.expectations for feature in self._features],
             inspect=self.reporter.inspect,
             survey=self.reporter.survey,
-            expectations=[feature.expectations for feature in self._features],
         )
-        return json_response(200, found.document())
+        return json_response(200, explain_cluster(request.query, self.node, sources).document())
 
     def inspection(self, request: HttpRequest) -> Response:
         try:
@@ -223,7 +234,7 @@ class Handlers:
         return json_response(200, document | parts)
 
     def events(self, request: HttpRequest) -> Response:
-        return events.answer(request, self.node, self._event_source, self._client_for)
+        return events_response(request, self.node, self._services.events, self._client_for(request))
 
     def overview(self, request: HttpRequest) -> Response:
         return json_response(200, to_builtins(self.reporter.current()))
@@ -247,12 +258,12 @@ class Handlers:
     def remarks(self, request: HttpRequest) -> Response:
         """Every survey requests this, so the server's list of parameters is read only once after each start."""
         if request.query.get("reload") == "true":
-            return json_response(200, list(self._reload_losses()))
+            return json_response(200, list(self._services.reload_losses()))
         started, (read_for, catalogue) = self.node.status().server.postmaster_start_time, self._catalogue
         if not (started and started == read_for and catalogue):
             catalogue = self.node.parameters()
             self._catalogue = started, catalogue
-        return json_response(200, list(self._remarks(catalogue)))
+        return json_response(200, list(self._services.remarks(catalogue)))
 
     def config(self, request: HttpRequest, may_read_secrets: Callable[[], bool] = lambda: False) -> Response:
         """Answer GET /config. The mask contains the version, so that a monitor notices a change of a hidden value."""
@@ -299,7 +310,7 @@ class Handlers:
         )
 
     def hand_over(self, request: HttpRequest) -> Response:
-        handler = operations.SwitchoverHandler(request, self.node, self.waiter, self.reporter.check_switchover)
+        handler = operations.SwitchoverHandler(request, self.node, self.waiter, self._services.check_switchover)
         known = (*unknown_fields.HANDOVER_WITH_SITE, "hold", "replay_wait", "without_archive")
         return unknown_fields.report_ignored(request, known, handler.run)
 

@@ -16,9 +16,7 @@ from ..domain.reporting.diagnosis import MemberFacts
 from ..domain.reporting.inspection import Inspection
 from ..domain.server import PgState, Role
 from ..reports.findings.root_causes import is_accepted
-from ..reports.findings.threats import certificates as certificate_findings
-from ..reports.findings.threats import fencing as fencing_findings
-from ..reports.findings.threats import server_findings
+from ..reports.findings.threats import certificate_findings, fencing_findings, server_findings
 from ..reports.state.overview import Overview, State
 from .overview import Summary
 from .status import Facts

@@ -50,7 +50,7 @@ from ..rules.failover import handover_readiness
 from ..rules.failover.eligibility import find_bar
 from ..rules.reason_codes import Code
 from . import unknown_fields
-from .explain import explain_view
+from .explain import ExplainSources, explain_view
 from .http import HttpRequest, Reply, Response, error_page, json_object, json_response, refuse, text
 from .unknown_fields import REMARKS, as_header, check_fields
 
@@ -404,7 +404,7 @@ class SwitchoverHandler:
                 worth_waiting = any(answers[m.name].starting for m in members if m.name in answers)
             else:
                 request = Failover(self.leader, self.candidate, site=self.site)
-                found = explain_view(self._node, cluster, dynamic, request, features=())
+                found = explain_view(self._node, cluster, dynamic, request, ExplainSources())
                 if self._leader_is_gone(cluster) or (not found.refusal and found.able):
                     self._check_commits(cluster, requested_successors(cluster, request, found.candidates))
                     return

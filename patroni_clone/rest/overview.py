@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from ..config.diagnosis import configuration
 from ..domain.cluster import Cluster, Member
 from ..domain.node import Node, NodeStatus
-from ..domain.ports import SwitchoverCheck
 from ..domain.python310 import UTC
 from ..domain.reporting.diagnosis import Contributor, MemberFacts
 from ..domain.reporting.inspection import Inspection, InspectionRequest
@@ -76,10 +75,8 @@ class Reporter:
         contributors: Sequence[Contributor] = (),
         inspect: Callable[..., Inspection] = lambda *request: Inspection(),
         ask_for_metrics: Ask | None = None,
-        check_switchover: SwitchoverCheck | None = None,
         ask_leader: AskLeader = lambda leader, max_age: None,
     ) -> None:
-        self.check_switchover = check_switchover
         self._ask_for_metrics, self._ask_leader = ask_for_metrics or ask, ask_leader
         self._inspect, self._inspected = inspect, (-inf, Inspection())
         self._contributors = contributors

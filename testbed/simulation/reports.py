@@ -22,7 +22,7 @@ from patroni_clone.peers.requests import parse_answer
 from patroni_clone.reports.events import failover_summary, incident_reports
 from patroni_clone.reports.events.signs_of_life import LeaderContact, may_block_commits
 from patroni_clone.reports.forecast import explain
-from patroni_clone.reports.forecast.explanation import Facts
+from patroni_clone.reports.forecast.explanation import ExplainFacts
 from patroni_clone.reports.forecast.outages import Outage
 from patroni_clone.reports.state import overview, timers
 from patroni_clone.rest import health_checks as rest_checks
@@ -321,7 +321,7 @@ class Auditor:
         if evidence is None or leader is None or own is None:
             return
         answers = {each.name: parse_answer(each.name, 200, each.status) for each in evidence.facts}
-        facts = Facts("sim", evidence.cluster, excuses.settings(world), answers, evidence.wall)
+        facts = ExplainFacts("sim", evidence.cluster, excuses.settings(world), answers, evidence.wall)
         facts = replace(facts, inspection=own.inspection, members=evidence.facts)
         forecast = explain.explain(facts, features=()).guarantees
         world.note(f"the forecast is {forecast.takeover_seconds} s, and {leader.name} loses power")

@@ -24,7 +24,8 @@ from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Examination, UpgradeFinding
 from patroni_clone.features.upgrade.rest import UPGRADE
-from patroni_clone.rest.events import NO_EVENTS, EventSource
+from patroni_clone.rest.events import EventSource
+from patroni_clone.rest.handlers import NO_SERVICES, DaemonServices
 from patroni_clone.rest.overview import Reporter
 from patroni_clone.rest.status import LogLoad
 from testbed.machine.ports import free_ports
@@ -181,14 +182,14 @@ def running(
     node: GivenNode,
     logs: LogLoad | None = None,
     *,
-    events: EventSource = NO_EVENTS,
+    events: EventSource = NO_SERVICES.events,
     reporter: Reporter | None = None,
     **restapi: Any,
 ) -> Iterator[tuple[RestApi, int]]:
     """A started API on a free port of 127.0.0.1; gives it and the port."""
     port = free_ports(1)[0]
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}", **restapi}}
-    api = RestApi(node, config, logs, events=events, reporter=reporter, features=(UPGRADE,))
+    api = RestApi(node, config, DaemonServices(logs=logs, events=events, reporter=reporter), features=(UPGRADE,))
     api.start()
     try:
         yield api, port

@@ -78,8 +78,8 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
     else:
         yield ok("REST API", "responds, and refuses changes without a password", name)
     yield from daemon_state(facts, settings)
-    yield from threats.fencing(facts)
-    yield from threats.certificates(facts, facts.asked_at)
+    yield from threats.fencing_findings(facts)
+    yield from threats.certificate_findings(facts, facts.asked_at)
 
 
 def _certificates(facts: MemberFacts) -> list[CheckResult]:

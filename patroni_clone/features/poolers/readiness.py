@@ -12,8 +12,7 @@ from ...domain.node import NodeStatus
 from ...domain.reporting.inspection import Inspection, Need, ProbeResult
 from ...postgresql.server.connection import QueryError
 from ...reports.inspector.schedule import Check, Intervals
-from ...reports.probes.tls import inspect as inspect_certificates
-from ...reports.probes.tls import server_expiry_time
+from ...reports.probes.tls import inspect_certificates, server_expiry_time
 from .access_file import AccessFiles
 from .context import Context
 from .fallback import Fallback

@@ -8,7 +8,7 @@ from typing import Literal, TypeVar, get_args
 from msgspec import Struct, ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
-from ...reports.forecast.explanation import Facts as ExplainFacts
+from ...reports.forecast.explanation import ExplainFacts
 from ...rest.endpoint import FORWARD, Answer, Body, Endpoint, Handler, text
 from ...rest.feature import RestFeature
 from ...rest.handlers import Handlers

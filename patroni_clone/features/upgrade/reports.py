@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...domain.upgrading import Phase
-from ...reports.forecast.explanation import Facts as ExplainFacts
+from ...reports.forecast.explanation import ExplainFacts
 from ...rest import status
 from ...rest.metrics import Metric
 from ...rules.data_version import KEPT

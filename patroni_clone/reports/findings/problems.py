@@ -66,8 +66,8 @@ def find_threats(now: Situation, wall: datetime) -> Iterator[CheckResult]:
     yield from failed_probes.expiring_passwords(now)
     for facts in now.facts.values():
         yield from failed_probes.failures(now, facts.name)
-        yield from threats.certificates(facts, wall.timestamp())
-        yield from threats.fencing(facts)
+        yield from threats.certificate_findings(facts, wall.timestamp())
+        yield from threats.fencing_findings(facts)
         if facts.name not in now.out_of_service and not failed_probes.reported(facts):
             yield from root_causes.not_among(threats.server_findings(facts), _slots(now))
             yield from comparison.differences(now, facts.name)

@@ -186,13 +186,13 @@ _CERTIFICATE_EXPIRED = Topic("TLS").error(
 )
 
 
-def fencing(facts: MemberFacts) -> Iterator[CheckResult]:
+def fencing_findings(facts: MemberFacts) -> Iterator[CheckResult]:
     """Check that a watchdog device or the guardian could stop this member's server."""
     if why := facts.inspection.unfenced:
         yield _UNFENCED(facts.name, reason=why)
 
 
-def certificates(facts: MemberFacts, now: float) -> Iterator[CheckResult]:
+def certificate_findings(facts: MemberFacts, now: float) -> Iterator[CheckResult]:
     """Report the certificates that expire soon after the Unix time `now`."""
     found = facts.inspection
     return expiring(facts.name, found.certificates, now, pod=found.pod, lifetimes=found.certificate_lifetimes)

@@ -18,13 +18,13 @@ from ...rules.observation import Answers, DivergenceFacts, Observation
 from ...rules.reason_codes import Code
 from ...rules.steps import Reason
 from . import vetoes
-from .explanation import NONE_AHEAD, Candidacy, Facts
+from .explanation import NONE_AHEAD, Candidacy, ExplainFacts
 
 _COMPARISONS = (Code.POSITION, Code.TIMELINE, Code.PRIORITY, Code.ABLE, Code.SITE, Code.CANDIDATE)
 """The tests that concern another member."""
 
 
-def _answers(facts: Facts, *, failed: str | None) -> dict[str, PeerAnswer]:
+def _answers(facts: ExplainFacts, *, failed: str | None) -> dict[str, PeerAnswer]:
     """Return an answer for every member, so that the rules need not ask. `failed` is assumed to be down."""
     members = (*facts.cluster.by_name, *(facts.cluster.failsafe or {}))
     known = {n: facts.answers.get(n) or PeerAnswer(n, "no answer") for n in members}
@@ -33,7 +33,9 @@ def _answers(facts: Facts, *, failed: str | None) -> dict[str, PeerAnswer]:
     return known
 
 
-def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Cluster, failed: str | None) -> Observation:
+def _observation(
+    facts: ExplainFacts, member: Member, answer: PeerAnswer, cluster: Cluster, failed: str | None
+) -> Observation:
     """Return the observation that the member would have."""
     server = ServerSnapshot(
         state=PgState.RUNNING,
@@ -85,7 +87,7 @@ def _health(answer: PeerAnswer) -> Health:
     return Health(Ability.UNABLE, Probe.SERVER, Fault.SILENT, error=answer.trouble)
 
 
-def _candidacy(facts: Facts, member: Member) -> Candidacy:
+def _candidacy(facts: ExplainFacts, member: Member) -> Candidacy:
     """Return whether one member would take the free leader lock."""
     name, answer, upgrade = member.name, facts.answer_of(member.name), facts.cluster.upgrade
     if answer.error:
@@ -107,7 +109,7 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
     return _with_lag(Candidacy(name, result.ok, reasons, answer.position, answer.timeline), facts)
 
 
-def _observation_at_election(facts: Facts, member: Member) -> Observation:
+def _observation_at_election(facts: ExplainFacts, member: Member) -> Observation:
     """Return what the member would observe after the leader has failed, or has stepped down on request."""
     leader, request = facts.cluster.leader_name, facts.request
     pending = request or handover_readiness.request_after_failure(facts.cluster, facts.dynamic)
@@ -123,14 +125,14 @@ def _observation_at_election(facts: Facts, member: Member) -> Observation:
     return _observation(facts, member, answer, unlocked, leader)
 
 
-def _for_report(reason: Reason, facts: Facts, *, elected: bool) -> Reason:
+def _for_report(reason: Reason, facts: ExplainFacts, *, elected: bool) -> Reason:
     """Adapt a reason that was written for the log, where the winner lists the other members' positions."""
     if elected and reason.test == Code.POSITION and not reason.about:
         return replace(reason, text=NONE_AHEAD)
     return replace(reason, age=round(facts.age, 1)) if reason.test == Code.TIMELINE else reason
 
 
-def _with_lag(candidacy: Candidacy, facts: Facts) -> Candidacy:
+def _with_lag(candidacy: Candidacy, facts: ExplainFacts) -> Candidacy:
     """Add how far the candidate is behind the primary, or behind the last one if that has stopped cleanly."""
     name, leader = candidacy.name, facts.cluster.leader_name
     answer, primary = facts.answer_of(name), facts.answer_of(leader or "")
@@ -148,7 +150,7 @@ def _with_lag(candidacy: Candidacy, facts: Facts) -> Candidacy:
     return replace(candidacy, reasons=(reason, *candidacy.reasons), lag_bytes=lag, stale=True)
 
 
-def _reported_vetoes(facts: Facts, answer: PeerAnswer) -> tuple[Reason, ...]:
+def _reported_vetoes(facts: ExplainFacts, answer: PeerAnswer) -> tuple[Reason, ...]:
     """Return the member's own reasons for leaving the free lock alone, except those that the request overrides."""
     found = answer.vetoes.items() if facts.cluster.unlocked else ()
     known = {str(code): code for code in Code}  # A later release may report further codes.
@@ -156,7 +158,7 @@ def _reported_vetoes(facts: Facts, answer: PeerAnswer) -> tuple[Reason, ...]:
     return tuple(reason for reason in reasons if not facts.request or reason.test in vetoes.DESPITE_REQUEST)
 
 
-def _caught_up(facts: Facts) -> Facts:
+def _caught_up(facts: ExplainFacts) -> ExplainFacts:
     """Return the facts after the leader has stopped, when the standbys that keep up with it all have the same WAL."""
     streaming = (facts.answers.get(m.name) for m in facts.cluster.members if m.replication_state == "streaming")
     standbys = [a for a in streaming if a is not None and a.in_recovery and not a.error]
@@ -177,7 +179,7 @@ def _shared(cluster: Cluster, answer: PeerAnswer) -> int | None:
     return None if ended is None else min(answer.position, ended)
 
 
-def candidacies(facts: Facts) -> tuple[Candidacy, ...]:
+def candidacies(facts: ExplainFacts) -> tuple[Candidacy, ...]:
     """Return for each member except the leader whether it would take the free leader lock."""
     standbys = [_candidacy(facts, m) for m in facts.cluster.members if m.name != facts.cluster.leader_name]
     eligible = {standby.name for standby in standbys if standby.able}
@@ -193,7 +195,7 @@ def _yielding(candidacy: Candidacy, eligible: Set[str]) -> Candidacy:
     return candidacy
 
 
-def refusal(facts: Facts) -> tuple[Reason, ...]:
+def refusal(facts: ExplainFacts) -> tuple[Reason, ...]:
     """Return why the leader would reject the request, using the test that it makes before it steps down."""
     cluster, request = facts.cluster, facts.request
     leader = cluster.leader_member

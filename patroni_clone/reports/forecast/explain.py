@@ -17,10 +17,10 @@ from ...rules.steps import Reason
 from ..findings import gaps, threats
 from ..state import overview, verdict, waits
 from . import candidacy, replay_times, risks
-from .explanation import AwaitedLines, Explanation, Facts
+from .explanation import AwaitedLines, ExplainFacts, Explanation
 
 
-def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:
+def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explanation:
     """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
     refusal = candidacy.refusal(facts) if facts.request else ()
     now = risks.situation(facts)
@@ -62,7 +62,7 @@ def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:
     )
 
 
-def _stops_commits(facts: Facts) -> tuple[Reason, ...]:
+def _stops_commits(facts: ExplainFacts) -> tuple[Reason, ...]:
     """Return the reason if commits would not return after the request. It refuses only a switchover."""
     if facts.request is None or not facts.members:
         return ()
@@ -76,7 +76,7 @@ def _requested(request: Failover) -> str:
     return f"switchover from {request.leader}{to}" if request.leader else f"failover{to}"
 
 
-def _why(facts: Facts) -> str:
+def _why(facts: ExplainFacts) -> str:
     """Describe the leader lock and the server of its holder."""
     leader = facts.cluster.leader_name
     if facts.silent:
@@ -96,7 +96,7 @@ def _why(facts: Facts) -> str:
     return f"{holds}, and its server is a primary at {format_lsn(answer.position)}"
 
 
-def _without_dcs(facts: Facts, leader: str | None) -> str:
+def _without_dcs(facts: ExplainFacts, leader: str | None) -> str:
     """Describe the consequences of the DCS outage."""
     if leader is None:
         return "no member held the leader lock before the outage"
@@ -120,14 +120,14 @@ def _all_old(cluster: Cluster) -> bool:
     return all(member.upgrade for member in cluster.members)
 
 
-def _commits_wait(facts: Facts) -> bool:
+def _commits_wait(facts: ExplainFacts) -> bool:
     """Return True if strict mode is on and no standby that could confirm a commit answers."""
     dynamic, leader = facts.dynamic, facts.cluster.leader_name
     strict = dynamic.strict and dynamic.standby_cluster is None
     return strict and leader is not None and all(a.error for name, a in facts.answers.items() if name != leader)
 
 
-def _awaited_leader(facts: Facts) -> list[str]:
+def _awaited_leader(facts: ExplainFacts) -> list[str]:
     """Return what an initialized cluster without a leader waits for."""
     cluster, key = facts.cluster, facts.cluster.upgrade
     if key and key.committed and _all_old(cluster):
@@ -148,7 +148,7 @@ def _awaited_leader(facts: Facts) -> list[str]:
     return found
 
 
-def _awaited(facts: Facts, features: Iterable[AwaitedLines]) -> tuple[str, ...]:
+def _awaited(facts: ExplainFacts, features: Iterable[AwaitedLines]) -> tuple[str, ...]:
     cluster, found = facts.cluster, []
     if facts.dynamic.pause:
         found.append("an operator to run `patronictl resume`")

@@ -23,7 +23,7 @@ NONE_AHEAD = "no other candidate has more WAL"
 """The reason of a candidate that wins the comparison. The text omits it, because it shows all positions anyway."""
 
 
-class Facts(Struct, frozen=True):
+class ExplainFacts(Struct, frozen=True):
     """The input of an explanation.
 
     * `answers`: the answer of every member that was asked, including the leader.
@@ -54,7 +54,7 @@ class Facts(Struct, frozen=True):
         return self.answers.get(name) or PeerAnswer(name, "it was not asked")
 
 
-AwaitedLines = Callable[[Facts], Iterable[str]]
+AwaitedLines = Callable[[ExplainFacts], Iterable[str]]
 """Returns what the cluster is waiting for because of one feature."""
 
 

@@ -35,7 +35,7 @@ class Outage(Struct, frozen=True):
     text: str
 
 
-def expected(
+def expected_outages(
     cluster: Cluster,
     dynamic: Dynamic,
     wall: datetime,

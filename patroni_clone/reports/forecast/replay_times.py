@@ -12,7 +12,7 @@ from ...domain.replay import READY_SECONDS, replay_time
 from ...domain.values import format_size
 from ...rules.failover import handover_readiness
 from ...rules.replication import cross_site
-from .explanation import Candidacy, Facts, Guarantees
+from .explanation import Candidacy, ExplainFacts, Guarantees
 from .outages import GIVE_UP_SECONDS, Outage
 
 
@@ -27,7 +27,7 @@ class _Delay(NamedTuple):
         return "an unknown time" if self.seconds == inf else f"about {ceil(self.seconds)} s"
 
 
-def added_to(found: Guarantees, facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
+def added_to(found: Guarantees, facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees:
     """Return `found` with the replay time of the slowest member that could be promoted."""
     successors = [m for m in facts.cluster.members if any(c.name == m.name and _may_win(facts, c) for c in field)]
     if not successors or found.takeover_seconds is None or facts.dynamic.standby_cluster is not None:
@@ -48,7 +48,7 @@ def added_to(found: Guarantees, facts: Facts, field: tuple[Candidacy, ...]) -> G
     return replace(found, texts=(*found.texts, text), outages=tuple(_longer(o, delay) for o in found.outages))
 
 
-def _with_rewind(found: Guarantees, facts: Facts, successors: list[Member]) -> Guarantees:
+def _with_rewind(found: Guarantees, facts: ExplainFacts, successors: list[Member]) -> Guarantees:
     """Warn if the first commit depends on standbys that cannot win the election, and so may be ahead of the winner."""
     optional = facts.dynamic.synchronous_mode == "on" and not facts.dynamic.synchronous_mode_strict
     groups = ((_possible_confirmers if optional else _confirmers)(facts, successor) for successor in successors)
@@ -65,7 +65,7 @@ def _with_rewind(found: Guarantees, facts: Facts, successors: list[Member]) -> G
     return replace(found, texts=found.texts if optional else (*found.texts, text), outages=outages)
 
 
-def _may_win(facts: Facts, candidacy: Candidacy) -> bool:
+def _may_win(facts: ExplainFacts, candidacy: Candidacy) -> bool:
     """Return True if the member could be promoted. Which streaming standby has most WAL changes with every commit."""
     rival = facts.request is None and candidacy.yields_to and facts.answer_of(candidacy.name).streaming
     return candidacy.able or bool(rival)
@@ -80,7 +80,7 @@ def _longer(outage: Outage, delay: _Delay) -> Outage:
     return replace(outage, seconds=seconds, text=f"{outage.text}, plus {delay.duration} for replay")
 
 
-def _replay(facts: Facts, member: Member) -> _Delay:
+def _replay(facts: ExplainFacts, member: Member) -> _Delay:
     """Return the member's replay time. After a failure of the primary, it replays only what it has received."""
     answer, leader = facts.answer_of(member.name), facts.answer_of(facts.cluster.leader_name or "")
     end = max(answer.position, leader.position if facts.request and not leader.error else 0)
@@ -90,7 +90,7 @@ def _replay(facts: Facts, member: Member) -> _Delay:
     )
 
 
-def _while_standby(facts: Facts, member: Member, *, ends_queries: bool) -> _Delay:
+def _while_standby(facts: ExplainFacts, member: Member, *, ends_queries: bool) -> _Delay:
     """Return the replay time of a member that is not being promoted, so that a pause or a query can hold it up."""
     answer = facts.answer_of(member.name)
     if answer.replay_paused:
@@ -102,14 +102,14 @@ def _while_standby(facts: Facts, member: Member, *, ends_queries: bool) -> _Dela
     return _replay(facts, member)
 
 
-def _confirmers(facts: Facts, successor: Member) -> list[Member]:
+def _confirmers(facts: ExplainFacts, successor: Member) -> list[Member]:
     """In strict mode, return the standbys that could confirm the successor's commits.
 
     After a switchover, the former primary is such a standby."""
     return _possible_confirmers(facts, successor) if facts.dynamic.strict else []
 
 
-def _possible_confirmers(facts: Facts, successor: Member) -> list[Member]:
+def _possible_confirmers(facts: ExplainFacts, successor: Member) -> list[Member]:
     dynamic = facts.dynamic
     excluded = (successor.name, None if facts.request else facts.cluster.leader_name)
     return [
@@ -120,7 +120,7 @@ def _possible_confirmers(facts: Facts, successor: Member) -> list[Member]:
     ]
 
 
-def _first_confirmation(facts: Facts, successor: Member) -> _Delay:
+def _first_confirmation(facts: ExplainFacts, successor: Member) -> _Delay:
     """Return the replay time of the first standby that could confirm the successor's commits."""
     ends_queries = facts.dynamic.end_blocking_queries
     delays = [_while_standby(facts, member, ends_queries=ends_queries) for member in _confirmers(facts, successor)]

@@ -16,14 +16,14 @@ from ..findings import local_commits, threats, unlogged
 from ..findings.situation import Situation, situation_of
 from ..state import verdict
 from . import outages
-from .explanation import Candidacy, Facts, Guarantees
+from .explanation import Candidacy, ExplainFacts, Guarantees
 
 POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
 _SESSIONS = "This excludes sessions that lower synchronous_commit, which the daemon cannot detect"
 _WORST_CASE = "that is the worst case, because the standbys normally learn at once that the lock has expired"
 
 
-def upstream(facts: Facts) -> str:
+def upstream(facts: ExplainFacts) -> str:
     """Describe the server that a standby cluster follows. Return an empty string for any other cluster."""
     settings = facts.dynamic.standby_cluster
     if settings is None:
@@ -32,13 +32,13 @@ def upstream(facts: Facts) -> str:
     return f"{other} ({settings.get('host') or 'through its WAL archive'})"
 
 
-def only_copy_warning(facts: Facts) -> str:
+def only_copy_warning(facts: ExplainFacts) -> str:
     """Return a warning if the remote server lacks commits from before this cluster was demoted."""
     demotion = facts.cluster.status.demotion
     return demotion.warning if demotion is not None and facts.dynamic.standby_cluster is not None else ""
 
 
-def _role_change(facts: Facts) -> tuple[str, ...]:
+def _role_change(facts: ExplainFacts) -> tuple[str, ...]:
     """Describe a swap or demotion that has not finished, during which the remote server need not be a primary."""
     section, demotion = facts.dynamic.standby_cluster, facts.cluster.status.demotion
     if section is None:
@@ -54,10 +54,12 @@ def _role_change(facts: Facts) -> tuple[str, ...]:
     return (text, repeat) if demoted_by_swap else (text,)
 
 
-def of_failure(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
+def of_failure(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader's machine fails now, together with any DCS server on it."""
     found, servers = _of_election(facts, field), _dcs_servers(facts)
-    found = replace(found, outages=for_program(found.outages, situation(facts).status(facts.cluster.leader_name or "")))
+    found = replace(
+        found, outages=adjust_for_patroni(found.outages, situation(facts).status(facts.cluster.leader_name or ""))
+    )
     if found.takeover_seconds is None:
         return found
     if text := _obstacle(facts, field):
@@ -74,7 +76,7 @@ def of_failure(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
     return found
 
 
-def for_program(expected: tuple[outages.Outage, ...], primary: MemberStatus) -> tuple[outages.Outage, ...]:
+def adjust_for_patroni(expected: tuple[outages.Outage, ...], primary: MemberStatus) -> tuple[outages.Outage, ...]:
     """Correct the outages if the primary runs Patroni, which has neither health probes nor `crash_failover_after`."""
     if not expected or primary.release or not primary.recognized:
         return expected
@@ -84,7 +86,7 @@ def for_program(expected: tuple[outages.Outage, ...], primary: MemberStatus) -> 
     return *machine, outages.Outage("crash", None, crash), outages.Outage("hang", None, hang)
 
 
-def _obstacle(facts: Facts, field: tuple[Candidacy, ...]) -> str:
+def _obstacle(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> str:
     """Return why no time can be promised although a standby could be elected, or an empty string."""
     leader, answer = facts.cluster.leader_name, verdict.after_loss_of_leader(situation(facts), field)
     if answer.cause:
@@ -97,7 +99,7 @@ def _obstacle(facts: Facts, field: tuple[Candidacy, ...]) -> str:
     return f"the duration of a failover is unknown, because no WAL arrives on {stalled}" if stalled else ""
 
 
-def _dcs_election_seconds(facts: Facts) -> int:
+def _dcs_election_seconds(facts: ExplainFacts) -> int:
     servers = _dcs_servers(facts)
     if not verdict.dcs_servers_on(facts.cluster, facts.cluster.leader_member, servers):
         return 0
@@ -109,11 +111,11 @@ def _is_last_choice(member: Member) -> bool:
     return "gave_way" in member.data or "unable" in member.data or member.collation_mismatch
 
 
-def _dcs_servers(facts: Facts) -> tuple[DcsServer, ...]:
+def _dcs_servers(facts: ExplainFacts) -> tuple[DcsServer, ...]:
     return situation(facts).dcs_servers or facts.inspection.dcs_servers
 
 
-def situation(facts: Facts) -> Situation:
+def situation(facts: ExplainFacts) -> Situation:
     """Return the input of the verdict. A member that was not surveyed is judged by its answer."""
 
     def from_answer(member: Member) -> MemberFacts:
@@ -128,7 +130,7 @@ def situation(facts: Facts) -> Situation:
     return replace(situation_of(cluster, members), unix_time=facts.wall.timestamp())
 
 
-def _of_election(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
+def _of_election(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader fails now, provided that the DCS survives."""
     dynamic = facts.dynamic
     if facts.silent:
@@ -154,7 +156,9 @@ def _of_election(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
     own = (each.inspection for each in facts.members if each.name == facts.cluster.leader_name)
     script = any(probe.need == Need.PRE_PROMOTE for each in own for probe in each.probes)
     expected = (
-        outages.expected(facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds, pre_promote=script)
+        outages.expected_outages(
+            facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds, pre_promote=script
+        )
         if leader and running
         else ()
     )
@@ -176,7 +180,7 @@ def _of_election(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
     return Guarantees(loss, seconds, (risk, bound, *timing), expected)
 
 
-def of_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
+def of_request(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees | None:
     """Return what follows from the requested switchover or failover, or None without a request or a candidate."""
     eligible = [c for c in field if c.able]
     if facts.request is None or not eligible:
@@ -196,7 +200,7 @@ def _catching_up(cluster: Cluster, request: Failover, field: tuple[Candidacy, ..
     return [name for name in behind if name in (at_home or names)]
 
 
-def _loss_on_request(facts: Facts, eligible: list[Candidacy], *, switchover: bool) -> Guarantees:
+def _loss_on_request(facts: ExplainFacts, eligible: list[Candidacy], *, switchover: bool) -> Guarantees:
     seconds = _failover_time(facts.dynamic)[0]
     if switchover:
         text = f"{no_loss(facts)}, because a switchover waits until the candidate has all of them"
@@ -215,14 +219,14 @@ def _loss_on_request(facts: Facts, eligible: list[Candidacy], *, switchover: boo
     return Guarantees(loss, seconds, (text,))
 
 
-def no_loss(facts: Facts) -> str:
+def no_loss(facts: ExplainFacts) -> str:
     """Return the promise that the successor has every commit."""
     return (
         f"no acknowledged commit {'to a logged table ' if unlogged.risk(facts.cluster, facts.members) else ''}is lost"
     )
 
 
-def with_unlogged_tables(found: Guarantees, facts: Facts) -> Guarantees:
+def with_unlogged_tables(found: Guarantees, facts: ExplainFacts) -> Guarantees:
     """Name the tables that the promotion would empty."""
     text = unlogged.risk(facts.cluster, facts.members)
     return replace(found, texts=(*found.texts, text)) if text else found

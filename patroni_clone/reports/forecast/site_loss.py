@@ -11,11 +11,11 @@ from ...rules.replication import cross_site
 from ..findings import local_commits
 from ..state import verdict
 from .explain import explain
-from .explanation import Facts, SiteLoss
+from .explanation import ExplainFacts, SiteLoss
 from .risks import amount_of_wal, no_loss, situation
 
 
-def outcomes(facts: Facts) -> tuple[SiteLoss, ...]:
+def site_losses(facts: ExplainFacts) -> tuple[SiteLoss, ...]:
     """Return the consequences for each site, provided that the DCS survives. There are none without a leader."""
     leader = facts.cluster.leader_member
     if leader is None or facts.silent or facts.request is not None:
@@ -26,11 +26,11 @@ def outcomes(facts: Facts) -> tuple[SiteLoss, ...]:
     )
 
 
-def _members(facts: Facts, site: str) -> tuple[str, ...]:
+def _members(facts: ExplainFacts, site: str) -> tuple[str, ...]:
     return tuple(member.name for member in facts.cluster.sites[site])
 
 
-def _loss_of_home_site(facts: Facts, site: str) -> SiteLoss:
+def _loss_of_home_site(facts: ExplainFacts, site: str) -> SiteLoss:
     lost = _members(facts, site)
     # The leader's answer is kept to measure the lag. The election assumes anyway that the leader has failed.
     down = {name: PeerAnswer(name, "its site is lost") for name in lost if name != facts.cluster.leader_name}
@@ -55,7 +55,7 @@ def _loss_of_home_site(facts: Facts, site: str) -> SiteLoss:
     return SiteLoss(site, lost, (), None, text)
 
 
-def _loss_of_other_site(facts: Facts, site: str) -> SiteLoss:
+def _loss_of_other_site(facts: ExplainFacts, site: str) -> SiteLoss:
     dynamic, leader = facts.dynamic, facts.cluster.leader_member
     assert leader is not None
     lost, text = _members(facts, site), f"{leader.name} remains the leader, and no commit is lost"

@@ -22,7 +22,7 @@ _UNLOADABLE = Topic("configuration file").warning(
 )
 
 
-def checks(config: Config, status: NodeStatus) -> Iterator[Check]:
+def configuration_file_checks(config: Config, status: NodeStatus) -> Iterator[Check]:
     """Yield the check. It also runs after a failed reload, because not every such failure would prevent a start."""
     yield Check(_UNLOADABLE.check, partial(_load, config), Intervals(5.0, 60.0, inf))
 

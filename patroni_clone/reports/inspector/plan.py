@@ -245,7 +245,7 @@ class Plan:
         status = self._node.status()
         own = self._cluster().member(status.name)
         found = member.examine_certificates(self._config, own, self._presented, self._server_certificate)
-        for due in threats.certificates(MemberFacts(Member(status.name), inspection=found), time.time()):
+        for due in threats.certificate_findings(MemberFacts(Member(status.name), inspection=found), time.time()):
             if not root_causes.is_accepted(due, status.dynamic.accepted_findings):
                 remedy = due.remedy_for(shlex.quote(status.scope))
                 self._log.log(logging.WARNING, "This member %s. %s", due.text, remedy, again_after=24 * _HOUR)

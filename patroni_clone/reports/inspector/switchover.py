@@ -19,7 +19,7 @@ _MAX_SUCCESSORS = 3
 _DECISIVE = (Need.REPLICATION, Need.START)
 
 
-def refusal(survey: Survey, scope: str, cluster: Cluster, successors: Sequence[str]) -> str:
+def probe_switchover(survey: Survey, scope: str, cluster: Cluster, successors: Sequence[str]) -> str:
     """Return why commits would not return on one of the `successors`, or '' if they would or if that is unknown.
 
     The former primary can normally confirm the commits. The other members are asked only if it cannot, so that a

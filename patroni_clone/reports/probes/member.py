@@ -87,7 +87,7 @@ def examine_certificates(
             if server.hostname and member.running:
                 ask = own_server.expiry_time if own_server else partial(tls.server_expiry_time, postgresql=True)
                 readers["PostgreSQL"] = partial(ask, server.hostname, server.port or 5432)
-    return tls.inspect(readers)
+    return tls.inspect_certificates(readers)
 
 
 def _rest_api_expiry_time(

@@ -33,7 +33,7 @@ def lifetime(end: datetime) -> int:
     return end.lifetime if isinstance(end, _Expiry) else 0
 
 
-def inspect(readers: Mapping[str, Callable[[], datetime | None]]) -> Inspection:
+def inspect_certificates(readers: Mapping[str, Callable[[], datetime | None]]) -> Inspection:
     """Return the expiry times and lifetimes by purpose. A certificate that cannot be read is omitted."""
     ends = {}
     for what, read in readers.items():

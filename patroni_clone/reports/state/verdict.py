@@ -30,7 +30,7 @@ from ..findings.checks import NO_CANDIDATE, settings_of
 from ..findings.problems import all_findings
 from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of, is_loopback, listed, situation_of
 from ..forecast import candidacy
-from ..forecast.explanation import Candidacy, Facts
+from ..forecast.explanation import Candidacy, ExplainFacts
 
 _UNSEEN = (UNREACHABLE, MISSING, WAITING)
 _NO_STANDBY = "no standby would be left to confirm commits"
@@ -452,7 +452,7 @@ def _candidacies(now: Situation, wall: datetime) -> tuple[Candidacy, ...]:
     return candidacy.candidacies(election_facts(now, wall))
 
 
-def election_facts(now: Situation, wall: datetime) -> Facts:
+def election_facts(now: Situation, wall: datetime) -> ExplainFacts:
     """Return the input for the rules of `explain`, with the answers that the members would give."""
     answers = {
         member.name: PeerAnswer(
@@ -468,4 +468,4 @@ def election_facts(now: Situation, wall: datetime) -> Facts:
         )
         for member in now.cluster.members
     }
-    return Facts("", now.cluster, settings_of(now.cluster), answers, wall)
+    return ExplainFacts("", now.cluster, settings_of(now.cluster), answers, wall)

@@ -11,6 +11,7 @@ from pathlib import Path
 from patroni_clone.api import RestApi
 from patroni_clone.domain.server import PgState, Role, ServerSnapshot
 from patroni_clone.loop.observer import with_current_state
+from patroni_clone.rest.handlers import DaemonServices
 from testbed.machine.ports import free_ports
 from testbed.postgresql.postgres import Member, member_config, primary, standby
 from tests.support.api import GivenNode, call, node_status
@@ -32,7 +33,10 @@ def rest_api(member: Member, role: Role, seen: ServerSnapshot | None = None) -> 
     [port] = free_ports(1)
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
     api = RestApi(
-        IdleNode(member, role, seen), config, session_lost=member.server.runtime.heartbeat.is_lost, features=()
+        IdleNode(member, role, seen),
+        config,
+        DaemonServices(session_lost=member.server.runtime.heartbeat.is_lost),
+        features=(),
     )
     api.start()
     try:

@@ -75,7 +75,9 @@ def test_writes_resume_in_time_after_planned_changes(seconds: int, mode: object,
     with cluster(seconds, synchronous_mode=mode) as world:
         for how in ("switchover", "shutdown", "scheduled switchover"):
             change_leader(world, how)
-        [announced] = [outage.seconds for outage in outages.expected(*view(world), None) if outage.failure == failure]
+        [announced] = [
+            outage.seconds for outage in outages.expected_outages(*view(world), None) if outage.failure == failure
+        ]
         assert announced is not None
         assert announced <= limit
         former = primary(world)

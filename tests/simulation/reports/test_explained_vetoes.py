@@ -9,7 +9,7 @@ import pytest
 from patroni_clone.domain.cluster import LEADER, Failover
 from patroni_clone.peers.requests import parse_answer
 from patroni_clone.reports.forecast.explanation import Explanation, text
-from patroni_clone.rest.explain import explain_view
+from patroni_clone.rest.explain import ExplainSources, explain_view
 from patroni_clone.rest.status import Facts
 from testbed.simulation.machine import SimNode, SimNote
 from testbed.simulation.world import World
@@ -22,7 +22,7 @@ def explained(node: SimNode, request: Failover | None = None) -> Explanation:
     loop, found, kernel = node.loop, [], node.world.kernel
     assert loop is not None
     dynamic = loop.status().dynamic
-    node.host.spawn(lambda: found.append(explain_view(loop, loop.view, dynamic, request, features=())))
+    node.host.spawn(lambda: found.append(explain_view(loop, loop.view, dynamic, request, ExplainSources())))
     kernel.run_until(kernel.now + 5.0)
     return found[0]
 

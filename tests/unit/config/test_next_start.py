@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.config import Config, ConfigError
-from patroni_clone.reports.inspector.configuration_file import checks
+from patroni_clone.reports.inspector.configuration_file import configuration_file_checks
 from tests.support.api import node_status
 
 FILE = """\
@@ -28,7 +28,9 @@ def load(file: Path) -> Config:
 
 
 def published(config: Config) -> str:
-    return "".join(finding.text for check in checks(config, node_status()) for finding in check.run().findings)
+    return "".join(
+        finding.text for check in configuration_file_checks(config, node_status()) for finding in check.run().findings
+    )
 
 
 @pytest.fixture
@@ -60,7 +62,7 @@ def test_a_fatal_mistake_is_reported_and_not_quoted(file: Path, old: str, new: s
     assert message in published(config)
     assert "hunter2" not in published(config)
     config.reload_local()
-    [[finding]] = (check.run().findings for check in checks(config, node_status()))
+    [[finding]] = (check.run().findings for check in configuration_file_checks(config, node_status()))
     assert (finding.degrades, bool(config.unapplied["local"])) == (True, True)
 
 

@@ -15,7 +15,7 @@ from patroni_clone.domain.reporting.diagnosis import MemberFacts
 from patroni_clone.reports.events import outcome
 from patroni_clone.reports.findings.checks import with_current_status
 from patroni_clone.reports.forecast.candidacy import candidacies
-from patroni_clone.reports.forecast.explanation import Facts
+from patroni_clone.reports.forecast.explanation import ExplainFacts
 from tests.support.rules import NOON, PRIMARY, cluster, member, observation, peer, peers
 
 
@@ -23,7 +23,7 @@ from tests.support.rules import NOON, PRIMARY, cluster, member, observation, pee
 def test_explain_advises_starting_only_the_members_that_are_down(error: str | None, advice: str) -> None:
     view = cluster("n3", member("n1"), member("n2"), member("n3", role="primary"), sync=SyncState("n3", ("n2",)))
     answers = peers(peer("n1", 9000), replace(peer("n2", 9100), error=error), peer("n3", 9100, in_recovery=False))
-    outsider = candidacies(Facts("batman", view, Dynamic({"synchronous_mode": "quorum"}), answers, NOON))[0]
+    outsider = candidacies(ExplainFacts("batman", view, Dynamic({"synchronous_mode": "quorum"}), answers, NOON))[0]
     [text] = [reason.text for reason in outsider.reasons if "is not in /sync" in reason.text]
     assert text.partition(". Start ")[2] == advice
 

@@ -24,6 +24,7 @@ from patroni_clone.peers import event_poll
 from patroni_clone.peers.httpclient import Response
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rest.events import EventSource
+from patroni_clone.rest.handlers import DaemonServices
 from patroni_clone.rules.steps import Decision, Reason, done
 from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, view
@@ -55,7 +56,7 @@ class Members:
             stack.callback(recorder.close)
             node = LivingNode(replace(node_status(cluster=cluster, store_silent=True), name=name))
             config = {"restapi": {"listen": f"127.0.0.1:{self.ports[name]}"}}
-            api = RestApi(node, config, features=(), events=EventSource(recorder.events, lambda: urls))
+            api = RestApi(node, config, DaemonServices(events=EventSource(recorder.events, lambda: urls)), features=())
             api.on_operation = recorder.noted
             api.start()
             stack.callback(api.close)

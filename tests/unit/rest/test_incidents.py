@@ -22,6 +22,7 @@ from patroni_clone.domain.reporting.incidents import DONE, FAILED, IN_PROGRESS, 
 from patroni_clone.peers import event_poll
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rest.events import EventSource
+from patroni_clone.rest.handlers import DaemonServices
 from patroni_clone.rules.steps import Decision, done
 from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, view
@@ -49,7 +50,9 @@ class Members:
             stack.callback(recorder.close)
             node = LivingNode(replace(node_status(cluster=cluster), name=name))
             config = {"restapi": {"listen": f"127.0.0.1:{self.ports[name]}"}}
-            api = RestApi(node, config, features=(), events=EventSource(recorder.events, dict, recorder.incidents))
+            api = RestApi(
+                node, config, DaemonServices(events=EventSource(recorder.events, dict, recorder.incidents)), features=()
+            )
             api.start()
             stack.callback(api.close)
         self.recorders["n0"].noted(done("starting as a secondary"))

@@ -21,6 +21,7 @@ from patroni_clone.domain.server import Role
 from patroni_clone.peers import survey
 from patroni_clone.reports.state.overview import State
 from patroni_clone.rest import overview
+from patroni_clone.rest.handlers import DaemonServices
 from patroni_clone.rest.overview import Ask, Reporter
 from patroni_clone.system.worker_pool import map_in_parallel
 from testbed.dcs.etcd import wait_until
@@ -34,7 +35,7 @@ LOGIN = {"username": "admin", "password": "right"}
 def reporting(node: LivingNode, ask: Ask) -> Iterator[int]:
     (port,) = free_ports(1)
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
-    with closing(RestApi(node, config, features=(), reporter=Reporter(node, ask))) as api:
+    with closing(RestApi(node, config, DaemonServices(reporter=Reporter(node, ask)), features=())) as api:
         api.start()
         yield port
 
@@ -100,7 +101,9 @@ def test_the_metric_is_kept_recent_between_rare_scrapes(monkeypatch: pytest.Monk
 def test_a_complete_inspection_omits_a_part_that_hangs() -> None:
     release, (port,) = threading.Event(), free_ports(1)
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
-    api = RestApi(LivingNode(node_status()), config, features=(), remarks=lambda _: ["a"] * release.wait(120))
+    api = RestApi(
+        LivingNode(node_status()), config, DaemonServices(remarks=lambda _: ["a"] * release.wait(120)), features=()
+    )
     with closing(api):
         api.start()
         try:
@@ -186,7 +189,7 @@ def test_remarks_read_the_parameters_once_after_each_start_of_the_server() -> No
         node.catalogue = {name: Parameter(name) for name in known}
         return json.loads(call(port, "GET", "/remarks").text)
 
-    with closing(RestApi(node, config, features=(), remarks=list)) as api:
+    with closing(RestApi(node, config, DaemonServices(remarks=list), features=())) as api:
         api.start()
         assert [remarks(), remarks("a"), remarks("b")] == [[], ["a"], ["a"]]
         node.current = node_status(server=snapshot(postmaster_start_time="2030-01-01 00:00:00+00:00"))

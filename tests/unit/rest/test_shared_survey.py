@@ -20,6 +20,7 @@ from patroni_clone.domain.reporting.inspection import Inspection
 from patroni_clone.domain.server import Role
 from patroni_clone.peers import httpclient, survey
 from patroni_clone.rest import overview
+from patroni_clone.rest.handlers import DaemonServices
 from patroni_clone.rest.overview import Reporter
 from testbed.dcs.etcd import wait_until
 from testbed.machine.ports import free_ports
@@ -60,7 +61,9 @@ class Members:
 
         reporter = Reporter(self.nodes[name], ask, inspect=inspect, ask_leader=client.ask_leader)
         config = {"name": name, "scope": "batman", "restapi": {"listen": f"127.0.0.1:{self.ports[name]}"}}
-        stack.enter_context(closing(RestApi(self.nodes[name], config, features=(), reporter=reporter))).start()
+        stack.enter_context(
+            closing(RestApi(self.nodes[name], config, DaemonServices(reporter=reporter), features=()))
+        ).start()
         return reporter
 
     def connect(self, name: str, **ports: int) -> None:

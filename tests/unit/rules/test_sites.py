@@ -14,7 +14,7 @@ from patroni_clone.domain.server import WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.reports.forecast import site_loss
 from patroni_clone.reports.forecast.explain import explain
-from patroni_clone.reports.forecast.explanation import Facts
+from patroni_clone.reports.forecast.explanation import ExplainFacts
 from patroni_clone.rules import member_key
 from patroni_clone.rules import status_key as status
 from patroni_clone.rules.failover import candidates, election, leader_on_request
@@ -260,15 +260,15 @@ def test_the_entry_site_leaves_one_link_between_the_sites() -> None:
 
 def losses(dynamic: dict[str, Any], **view: Any) -> dict:
     answers = peers(peer("a", in_recovery=False, site="dc1"), *(peer(n, POSITION - 64, site=SITES[n]) for n in "bcd"))
-    facts = Facts("batman", cluster("a", *members("abcd"), status=HOME, **view), Dynamic(dynamic), answers, NOON)
-    return {loss.site: loss for loss in site_loss.outcomes(facts)}
+    facts = ExplainFacts("batman", cluster("a", *members("abcd"), status=HOME, **view), Dynamic(dynamic), answers, NOON)
+    return {loss.site: loss for loss in site_loss.site_losses(facts)}
 
 
 def test_a_dry_run_names_the_requested_site_although_another_standby_is_ahead_at_the_moment() -> None:
     standbys = (peer(n, POSITION - 64 * (n != "b"), site=SITES[n]) for n in "bcd")
     answers = peers(peer("a", in_recovery=False, site="dc1"), *standbys)
     view, request = cluster("a", *members("abcd"), status=HOME), switchover(leader="a", site="dc2")
-    found = explain(Facts("batman", view, Dynamic({}), answers, NOON, request=request), features=())
+    found = explain(ExplainFacts("batman", view, Dynamic({}), answers, NOON, request=request), features=())
     assert (found.able, [c.lag_bytes for c in found.candidates]) == (("d",), [0, 64, 64])
 
 

@@ -13,7 +13,7 @@ from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.server import LocalCommitter
 from patroni_clone.reports.findings import checks, local_commits
 from patroni_clone.reports.forecast.explain import explain
-from patroni_clone.reports.forecast.explanation import Facts
+from patroni_clone.reports.forecast.explanation import ExplainFacts
 from tests.support.api import MB, member, view
 
 SUBSCRIPTION = [{"kind": "subscription", "name": "feed", "database": "shop"}]
@@ -30,7 +30,7 @@ def test_explain_names_the_subscription_instead_of_promising_no_loss(failover: F
     answers = {name: PeerAnswer(name, None, name != "n0", 100 * MB, 1) for name in ("n0", "n1")}
     dynamic = Dynamic({"synchronous_mode": True})
     found = explain(
-        Facts("batman", cluster(SUBSCRIPTION), dynamic, answers, datetime.now(UTC), 0.0, failover), features=()
+        ExplainFacts("batman", cluster(SUBSCRIPTION), dynamic, answers, datetime.now(UTC), 0.0, failover), features=()
     )
     assert found.guarantees.loss_bytes is None
     assert REMEDY in found.guarantees.texts[0]

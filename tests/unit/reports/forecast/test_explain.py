@@ -23,7 +23,7 @@ from patroni_clone.domain.server import HistoryLine, Role
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.reports.forecast.candidacy import timeline_ends
 from patroni_clone.reports.forecast.explain import explain
-from patroni_clone.reports.forecast.explanation import Explanation, Facts, text
+from patroni_clone.reports.forecast.explanation import ExplainFacts, Explanation, text
 from tests.support import evidence
 from tests.support.api import MB, GivenNode, call, member, node_status, running, snapshot, view
 
@@ -41,7 +41,9 @@ def explained(
 ) -> Explanation:
     dynamic = Dynamic(more.pop("dynamic", {}))
     told = more.pop("told", None) or answers(n0=100 * MB, n1=100 * MB, n2=100 * MB)
-    return explain(Facts("batman", cluster or view(), dynamic, told, datetime.now(UTC), age, request), features=())
+    return explain(
+        ExplainFacts("batman", cluster or view(), dynamic, told, datetime.now(UTC), age, request), features=()
+    )
 
 
 def test_a_healthy_cluster_is_explained() -> None:
@@ -330,7 +332,8 @@ def forecast(inspection: Inspection) -> Explanation:
     members = tuple(replace(m, data={**m.data, "api_url": f"http://{m.name}:8008"}) for m in view().members)
     positions = answers(n0=100 * MB, n1=100 * MB, n2=100 * MB)
     return explain(
-        Facts("", view(members=members), Dynamic(), positions, datetime.now(UTC), inspection=inspection), features=()
+        ExplainFacts("", view(members=members), Dynamic(), positions, datetime.now(UTC), inspection=inspection),
+        features=(),
     )
 
 
@@ -378,7 +381,7 @@ def test_a_running_failover_has_one_time() -> None:
     cluster, told = evidence.view(), answers(db1=None, db2=evidence.END, db3=evidence.END)
     asked = evidence.inspected(evidence.standby(), leader_silent_seconds=20)
     members = [replace(asked, member=each) for each in cluster.members[1:]]
-    found = explain(Facts("batman", cluster, Dynamic(), told, datetime.now(UTC), members=members), features=())
+    found = explain(ExplainFacts("batman", cluster, Dynamic(), told, datetime.now(UTC), members=members), features=())
     assert re.findall(r"(\d+) s\b", text(found)) == ["27"]
     assert (found.guarantees.takeover_seconds, "within 27 s" in found.document()["advice"]) == (42, True)
 
@@ -406,7 +409,9 @@ def test_a_standby_cluster_has_no_primary_and_loses_nothing() -> None:
     assert found.why == f"n0 holds the leader lock, and its server follows {followed}"
     assert found.guarantees.texts[0] == "no commit is lost, because the primary cluster has all of them"
     assert "only PostgreSQL crashes" not in text(found)
-    facts = Facts("batman", view(), Dynamic({"standby_cluster": source}), told, datetime.now(UTC), 20.0, silent=True)
+    facts = ExplainFacts(
+        "batman", view(), Dynamic({"standby_cluster": source}), told, datetime.now(UTC), 20.0, silent=True
+    )
     assert explain(facts, features=()).why.endswith(f"n0 was the leader, and its server still follows {followed}")
 
 
@@ -534,7 +539,9 @@ def test_forecast_counts_the_dcs_servers_and_the_confirming_standby(
     positions = answers(**{m.name: None if m.name == down else 100 * MB for m in members})
     servers = tuple(DcsServer(host, "refused" if host == down else "", (host,)) for host in hosts.split())
     found = explain(
-        Facts("batman", cluster, strict, positions, datetime.now(UTC), inspection=Inspection(dcs_servers=servers)),
+        ExplainFacts(
+            "batman", cluster, strict, positions, datetime.now(UTC), inspection=Inspection(dcs_servers=servers)
+        ),
         features=(),
     )
     assert re.findall("no majority|no standby", text(found)) == obstacles
@@ -545,7 +552,9 @@ def test_a_stopped_member_is_not_said_to_run_patroni() -> None:
     cluster = view(members=(*view().members[:2], member("n2", state="stopped")))
     surveyed = [MemberFacts(each, each.data) for each in cluster.members[:2]]
     told = answers(n0=100 * MB, n1=100 * MB, n2=None)
-    found = explain(Facts("batman", cluster, Dynamic({}), told, datetime.now(UTC), members=surveyed), features=())
+    found = explain(
+        ExplainFacts("batman", cluster, Dynamic({}), told, datetime.now(UTC), members=surveyed), features=()
+    )
     assert found.unchecked == ("the probes on n0 and n1 (no results from Patroni)",)
 
 
@@ -553,7 +562,9 @@ def test_a_stopped_member_is_not_said_to_run_patroni() -> None:
 def test_the_promise_excludes_the_unlogged_tables_that_a_standby_has_found(wanted: Failover | None) -> None:
     cluster, told = view(sync=SyncState("n0", ("n1",))), answers(n0=100 * MB, n1=100 * MB, n2=100 * MB)
     standby = MemberFacts(cluster.members[1], cluster.members[1].data, inspection=Inspection(unlogged=tuple("abcdef")))
-    facts = Facts("batman", cluster, Dynamic({"synchronous_mode": True}), told, datetime.now(UTC), request=wanted)
+    facts = ExplainFacts(
+        "batman", cluster, Dynamic({"synchronous_mode": True}), told, datetime.now(UTC), request=wanted
+    )
     assert "No acknowledged commit is lost" in text(explain(facts, features=()))
     shown = text(explain(replace(facts, members=[standby]), features=()))
     assert "No acknowledged commit to a logged table is lost" in shown

@@ -9,7 +9,7 @@ import pytest
 from patroni_clone.domain.cluster import Member, Status, SyncState
 from patroni_clone.domain.reporting.diagnosis import MemberFacts
 from patroni_clone.domain.reporting.inspection import Inspection, Need, Outcome, ProbeResult
-from patroni_clone.reports.inspector.switchover import refusal
+from patroni_clone.reports.inspector.switchover import probe_switchover
 from tests.support.evidence import END, NAMES, primary, standby, view
 
 PASSED, FAILED, UNKNOWN = ((ProbeResult(Need.REPLICATION, outcome, target="db2"),) for outcome in Outcome)
@@ -34,7 +34,7 @@ class GivenMembers:
     def refuse(self, *, strict: bool = True) -> bool:
         config = {"synchronous_mode": "quorum", "synchronous_mode_strict": strict}
         cluster = view(NAMES, config, sync=SyncState("db1", NAMES[1:], 1), status=Status(END))
-        return bool(refusal(self, "batman", cluster, ["db2"]))
+        return bool(probe_switchover(self, "batman", cluster, ["db2"]))
 
 
 @pytest.mark.parametrize("of_primary", [FAILED, NO_START])

@@ -13,7 +13,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.peers.requests import parse_answer
 from patroni_clone.reports.forecast.explain import explain
-from patroni_clone.reports.forecast.explanation import Facts, text
+from patroni_clone.reports.forecast.explanation import ExplainFacts, text
 from patroni_clone.reports.state.overview import Overview
 from tests.support.evidence import DETACHED, inspected, seen, view
 from tests.support.overview import troubleshooting_section
@@ -42,7 +42,9 @@ def test_explain_names_the_wait_and_its_exit() -> None:
     keys = replace(keys, members=(holder, *keys.members[1:]))
     members = [replace(inspected(DETACHED, restore_command_seconds=12), member=each) for each in keys.members]
     answers = {each.name: parse_answer(each.name, 200, DETACHED) for each in members}
-    shown = text(explain(Facts("batman", keys, Dynamic({}), answers, datetime.now(UTC), members=members), features=()))
+    shown = text(
+        explain(ExplainFacts("batman", keys, Dynamic({}), answers, datetime.now(UTC), members=members), features=())
+    )
     assert "the promotion of db1 has been waiting for its restore_command for 12 s" in shown
     assert "patronictl failover batman --candidate db1 --without-archive --force" in shown
     assert "No action is needed" not in shown

@@ -30,7 +30,7 @@ from patroni_clone.reports.findings.checks import settings_of
 from patroni_clone.reports.findings.threats import PASSWORD_FILE
 from patroni_clone.reports.forecast import site_loss
 from patroni_clone.reports.forecast.explain import explain
-from patroni_clone.reports.forecast.explanation import Explanation, Facts, text
+from patroni_clone.reports.forecast.explanation import ExplainFacts, Explanation, text
 from patroni_clone.reports.state.overview import Evidence, Overview, combined, overview
 from patroni_clone.reports.state.verdict import commits_with, switchover_refusal
 from patroni_clone.rest import status as rest_status
@@ -91,7 +91,7 @@ def report(cluster: Cluster, *probes: Probe, **more: Any) -> Overview:
 def forecast(cluster: Cluster, *probes: Probe, request: Failover | None = None, **more: Any) -> Explanation:
     members = surveyed(cluster, *probes, **more)
     answers = {each.name: parse_answer(each.name, 200, each.status) for each in members}
-    facts = Facts("batman", cluster, settings_of(cluster), answers, WALL, request=request, members=members)
+    facts = ExplainFacts("batman", cluster, settings_of(cluster), answers, WALL, request=request, members=members)
     return explain(facts, features=())
 
 
@@ -656,7 +656,9 @@ def test_the_loss_of_a_site_names_the_users_own_standby_names() -> None:
         cluster = with_key(cluster, name, site="west" if name == "db3" else "east")
     members = surveyed(cluster)
     answers = {each.name: parse_answer(each.name, 200, each.status) for each in members}
-    _, west = site_loss.outcomes(Facts("batman", cluster, settings_of(cluster), answers, WALL, members=members))
+    _, west = site_loss.site_losses(
+        ExplainFacts("batman", cluster, settings_of(cluster), answers, WALL, members=members)
+    )
     assert "writes wait, because too few standbys would be left for synchronous_standby_names" in west.text
 
 

@@ -14,7 +14,7 @@ from patroni_clone.domain.failover_time import CHOICES, steps
 from patroni_clone.domain.replay import RateMeter
 from patroni_clone.domain.server import Role
 from patroni_clone.reports.forecast.explain import explain
-from patroni_clone.reports.forecast.explanation import Facts, Guarantees
+from patroni_clone.reports.forecast.explanation import ExplainFacts, Guarantees
 from patroni_clone.rules.observation import Answers
 from patroni_clone.rules.replication.blocked_replay import reason_to_end_queries
 from tests.support.rules import NOON, PRIMARY, cluster, member, mentions, observation, peer, peers
@@ -96,7 +96,9 @@ def expected(settings: dict[str, Any], request: Failover | None = None, **n3: An
     members = member("n1", role="primary"), member("n2"), member("n3", tags={"nofailover": request is None})
     view = cluster("n1", *members, sync=SyncState("n1", ("n2", "n3"), 1))
     answers = peers(peer("n1", 900 * MB, in_recovery=False), peer("n2", 900 * MB), peer("n3", 900 * MB, **n3))
-    return explain(Facts("batman", view, Dynamic(settings), answers, NOON, request=request), features=()).guarantees
+    return explain(
+        ExplainFacts("batman", view, Dynamic(settings), answers, NOON, request=request), features=()
+    ).guarantees
 
 
 def test_the_outage_includes_the_standby_that_must_confirm_only_in_strict_mode() -> None:
@@ -145,12 +147,12 @@ def test_a_switchover_spares_the_queries_of_a_delayed_candidate(delayed: bool) -
 
 def test_an_ordinary_failover_is_expected_while_a_switchover_waits() -> None:
     answers = peers(peer("n1"), peer("n2", in_recovery=False), peer("n3"))
-    found = explain(Facts("batman", waiting_switchover(), Dynamic(STRICT), answers, NOON), features=())
+    found = explain(ExplainFacts("batman", waiting_switchover(), Dynamic(STRICT), answers, NOON), features=())
     assert found.guarantees.takeover_seconds == expected(STRICT).takeover_seconds
 
 
 def test_the_outage_includes_a_streaming_standby_that_is_momentarily_behind() -> None:
     slow = peer("n3", 900 * MB - 100, streaming=True, replayed=650 * MB, replay_rate=10 * MB)
     answers = peers(peer("n1", 900 * MB, in_recovery=False), peer("n2", 900 * MB), slow)
-    found = explain(Facts("batman", cluster("n1"), Dynamic({}), answers, NOON), features=())
+    found = explain(ExplainFacts("batman", cluster("n1"), Dynamic({}), answers, NOON), features=())
     assert found.guarantees.outages[0].seconds == expected({}).outages[0].seconds + 25

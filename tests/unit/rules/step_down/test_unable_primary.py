@@ -239,7 +239,7 @@ def test_a_hung_primary_keeps_the_only_copy_of_a_slot() -> None:
 @pytest.mark.parametrize(("slot", "waits"), [("orders", True), ("n2", False)])
 def test_the_forecast_of_a_hang_includes_the_wait_for_a_slot(slot: str, waits: bool) -> None:
     obs = observation(view=cluster(status=Status(POSITION, slots={slot: POSITION})))
-    hang = outages.expected(obs.cluster, obs.dynamic, obs.wall, None)[-1]
+    hang = outages.expected_outages(obs.cluster, obs.dynamic, obs.wall, None)[-1]
     assert ((hang.seconds or 0) > obs.dynamic.primary_start_timeout) is waits
 
 
