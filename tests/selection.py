@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone import features
-from patroni_clone.dcs.factory import BACK_ENDS
+from patroni_clone.config.keys.dcs import KNOWN
 
 Tests = Mapping[str, "Sequence[str] | None"]
 """Maps each test to the subjects that its `ci` markers name, or to None if it has no such marker."""
@@ -46,7 +46,7 @@ GATE_SUBJECTS = {
 
 def subjects() -> set[str]:
     """Return the names of the DCS back ends and of the features."""
-    return {*BACK_ENDS, *(file.parent.name for file in Path(features.__file__).parent.glob("*/__init__.py"))}
+    return {*KNOWN, *(file.parent.name for file in Path(features.__file__).parent.glob("*/__init__.py"))}
 
 
 @cache  # Some runs differ only in their environment.

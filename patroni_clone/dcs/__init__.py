@@ -1,7 +1,6 @@
 """The distributed configuration store (DCS), which holds the leader lock and the state of the cluster.
 
-* `ports` declares the cluster operations that the daemon and `patronictl` call, as six small protocols.
-* `operations.Dcs` implements them. It encodes the keys and decides when to write them.
+* `operations.Dcs` has the cluster operations that the daemon and `patronictl` call. It encodes and decodes the keys.
 * `backend.Backend` has the ten operations on keys that each kind of DCS implements, in a package of its own.
 * `groups` reads the other groups of a Citus cluster.
 * `factory.create_dcs` builds the `Dcs` that a configuration names.
@@ -18,12 +17,10 @@ is treated as a refusal, the primary is demoted needlessly.
 
 from .backend import ChangeKind, DcsSettings, OnChange, kind_of
 from .errors import DcsConfigError, DcsError, DcsRefused, TooLarge, Vacant
-from .factory import BACK_ENDS, SHOWN_IMPLEMENTATIONS, create_dcs, section_of
+from .factory import create_dcs, section_of
 from .operations import Dcs
 
 __all__ = [
-    "BACK_ENDS",
-    "SHOWN_IMPLEMENTATIONS",
     "ChangeKind",
     "Dcs",
     "DcsConfigError",

@@ -1,4 +1,4 @@
-"""The choice of a back end from the configuration."""
+"""Creates the client for the DCS that the configuration names."""
 
 from __future__ import annotations
 
@@ -15,15 +15,12 @@ from .errors import DcsConfigError
 from .groups import configured_group
 from .operations import Dcs
 
-BACK_ENDS: Mapping[str, tuple[str, str, str]] = {name: (name, dcs.class_name, name) for name, dcs in KNOWN.items()}
-"""Maps each configuration section to its package, its subclass of `Dcs`, and the extra that installs its library."""
-
 SHOWN_IMPLEMENTATIONS = ", ".join(sorted(KNOWN))
 
 
 def section_of(config: Mapping[str, Any]) -> str:
     """Return the first DCS type of `KNOWN` that has a section in the configuration. Raises DcsConfigError."""
-    for name in BACK_ENDS:
+    for name in KNOWN:
         if isinstance(config.get(name), Mapping):
             return name
     raise DcsConfigError(
@@ -44,18 +41,17 @@ def client_section(config: Mapping[str, Any], name: str) -> Mapping[str, Any]:
 
 
 def create_dcs(config: Mapping[str, Any], timing: Timing | None = None, *, ctl: bool = False) -> Dcs:
-    """The back end that the configuration (a whole configuration mapping) names; only that one is imported.
+    """Return the `Dcs` that a whole configuration names. Only the package of that DCS is imported.
 
     Raises DcsConfigError with the remedy when none is configured or its client library is missing.
     """
     name = section_of(config)
-    module, class_name, extra = BACK_ENDS[name]
     try:
-        back_end = getattr(importlib.import_module(f".{module}", __package__), class_name)
+        back_end = getattr(importlib.import_module(f".{name}", __package__), KNOWN[name].class_name)
     except ImportError as error:
         raise DcsConfigError(
             f"The configuration has a section {name!r}, but its client library is not installed ({error}). "
-            f"Run in the checkout: pip install '.[{extra}]'"
+            f"Run in the checkout: pip install '.[{name}]'"
         ) from error
     settings = DcsSettings(
         scope=str(config["scope"]),

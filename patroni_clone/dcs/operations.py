@@ -1,6 +1,7 @@
 """The cluster operations, which are the same for every kind of DCS.
 
 They encode and decode the keys, skip writes that would change nothing, and pass a timeout to each call of the back end.
+A *best-effort* operation returns False instead of raising DcsError, because the next cycle of the HA loop repeats it.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from datetime import datetime
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain import cluster as keys
@@ -36,7 +38,6 @@ from ..log.log_once import LogOnce
 from .backend import Backend, DcsSettings, Grant, OnChange
 from .errors import DcsError, TooLarge
 from .groups import GroupConnections, KeysByGroup
-from .ports import ClusterKeys, DcsConnection, InitializeKey, LeaderLock, RenewalTiming, StatusPublisher
 
 if TYPE_CHECKING:
     from ..rules.steps import Decision
@@ -47,11 +48,22 @@ _SHORTEST_TIMEOUT = 0.5
 """Seconds. Even a call that starts after the deadline gets enough time for one request."""
 
 
-class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys, ABC):
+class RenewalTiming(Struct, frozen=True):
+    """The timing of a successful renewal of the leader lock, in monotonic seconds. The defaults mean "none yet"."""
+
+    counts_from: float = inf
+    """See `Grant.counts_from`."""
+    answered_at: float = -inf
+    """When the call returned."""
+    seconds: float = 0.0
+    """How long the DCS took to answer the request that renewed the lock, which may have preceded the call."""
+
+
+class Dcs(ABC):
     """The DCS, as used by one member of one cluster. Thread-safe.
 
-    It implements the protocols in `ports`, which document the methods. Code that needs only one part should accept that
-    part's protocol. Each kind of DCS has a small subclass that creates its back end.
+    Each kind of DCS has a small subclass that creates its back end. `Backend` documents the methods and properties that
+    only pass a call on to it.
     """
 
     def __init__(self, settings: DcsSettings) -> None:
@@ -83,9 +95,11 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     # ---------------------------------------------------------------- life cycle
 
     def start(self, on_change: OnChange | None = None) -> None:
+        """Connect, and report the changes of other clients to `on_change`. See `Backend.start`."""
         self.backend.start(on_change)
 
     def close(self) -> None:
+        """Stop watching, and disconnect. The leader lock and the member key are left to expire."""
         self.backend.close()
         self._groups.close()
 
@@ -116,7 +130,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
 
     # ---------------------------------------------------------------- for the kinds of DCS that need them
 
-    def inherit_lock(self) -> None:
+    def inherit_lock(self) -> None:  # noqa: B027
         """Take note that the server was already the primary when the daemon started.
 
         A leader lock with this member's name is then its own, even if the DCS cannot tell which process wrote it."""
@@ -130,7 +144,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         """Return True if the last read has found a Kubernetes pod with this member's name and the cluster's labels."""
         return False
 
-    def report_decision(self, decision: Decision) -> None:
+    def report_decision(self, decision: Decision) -> None:  # noqa: B027
         """Show an entry of the decision log to the operators of the DCS. This must not block."""
 
     def diagnose(self, cluster: Cluster) -> Iterable[CheckResult]:
@@ -140,6 +154,10 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     # ---------------------------------------------------------------- timeouts
 
     def limit_calls(self, deadline: float) -> None:
+        """End all calls that start from now on by `deadline` (monotonic seconds). `inf` removes the limit.
+
+        The limit applies to all threads and also between cycles, because a call of the REST API or of a long action can
+        hold a mutex that the next renewal needs. Every call still gets enough time for one request."""
         self._deadline = deadline
 
     @property
@@ -169,20 +187,27 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     # ---------------------------------------------------------------- reading
 
     def get_cluster(self) -> Cluster:
+        """Return the current view of the cluster. Raises DcsError."""
         view = self._view.build(self.backend.load(self.timeout))
         self._unreachable = False
         self._last_status, self._last_failsafe = view.status, view.failsafe
         return view
 
     def citus_groups(self) -> list[int]:
+        """Return the numbers of the Citus groups in this scope. Raises DcsError."""
         return list(self.read_groups())
 
     def read_groups(self, timeout: float | None = None) -> dict[int, Cluster]:
+        """Return a fresh view of each Citus group that has keys, in ascending order. Raises DcsError.
+
+        This waits for up to `timeout` seconds, by default `retry_timeout`, and ignores the deadline of the HA loop. It
+        must therefore run on another thread. It does not touch the watch cache or the lease."""
         found = self._load_groups(None, self.timing.retry_timeout if timeout is None else timeout)
         groups = sorted(group for group in found if group is not None)
         return {group: ViewBuilder().build(found[group]) for group in groups}
 
     def read_group(self, group: int | None, timeout: float | None = None) -> Cluster:
+        """Like `read_groups`, but read one group. None reads the cluster without Citus that has the same scope."""
         found = self._load_groups(group, self.timing.retry_timeout if timeout is None else timeout)
         return ViewBuilder().build(found.get(group, {}))
 
@@ -190,9 +215,10 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         """Return at least the keys of this group, or all keys of the scope if `group` is None."""
         return self._groups.load(group, timeout)
 
-    # ---------------------------------------------------------------- the leader lock
+    # ---------------------------------------------------------------- the leader lock, for `loop.leader_lock`
 
     def acquire_lock(self) -> Grant | None:
+        """Acquire the leader lock. Return None if it is not free. Raises DcsError."""
         self._loop_seen_at = self._monotonic()
         grant = self.backend.acquire(self.timeout)
         if grant is None:
@@ -202,6 +228,14 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     def renew_lock(
         self, known: Leader | None, status: Status | None = None, failsafe: Mapping[str, str] | None = None
     ) -> RenewalTiming | None:
+        """Renew the leader lock. `known` is the caller's view of the leader key.
+
+        Return None if another member holds the lock; the caller must demote at once. Raise DcsError if the holder is
+        unknown, and Vacant if the lock has expired. An expired lock is not created again here, because another member
+        may have been the primary in the meantime. The caller has to enter the leader race with a fresh view.
+
+        `status` and `failsafe` are the values that the caller passes to `publish_leader_state` next. They are written
+        now only if the DCS can do that in the same request."""
         asked = self._monotonic()
         seen_before, self._loop_seen_at = self._loop_seen_at, asked
         try:
@@ -226,6 +260,10 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return self.backend.renew(known, self.timeout)
 
     def delete_leader(self, status: Status | None = None) -> bool:
+        """Publish the last WAL position, and then release the leader lock if this member holds it. Best effort.
+
+        If `status` records a clean shutdown, the lock is kept until that record is written. Otherwise a standby that
+        lacks WAL could be promoted."""
         changed = None if status is None else self._changed_status(status)
 
         def publish_and_release() -> bool:
@@ -243,6 +281,10 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     # ---------------------------------------------------------------- /initialize
 
     def initialize(self, system_identifier: str = "", *, create: bool, empty: int | None = None) -> bool:
+        """Write the initialize key. Best effort.
+
+        If `empty` is given, the key must still have that revision. Otherwise, with `create`, it must not exist yet."""
+
         def write() -> bool:
             if empty is None and not create:
                 return self._put(keys.INITIALIZE, system_identifier)
@@ -251,9 +293,17 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return self._best_effort(keys.INITIALIZE, write)
 
     def win_initialization(self) -> bool:
+        """Create the empty initialize key, which gives this member the right to bootstrap the cluster.
+
+        Return False if the key already exists. After DcsError, the key may or may not have been created."""
         return self._write_if(keys.INITIALIZE, "", None) is not None
 
     def cancel_initialization(self, revision: int | None = None) -> bool:
+        """Delete the initialize key if it is empty and has the given revision, if any. Best effort.
+
+        Return True if no empty key is left. A key with a value is never deleted: it shows that the cluster exists, and
+        without it a member would bootstrap another one."""
+
         def remove() -> bool:
             raw = self.backend.load(self.timeout).get(keys.INITIALIZE)
             if raw is None or raw.value:
@@ -265,6 +315,9 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     # ---------------------------------------------------------------- /status and /failsafe
 
     def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> bool:
+        """Write `/status` and `/failsafe` if they have changed. Best effort. Return True if `/failsafe` was written.
+
+        This can take seconds, so the caller should record a renewal of its lease first."""
         if status is not None:
             self.write_status(status)
         if failsafe is not None and failsafe != self._last_failsafe:
@@ -275,6 +328,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return False
 
     def write_status(self, status: Status) -> bool:
+        """Write `/status` if it has changed. Fields that are None keep their last value. Best effort."""
         changed = self._changed_status(status)
         if changed is None:
             return True
@@ -286,6 +340,13 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     def announce_timeline(
         self, timeline: int, known: int | None, position: int, replayed: int = 0, lossless_since: int = 0
     ) -> bool:
+        """Record in `/status` that this member is about to be promoted at `position` and to start `timeline`.
+
+        `known` is the timeline that was announced when the caller chose its number. Return False if another one was
+        announced since, or if the DCS is unavailable. `replayed` is a position that the server has certainly reached;
+        the new timeline starts after the last complete record, which may be before `position`. `lossless_since` is the
+        new value of that field of `Status`."""
+
         def write() -> bool:
             raw = self.backend.load(self.timeout).get(keys.STATUS)
             found = parse_status(raw)[0] if raw else Status()
@@ -309,6 +370,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return self._best_effort(keys.STATUS, write, always=True)
 
     def write_legacy_optime(self, lsn: int) -> bool:
+        """Write `/optime/leader`, which only members older than Patroni 2.1.0 read. Best effort."""
         return self._best_effort(keys.LEGACY_OPTIME, lambda: self._put(keys.LEGACY_OPTIME, str(lsn)))
 
     def _changed_status(self, status: Status) -> Status | None:
@@ -319,6 +381,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     # ---------------------------------------------------------------- other keys
 
     def touch_member(self, data: Mapping[str, Any]) -> bool:
+        """Write this member's key. Best effort."""
         now = self._loop_seen_at = self._monotonic()
 
         def touch() -> bool:
@@ -341,6 +404,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return self.backend.touch(encode_often(data), self._quick_timeout)
 
     def set_config_value(self, value: Mapping[str, Any], revision: int | None = None) -> bool:
+        """Replace the dynamic configuration. If a revision is given, the key must still have it. Raises DcsError."""
         return self._write(keys.CONFIG, self._check_size(keys.CONFIG, compact_json(dict(value))), revision)
 
     def manual_failover(
@@ -353,6 +417,9 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         hold: str = "",
         replay_wait: int | None = None,
     ) -> bool:
+        """Write the failover key, or clear it if all values are None. Best effort.
+
+        If a revision is given, the key must still have it."""
         text = encode_failover(leader, candidate, scheduled_at, site, hold, replay_wait)
         return self._best_effort(keys.FAILOVER, lambda: self._write(keys.FAILOVER, text, revision))
 
@@ -371,6 +438,9 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     def write_sync_state(
         self, leader: str | None, voters: Iterable[str], quorum: int, revision: int | None, cross_site_mode: str = "any"
     ) -> SyncState | None:
+        """Write `/sync` if it still has `revision`, or create it if `revision` is None.
+
+        Return the new state with its revision, or None if the write was refused or the DCS is unavailable."""
         names = tuple(sorted(voters))
         try:
             new = self._write_if(keys.SYNC, encode_sync(leader, names, quorum, cross_site_mode), revision)
@@ -380,21 +450,30 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return None if new is None else SyncState(leader, names, quorum, new, cross_site_mode)
 
     def delete_sync_state(self, revision: int | None = None) -> bool:
+        """Delete `/sync`. If a revision is given, the key must still have it. Best effort."""
         return self._best_effort(keys.SYNC, lambda: self.backend.delete(keys.SYNC, revision, self.timeout))
 
     def set_history_value(self, rows: Iterable[Iterable[Any]]) -> bool:
+        """Replace the timeline history. Best effort."""
         text = compact_json([list(row) for row in rows])
         return self._best_effort(keys.HISTORY, lambda: self._put_checked(keys.HISTORY, text))
 
     def write_upgrade(self, upgrade: Upgrade) -> Upgrade | None:
+        """Write `/upgrade` if it still has `upgrade.revision`, or create it if that is 0. Raises DcsError.
+
+        Return the value with its new revision, or None if another client has changed the key."""
         revision = self._write_if(keys.UPGRADE, keys.encode_upgrade(upgrade), upgrade.revision or None)
         return None if revision is None else replace(upgrade, revision=revision)
 
     def write_restore(self, restore: Restore) -> Restore | None:
+        """Like `write_upgrade`, for `/restore`."""
         revision = self._write_if(keys.RESTORE, compact_json(keys.restore_document(restore)), restore.revision or None)
         return None if revision is None else replace(restore, revision=revision)
 
     def reset_for_new_system(self, system_identifier: str, position: int) -> None:
+        """Reset the keys for a cluster that has a new system identifier and new timelines. Raises DcsError.
+
+        `/initialize` is written last. The caller must repeat the call while that key has the old identifier."""
         if not (self._put(keys.HISTORY, "[]") and self.backend.delete(keys.SYNC, None, self.timeout)):
             return  # `/initialize` keeps the old identifier, so the caller repeats all writes
         self._last_status = Status(position)
@@ -402,6 +481,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
             self._put(keys.INITIALIZE, system_identifier)
 
     def delete_cluster(self) -> bool:
+        """Delete every key of the cluster. Raises DcsError."""
         return self.backend.delete_tree(self.timeout)
 
     # ---------------------------------------------------------------- helpers for writing

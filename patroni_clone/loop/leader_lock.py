@@ -4,7 +4,7 @@ The DCS deletes the lock `ttl` seconds after it has received the last renewal, a
 The lease is the time for which this member may rely on the lock. Five rules keep it on the safe side:
 
 * The lease counts from before the renewal was sent. The DCS counts from its arrival, so the lock always expires later.
-  A DCS that ends sessions sooner than `ttl` reports the difference in `LeaderLock.missing_seconds`.
+  A DCS that ends sessions sooner than `ttl` reports the difference in `Backend.missing_seconds`.
 * A lower `ttl` shortens the running lease at once, before the DCS knows the new value.
 * A renewal and a release never overlap, because both hold one mutex from the request to its result. Once a release has
   begun, `handed_over` prevents renewals until the long action that released the lock has ended.
@@ -24,7 +24,7 @@ from contextlib import contextmanager, suppress
 from enum import Enum, auto
 
 from ..dcs import DcsError, Vacant
-from ..dcs.ports import LeaderLock, RenewalTiming
+from ..dcs.operations import RenewalTiming
 from ..domain.cluster import Cluster, Leader, Status
 from ..domain.server import PgState, Role
 from ..domain.values import parse_bool
@@ -63,7 +63,7 @@ class Lease:
         clean_end: Callable[[], Status | None],
     ) -> None:
         self._parts, self._failsafe, self._changed, self._clean_end = parts, failsafe, changed, clean_end
-        self._dcs: LeaderLock = parts.dcs
+        self._dcs = parts.dcs
         self._mutex = parts.runtime.lock()
         self._last_renewal = RenewalTiming()
         self._granted_ttl: int | None = None

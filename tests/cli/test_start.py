@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from patroni_clone.dcs import SHOWN_IMPLEMENTATIONS
+from patroni_clone.dcs.factory import SHOWN_IMPLEMENTATIONS
 from tests.support.batman import SYSID, Cluster3
 from tests.support.patronictl import run, run_process
 

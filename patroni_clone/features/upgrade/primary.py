@@ -14,8 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ...dcs import DcsError
-from ...dcs.ports import ClusterKeys
+from ...dcs import Dcs, DcsError
 from ...domain.cluster import Member
 from ...domain.ports import CriticalTask
 from ...domain.server import Role, ServerSnapshot, ShutdownLsns
@@ -314,7 +313,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     following.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
 
 
-def settle_key(dcs: ClusterKeys, name: str) -> Upgrade | None:
+def settle_key(dcs: Dcs, name: str) -> Upgrade | None:
     """Return the final state of an unfinished upgrade for a new daemon, after making sure that no request of the
     previous daemon can change it any more. Raises DcsError."""
     while True:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from patroni_clone import ha
 from patroni_clone.dcs import Dcs
-from patroni_clone.dcs.ports import RenewalTiming
+from patroni_clone.dcs.operations import RenewalTiming
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop import procedures

@@ -17,7 +17,7 @@ from patroni_clone.cli.listing import show_members
 from patroni_clone.cli.local_daemons import config_of, named_by_units, of_processes
 from patroni_clone.cli.session import Session
 from patroni_clone.cli.settings import find, load, user_file
-from patroni_clone.dcs import SHOWN_IMPLEMENTATIONS
+from patroni_clone.dcs.factory import SHOWN_IMPLEMENTATIONS
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.dcs import BACK_ENDS
+from patroni_clone.config.keys.dcs import KNOWN
 from tests.support.toml import tomllib
 
 TOP = Path(__file__).parents[3]
@@ -53,7 +53,7 @@ def test_no_file_that_a_wheel_would_leave_out() -> None:
 
 def test_the_extra_all_has_every_dcs() -> None:
     extras = project()["optional-dependencies"]
-    dcs_extras = {extra for _, _, extra in BACK_ENDS.values()}
+    dcs_extras = set(KNOWN)
     assert extras["all"] == [f"patroni-clone[{','.join(name for name in extras if name in dcs_extras)}]"]
 
 
