@@ -80,7 +80,7 @@ def _stop(follower: Follower) -> ServerSnapshot | None:
         return None
     logger.warning("Stopping PostgreSQL, because a reload cannot disconnect it from the former primary")
     with follower.monitor.acting():
-        return snapshot if stop.stop(runtime, StopMode.IMMEDIATE, timeout=_STEP_SECONDS) else None
+        return snapshot if stop.stop(runtime, stop.StopRequest(StopMode.IMMEDIATE, timeout=_STEP_SECONDS)) else None
 
 
 def _children(follower: Follower, title: re.Pattern[str]) -> list[processes.Process]:

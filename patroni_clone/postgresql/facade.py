@@ -348,18 +348,11 @@ class Postgresql:
         checkpoint_timeout: float | None = None,
         wal_is_safe: Callable[[], bool] | None = None,
     ) -> bool:
+        request = stop.StopRequest(
+            mode, checkpoint, timeout, on_shutdown, on_safe, quiet, checkpoint_timeout, wal_is_safe
+        )
         with self._monitor.acting():
-            return stop.stop(
-                self.runtime,
-                mode,
-                checkpoint=checkpoint,
-                timeout=timeout,
-                on_shutdown=on_shutdown,
-                on_safe=on_safe,
-                quiet=quiet,
-                checkpoint_timeout=checkpoint_timeout,
-                wal_is_safe=wal_is_safe,
-            )
+            return stop.stop(self.runtime, request)
 
     def check_restart(self) -> bool:
         running = self.runtime.state is PgState.RUNNING

@@ -139,9 +139,9 @@ class Follower:
         wanted = recovery.recovery_settings(runtime.settings, upstream, str(role), major)
         running = runtime.postmaster() is not None
         if upstream is not None:
-            runtime.set_without_archive(False)
+            runtime.without_archive = False
             keep_before_following(runtime, may_copy=not running)
-            runtime.set_archiver_terminated(False)
+            runtime.archiver_terminated = False
         if runtime.without_archive or (runtime.waiver is not Waiver.NONE and upstream is None and not running):
             wanted.pop("restore_command", None)
         with runtime.remarks.attempt("password file"):
@@ -291,7 +291,7 @@ class Follower:
         with self.monitor.acting():
             was_starting = runtime.starting
             runtime.set_state(PgState.RESTARTING)
-            if not stop.stop(runtime, StopMode.FAST, checkpoint=not was_starting, restarting=True):
+            if not stop.stop(runtime, stop.StopRequest(StopMode.FAST, checkpoint=not was_starting, restarting=True)):
                 runtime.set_state(PgState.RESTART_FAILED)
                 return StartResult.FAILED
             if task is not None and task.cancelled:

@@ -188,7 +188,7 @@ class Monitor:
         self._stopping = self._is_shutting_down(snapshot)
         if not snapshot.postmaster_alive:
             self.receiver = self.cut_off = None
-            self.runtime.set_positions(None)
+            self.runtime.positions = None
             if not self._acting and snapshot.data_dir is DataDir.PRESENT:
                 control, restoring = self.control_data(), self.configuration.trusting
                 too_low = wal_limits.too_low(self.configuration.written, control) if restoring else {}
@@ -201,11 +201,11 @@ class Monitor:
             row = self._query_status(self.runtime.heartbeat, monitoring_statement(self.runtime.known_major), deadline)
         except QueryError as error:
             if self.runtime.positions is not None:
-                self.runtime.set_positions(replace(self.runtime.positions, answered=False))
+                self.runtime.positions = replace(self.runtime.positions, answered=False)
             return self._handle_query_error(error, deadline)
         self._logged_error, self._version, self._redo_lsn = "", row.server_version, int(row.redo)
         self._archiving = row.archiving
-        self.runtime.set_positions(row.positions())
+        self.runtime.positions = row.positions()
         self.receiver = Receiver(*row.receiver_conninfo()) if row.in_recovery else None
         self._commit_settings.refresh(synchronous_primary=not row.in_recovery and bool(row.synchronous_standby_names))
         filled = row.fill(self._facts(look=False))
@@ -331,7 +331,7 @@ class Monitor:
             marked = controldata.recovery_marker(runtime.settings.data_dir)
             runtime.set_role(Role.REPLICA if marked else Role.PRIMARY)
         self._adopting = True
-        runtime.set_killed(False)
+        runtime.killed = False
         self.starter.expect_ready(None)  # on_start runs once the role is certain
 
     def _finish_adoption(self, row: StatusRow) -> None:

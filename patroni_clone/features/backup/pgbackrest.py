@@ -16,7 +16,7 @@ from typing import Any
 from ...domain.pgbackrest import without_warnings
 from ...domain.wal_names import ABSENT_HISTORY
 from ...postgresql.configuration.pgpass import secret_environment
-from ...postgresql.server.child_programs import Commands, Completed
+from ...postgresql.server.child_programs import Commands, Completed, OutputHooks
 from ...postgresql.server.orphans import marker_environment
 from ...system.polling import polls
 from .repository import ANNOTATION, CLUSTER, REPLACES, BackupError, BackupType, Repository, parse_info, without_secrets
@@ -262,7 +262,7 @@ class PgBackRest:
                 on_progress(int(match[1]))
 
         argv = self._argv(command, "detail", arguments)
-        self._execute(command, argv, None, env=env, listener=listen, supervisor=lambda pid, size: abort())
+        self._execute(command, argv, None, env=env, hooks=OutputHooks(listen, supervisor=lambda pid, size: abort()))
 
     def _argv(self, command: str, log_level: str, arguments: Sequence[str]) -> list[str]:
         if mistake := stanza_mistake(self.settings.stanza):

@@ -29,7 +29,7 @@ from ..configuration.parameters import value_after_restart
 from ..directory.note_names import ARCHIVE_GAP
 from ..directory.sidecar_notes import Note
 from ..permissions import script_umask
-from ..server.child_programs import Commands, Completed, Supervisor
+from ..server.child_programs import Commands, Completed, OutputHooks, Script, Supervisor
 from ..server.controldata import major_version, read_head, wal_dir
 from ..server.settings import PgSettings
 from ..server.wal_budget import Share, WalBudget
@@ -62,17 +62,9 @@ def run_command(
     text = re.sub(r"%(.)", lambda m: values.get(m[1], m[0]), command)
     # In asynchronous mode, pgBackRest pushes only the files that PostgreSQL has marked. Here it must push exactly the
     # given one.
-    at_once = {"PGBACKREST_ARCHIVE_ASYNC": "n"}
-    return commands.run(
-        text,
-        shell=True,
-        cwd=data_dir,
-        script=True,
-        timeout=timeout,
-        env=at_once,
-        umask=script_umask(data_dir),
-        supervisor=supervisor,
-    )
+    env = {"PGBACKREST_ARCHIVE_ASYNC": "n"}
+    script, hooks = Script(script_umask(data_dir)), OutputHooks(supervisor=supervisor) if supervisor else None
+    return commands.run(text, shell=True, cwd=data_dir, script=script, timeout=timeout, env=env, hooks=hooks)
 
 
 def request_absent_file(settings: PgSettings, restore_command: str, timeout: float) -> bool:

@@ -23,7 +23,7 @@ from ..directory import rewind_marker
 from ..follow import Follower
 from ..lifecycle import stop
 from ..lifecycle.start import Starter
-from ..server.child_programs import SEE_OUTPUT, user_options
+from ..server.child_programs import SEE_OUTPUT, Script, user_options
 from ..server.connection import QueryError
 from ..server.controldata import major_version, read_control_data
 from ..server.fsync import making_durable
@@ -128,7 +128,7 @@ class Bootstrapper:
             argv += [f"--scope={settings.scope}", f"--datadir={settings.data_dir}"]
         argv += [f"--{key}={value}" for key, value in method.items() if key not in _CONTROL_KEYS]
         done = runtime.commands.run(
-            argv, env=marker_environment(settings.data_dir), script=True, echo=True, umask=runtime.umask
+            argv, env=marker_environment(settings.data_dir), script=Script(runtime.umask, echo=True)
         )
         if not done.ok:
             logger.error(
@@ -200,7 +200,7 @@ class Bootstrapper:
                 "Restarting PostgreSQL to continue the restore, because the WAL requires at least %s",
                 ", ".join(f"{name}={value}" for name, value in needed.items()),
             )
-            if not stop.stop(runtime, StopMode.FAST, quiet=True):
+            if not stop.stop(runtime, stop.StopRequest(StopMode.FAST, quiet=True)):
                 break
             result = self.starter.start(Role.PRIMARY, configuration.recovery, timeout=None, task=task, callback=None)
             if result is not StartResult.FAILED:
@@ -264,9 +264,7 @@ class Bootstrapper:
             done = self.runtime.commands.run(
                 [*shlex.split(str(script)), script_conninfo(conn)],
                 env={**env, "PGOPTIONS": f"-c synchronous_commit=local {self.runtime.without_limits}"},
-                script=True,
-                echo=True,
-                umask=self.runtime.umask,
+                script=Script(self.runtime.umask, echo=True),
             )
         program = without_arguments(str(script))
         if done.code is None:

@@ -26,7 +26,7 @@ from ..configuration.pgpass import secret_environment
 from ..directory import links, other_files, reuse, unfinished
 from ..directory.removal import empty_directory, remove_data_directory, remove_hidden, undo_interrupted, unstage
 from ..directory.rewind_marker import unmark
-from ..server.child_programs import SEE_OUTPUT, Commands, Completed, user_option, user_options
+from ..server.child_programs import SEE_OUTPUT, Commands, Completed, OutputHooks, Script, user_option, user_options
 from ..server.connection import QueryError, run_once
 from ..server.controldata import inspect, major_version, parse_version, run_tool
 from ..server.copy_progress import ProgressReader, without_counts
@@ -279,7 +279,7 @@ class ReplicaBuilder:
         except OSError as error:
             return Completed(None, "", f"cannot create the directory {path}: {error.strerror}")
         try:
-            done = self._run(argv, conn, what, watch, c_locale=True, cwd=path)
+            done = self._run(argv, conn, what, watch, cwd=path)
             if not os.path.isdir(path) or not os.path.samestat(os.fstat(directory), os.stat(path)):
                 empty_directory(f"/proc/self/fd/{directory}")
                 self._began = None  # no file in the new directory is from this clone, however recent it is
@@ -417,7 +417,7 @@ class ReplicaBuilder:
         found_files = os.path.exists(os.path.join(self._settings.data_dir, "PG_VERSION"))
         hidden = glob.glob(".*", root_dir=self._settings.data_dir)
         watch = SourceWatch(self._settings, source, method) if source else None
-        done = self._run(argv, conn, method, watch, script=True)
+        done = self._run(argv, conn, method, watch, script=Script(self._umask, echo=True))
         if not done.ok:
             text = f"Creating the replica with {method} ({argv[0]}) failed with code {done.code}"
             if found_files:
@@ -439,27 +439,17 @@ class ReplicaBuilder:
         what: str,
         watch: SourceWatch | None,
         *,
-        c_locale: bool = False,
-        script: bool = False,
+        script: Script | None = None,
         cwd: str | None = None,
     ) -> Completed:
+        """Run the user's method, which is a `script`, or else pg_basebackup, whose output must be in English."""
         if self._began is None:
             self._began = time.time(), time.monotonic()
         reader = ProgressReader(what, self._publish_progress, self._settings.limits)
-        pgpass, umask = (self._settings.pgpass, self._umask) if script else ("", -1)
+        pgpass, hooks = self._settings.pgpass if script else "", OutputHooks(reader.line, supervisor=watch)
         with contextlib.closing(reader), secret_environment(conn, pgpass) as secrets:
             env = {**secrets, **_kerberos(self._settings), **marker_environment(self._settings.data_dir)}
-            done = self._commands.run(
-                argv,
-                env=env,
-                c_locale=c_locale,
-                listener=reader.line,
-                script=script,
-                cwd=cwd,
-                supervisor=watch,
-                umask=umask,
-                echo=script,
-            )
+            done = self._commands.run(argv, env=env, c_locale=script is None, cwd=cwd, script=script, hooks=hooks)
         return replace(done, stderr=without_counts(done.stderr))
 
     def _publish_progress(self, progress: Progress | None) -> None:

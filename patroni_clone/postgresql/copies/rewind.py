@@ -53,7 +53,7 @@ from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import mark, mark_path, marked, marked_source, unmark, was_completed
 from ..lifecycle.crash_recovery import crash_recovery
 from ..lifecycle.spare_wal import held_open
-from ..server.child_programs import Commands, Completed, user_options
+from ..server.child_programs import Commands, Completed, OutputHooks, user_options
 from ..server.connection import Connection, QueryError
 from ..server.controldata import major_version, read_control_data, run_tool
 from ..server.copy_progress import ProgressReader, without_counts
@@ -526,14 +526,12 @@ class Rewinder:
             f"pg_rewind from {source.name}{' (dry run)' if more else ''}", self._publish, self._settings.limits
         )
         watch = SourceWatch(self._settings, source, f"pg_rewind from {source.name}")
-        enough = rehearsal.is_plan_line if more else None
+        hooks = OutputHooks(reader.line, rehearsal.is_plan_line if more else None, watch)
         with contextlib.closing(reader), secret_environment(conn) as secrets, contextlib.ExitStack() as cleanup:
             flush = prepare_flush(self._settings, cleanup) if syncing else None
             env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
             for _ in range(_SEGMENT_ROUNDS):
-                done = self._commands.run(
-                    argv, env=env, c_locale=True, listener=reader.line, enough=enough, supervisor=watch
-                )
+                done = self._commands.run(argv, env=env, c_locale=True, hooks=hooks)
                 segment = missing_segment(done.stderr)
                 if done.ok or not segment or segment in fetched:
                     break

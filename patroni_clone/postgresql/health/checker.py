@@ -182,10 +182,10 @@ class HealthChecker:
             {postmaster.pid, *(p.pid for p in processes.children(postmaster.pid))} if postmaster and alive else set()
         )
         programs = {"postgres", "postmaster", os.path.basename(runtime.settings.program("postgres"))}
-        if not directory and (known or processes.server_processes(runtime.place, programs)):
-            directory = runtime.place  # the server has not become ready since this daemon started
+        if not directory and (known or processes.server_processes(runtime.working_directory, programs)):
+            directory = runtime.working_directory  # the server has not become ready since this daemon started
         if directory:
-            runtime.set_killed(True)
+            runtime.killed = True
             self._execute(directory)
             if postmaster and alive and not postmaster.held:  # the guardian needs a pidfd
                 postmaster.kill()

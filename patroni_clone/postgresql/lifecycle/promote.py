@@ -21,6 +21,7 @@ from ...domain.server import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopM
 from ...system.threads import start_thread, try_start_thread
 from ..configuration import Configuration
 from ..server import conflicts, controldata
+from ..server.child_programs import Script
 from ..server.connection import QueryError
 from ..server.postmaster import Postmaster
 from ..server.runtime import ServerRuntime
@@ -64,7 +65,7 @@ def promote(
         logger.error("PostgreSQL could not be promoted: %s", problem)
         # The request may have reached the server anyway. It must not become a primary after the leader lock has been
         # released.
-        stop.stop(runtime, StopMode.IMMEDIATE, timeout=runtime.settings.timing.retry_timeout)
+        stop.stop(runtime, stop.StopRequest(StopMode.IMMEDIATE, timeout=runtime.settings.timing.retry_timeout))
         attempt.failed(problem)
         attempt.end(running=False)
         return False
@@ -82,7 +83,7 @@ def _await_end(runtime: ServerRuntime, wait_seconds: float, attempt: PromotionAt
     """Wait for the server to become a primary, and set that role. Return False if the promotion is still running."""
     promoted = runtime.promoted
     if _await_production(runtime, wait_seconds):
-        runtime.set_without_archive(False)
+        runtime.without_archive = False
         runtime.set_role(Role.PRIMARY, only_from=Role.PROMOTED)
         attempt.end()
         return True
@@ -157,7 +158,7 @@ def _pre_promote(runtime: ServerRuntime) -> str:
         return ""
     try:
         command = shlex.split(script)
-        done = runtime.commands.run(command, script=True, echo=True, umask=runtime.umask, timeout=_SCRIPT_SECONDS)
+        done = runtime.commands.run(command, script=Script(runtime.umask, echo=True), timeout=_SCRIPT_SECONDS)
     except ValueError as error:
         logger.error("postgresql.pre_promote is not a valid shell command: %s", error)
         return "pre_promote is not a valid shell command"

@@ -10,7 +10,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import psutil
@@ -40,20 +40,21 @@ _SIGNAL_EVERY = 0.2  # seconds between two signals to a walsender that does not 
 _END_SECONDS = 1.0  # a killed process exits within this time, unless it waits for a disk
 _BUSY_SECONDS = 5.0
 _SHORT_CHECKPOINT_SECONDS = 0.25
-_QUESTION_SECONDS = 1.0
+_QUERY_SECONDS = 1.0
 _QUIT_SECONDS = 5.0  # an immediate shutdown may take this long before the server is killed
 
 # Titles of the postmaster's children that serve no client, after `postgres: ` and the cluster name.
 _AUXILIARY = re.compile(
     r"^(archiver|startup|autovacuum (launcher|worker)|checkpointer|logger|stats collector|wal ?receiver|wal ?writer"
-    r"|writer|checkpointer|syslogger|wal sender process|walsender|background writer|logical replication launcher"
+    r"|writer|syslogger|wal sender process|walsender|background writer|logical replication launcher"
     r"|logical replication [a-z ]*worker for subscription"
     r"|slotsync worker|walsummarizer|io worker|datachecksums? (launcher|worker)|bgworker:)"
 )
 
-_COMPLETE, _COMPLETE_STANDBY = "shut down", "shut down in recovery"
+_COMPLETE = "shut down"
+_SHUT_DOWN = (_COMPLETE, "shut down in recovery")
 _RECOVERING = ("in crash recovery", "in archive recovery")
-_STANDBY_STATES = ("in archive recovery", _COMPLETE_STANDBY)
+_STANDBY_STATES = ("in archive recovery", "shut down in recovery")
 _CLIENT = re.compile(r"^(?!walsender |wal sender process )\S+ .*(?:\[local\]|\(\d+\))(?: |$)")
 """Matches role, database and address, because a role may have the name of an auxiliary process."""
 _IDLE = re.compile(r"^postgres: (?:.*: )?(?:checkpointer|io worker \d+|logger|background writer)\s*$")
@@ -91,32 +92,42 @@ def _is_idle(process: psutil.Process) -> bool:
     return bool(_IDLE.match((process.cmdline() or [""])[0])) and process.status() == psutil.STATUS_SLEEPING
 
 
+@dataclass(frozen=True)
+class StopRequest:
+    """How the server is to be stopped. `Server.stop` documents the fields."""
+
+    mode: StopMode
+    checkpoint: bool = False
+    timeout: float | None = None
+    on_shutdown: Callable[[ShutdownLsns], object] | None = None
+    on_safe: Callable[[], object] | None = None
+    quiet: bool = False
+    checkpoint_timeout: float | None = None
+    wal_is_safe: Callable[[], bool] | None = None
+    restarting: bool = False
+    """The server will be started again immediately, so its state is kept and no callback runs."""
+
+    @property
+    def runs_checkpoint(self) -> bool:
+        return self.checkpoint and self.mode is not StopMode.IMMEDIATE
+
+
 @dataclass
 class Stopping:
-    """One shutdown in progress, with its timeouts and the hooks that have not been called yet."""
+    """One shutdown in progress. Each hook is removed from `request` when it is called."""
 
     runtime: ServerRuntime
     postmaster: Postmaster
-    mode: StopMode
-    timeout: float | None
-    on_shutdown: Callable[[ShutdownLsns], object] | None
-    on_safe: Callable[[], object] | None
-    returns: bool = False
-    """True if the server will be started again immediately."""
+    request: StopRequest
     consumers: frozenset[int] = frozenset()
     """The pids of the logical walsenders."""
-    impatient: int = 0
-    """How many times the archiver has been asked to exit."""
+    began: float = field(default_factory=time.monotonic)
+    archiver_interruptions: int = 0
     complete_since: float | None = None
     """When the shutdown checkpoint was first seen on disk."""
-    began: float = field(default_factory=time.monotonic)
-    checkpoint_timeout: float | None = None
-    """Replaces `timeout` while only the shutdown checkpoint is left to do."""
-    wal_is_safe: Callable[[], bool] | None = None
-    """See `Server.stop`."""
     _stalls: stragglers.Stalls = field(default_factory=stragglers.Stalls, init=False)
     _listed: dict[int, str] = field(default_factory=dict, init=False)
-    _spared: bool = field(default=False, init=False)
+    _only_checkpoint_left: bool = field(default=False, init=False)
     _terminated: list[psutil.Process] = field(default_factory=list, init=False)
     """The walsenders that have been told to exit."""
 
@@ -124,24 +135,29 @@ class Stopping:
     def _limits(self) -> TimeLimits:
         return self.runtime.settings.limits
 
+    def _control_state(self) -> str:
+        return controldata.read_head(self.runtime.settings.data_dir).state
+
     def wait(self) -> bool:
         """Wait for the postmaster to exit. Return False if it could not be killed.
 
         After `timeout`, request an immediate shutdown, and a few seconds later kill the server. A former primary that
         keeps running would accept writes that are then lost.
         """
-        quit_at = self.began if self.mode is StopMode.IMMEDIATE else None
-        timeout = _QUIT_SECONDS if self.timeout is None else min(self.timeout, _QUIT_SECONDS)
-        next_look, next_report = self.began + _BACKENDS_EVERY, self.began + self._limits.stop_report_interval
-        next_doubt, idle, next_signal = self.began + 1.0, 0, self.began
+        quit_at, timeout = self.began if self.request.mode is StopMode.IMMEDIATE else None, self.request.timeout
+        kill_after = _QUIT_SECONDS if timeout is None else min(timeout, _QUIT_SECONDS)
+        next_client_check, next_report = self.began + _BACKENDS_EVERY, self.began + self._limits.stop_report_interval
+        next_idle_check, idle, next_signal = self.began + 1.0, 0, self.began
         next_stalls = self.began + _STALLS_EVERY
         while not self.postmaster.wait(_POLL_SECONDS):
             now = time.monotonic()
             self._call_on_shutdown()
-            if now >= next_look:
+            if now >= next_client_check:
                 left = self._has_clients()
                 self._note_held_up(left)
-                next_look = now + (_BACKENDS_EVERY if self.on_safe else _CLIENTS_EVERY) if left else float("inf")
+                next_client_check = (
+                    now + (_BACKENDS_EVERY if self.request.on_safe else _CLIENTS_EVERY) if left else float("inf")
+                )
                 if not left and self.postmaster.alive:  # A dead postmaster has no children, but backends may survive.
                     self._call_on_safe()
             if now >= next_signal:
@@ -149,16 +165,13 @@ class Stopping:
                 self._terminate_walsenders_again()
             if self.consumers and now - self.began >= self._limits.logical_consumers:
                 self._terminate_consumers()
-            if quit_at is None and now >= next_doubt:
-                next_doubt, idle = now + 1.0, idle + 1 if self._shutdown_is_stuck() else 0
-                if idle == _IDLE_TIMES:
-                    quit_at = now
-                    logger.warning("PostgreSQL has not finished its shutdown; stopping it immediately")
-                    self._request_immediate_shutdown()
-            hopeless = False
-            if quit_at is None and now >= next_stalls:
-                next_stalls, hopeless = now + _STALLS_EVERY, not self._end_stalls(now)
-            if quit_at is None and (hopeless or (self._archiver_overdue(now) and not self._interrupt_archiving())):
+            stuck = False
+            if quit_at is None and now >= next_idle_check:
+                next_idle_check, idle = now + 1.0, idle + 1 if self._shutdown_is_stuck() else 0
+                stuck = idle == _IDLE_TIMES
+            if quit_at is None and not stuck and now >= next_stalls:
+                next_stalls, stuck = now + _STALLS_EVERY, not self._end_stalls(now)
+            if quit_at is None and (stuck or (self._archiver_overdue(now) and not self._interrupt_archiving())):
                 quit_at = now
                 logger.warning("PostgreSQL has not finished its shutdown; stopping it immediately")
                 self._request_immediate_shutdown()
@@ -166,14 +179,10 @@ class Stopping:
                 next_report = now + self._limits.stop_report_interval
                 self._report(now)
             if quit_at is None:
-                if (
-                    self.timeout is not None
-                    and now - self.began > self.timeout
-                    and not self._may_finish_checkpoint(now)
-                ):
+                if timeout is not None and now - self.began > timeout and not self._may_finish_checkpoint(now):
                     quit_at = now
                     self._escalate()
-            elif now - quit_at > timeout:
+            elif now - quit_at > kill_after:
                 logger.warning(
                     "Killing PostgreSQL (pid %d), because an immediate shutdown did not stop it", self.postmaster.pid
                 )
@@ -183,7 +192,7 @@ class Stopping:
                     self._abandon()
                     return True
         self.runtime.end_backends()  # another program may have killed it
-        if self.on_shutdown:
+        if self.request.on_shutdown:
             _await_disk(self.runtime)
         self._call_on_shutdown()
         self._call_on_safe()
@@ -200,22 +209,22 @@ class Stopping:
 
         It can acknowledge no commit once its clients are gone, and killing it would cost a crash recovery. The
         walsenders are terminated, because a client of logical decoding can keep the checkpoint from starting."""
-        if self.checkpoint_timeout is None or now - self.began > self.checkpoint_timeout or self.runtime.disk_silent():
+        limit = self.request.checkpoint_timeout
+        if limit is None or now - self.began > limit or self.runtime.disk_silent():
             return False
-        if not self._spared:
+        if not self._only_checkpoint_left:
             if client_backends(self.postmaster, self.runtime.settings.scope):
                 return False
-            self._spared = True
+            self._only_checkpoint_left = True
             logger.info("PostgreSQL has no clients left; waiting for its shutdown checkpoint")
-            for walsender in stragglers.find(self.postmaster).walsenders:
-                self._terminate_walsender(walsender.process)
-        if self.complete_since is None and controldata.read_head(self.runtime.settings.data_dir).state == _COMPLETE:
+            self._terminate_all_walsenders()
+        if self.complete_since is None and self._control_state() == _COMPLETE:
             self.complete_since = now
         return self.complete_since is None or now - self.complete_since < _END_SECONDS
 
     def _note_held_up(self, held_up: bool) -> None:
-        """Tell the health probes whether a fast shutdown waits for processes that should have exited."""
-        self.runtime.held_up_since = self.began if held_up and self.mode is StopMode.FAST else None
+        """Record for the health probes whether a fast shutdown waits for processes that should have exited."""
+        self.runtime.held_up_since = self.began if held_up and self.request.mode is StopMode.FAST else None
 
     def _end_stalls(self, now: float) -> bool:
         """Terminate the walsenders and the archiver if they make no progress. Return False if only an immediate
@@ -223,10 +232,10 @@ class Stopping:
 
         A process that ignores the shutdown is given up only on a standby, because a primary would lose its unlogged
         tables. There, `primary_stop_timeout` and `unable_primary` apply."""
-        if self.mode is not StopMode.FAST or self.runtime.disk_silent():
+        if self.request.mode is not StopMode.FAST or self.runtime.disk_silent():
             return True
-        left, state = stragglers.find(self.postmaster), controldata.read_head(self.runtime.settings.data_dir).state
-        standby, complete = state in _STANDBY_STATES, state in (_COMPLETE, _COMPLETE_STANDBY)
+        left, state = stragglers.find(self.postmaster), self._control_state()
+        standby, complete = state in _STANDBY_STATES, state in _SHUT_DOWN
         self._note_held_up(bool(left.workers))
         if complete:
             stragglers.end_silent_connections(left.workers)
@@ -244,7 +253,7 @@ class Stopping:
                     *(limit, stragglers.describe([walsender])),
                 )
                 self._terminate_walsender(walsender.process)
-        for archiver in left.archivers if complete and not self.impatient else ():
+        for archiver in left.archivers if complete and not self.archiver_interruptions else ():
             if self._stalls.seconds(archiver, now) >= self._limits.stalled_shutdown:
                 logger.error(
                     "The archiver has not finished a WAL file for %g seconds and blocks the shutdown. Terminating %s. "
@@ -253,17 +262,18 @@ class Stopping:
                 )
                 with contextlib.suppress(psutil.Error):
                     archiver.process.terminate()
-                self.impatient = 1
-                self.runtime.set_archiver_terminated(True)
+                self.archiver_interruptions = 1
+                self.runtime.archiver_terminated = True
                 self._interrupt_archiving()
         return True
 
     def _walsender_timeout(self, *, standby: bool, complete: bool) -> float:
         """Return how long a walsender may stall. That is longest if its client may be the only one to get the WAL."""
-        safe = self.wal_is_safe is not None and self.wal_is_safe()
-        if safe and complete and not self.returns:
+        safe = self.request.wal_is_safe is not None and self.request.wal_is_safe()
+        restarting = self.request.restarting
+        if safe and complete and not restarting:
             return self._limits.needless_walsender
-        return self._limits.archiver_exit if safe or standby or self.returns else self._limits.stalled_shutdown
+        return self._limits.archiver_exit if safe or standby or restarting else self._limits.stalled_shutdown
 
     def _interrupt_archiving(self) -> bool:
         """Hurry a shutdown that waits for the archiver or a standby. Return False if both attempts have been made.
@@ -272,9 +282,9 @@ class Stopping:
         spared, because it might leave a partial file in the archive and refuse that file from then on. The second call
         terminates that command, too. PostgreSQL then shuts down cleanly and keeps its statistics.
         """
-        if self.impatient > 1:
+        if self.archiver_interruptions > 1:
             return False
-        if not self.impatient:
+        if not self.archiver_interruptions:
             logger.warning(
                 "The server is shut down, but its archiver or a WAL sender has not finished for %g seconds. "
                 "Terminating it, because the server will be restarted and will then archive the remaining WAL",
@@ -283,11 +293,12 @@ class Stopping:
         left = stragglers.find(self.postmaster)
         for archiver, _ in left.archivers:
             with contextlib.suppress(psutil.Error):
-                for process in archiver.children(recursive=True) if self.impatient else [archiver]:
+                for process in archiver.children(recursive=True) if self.archiver_interruptions else [archiver]:
                     process.terminate()
-        for walsender, _ in left.walsenders if self.returns else ():
+        for walsender, _ in left.walsenders if self.request.restarting else ():
             self._terminate_walsender(walsender)
-        self.impatient, self.complete_since = self.impatient + 1, None
+        self.archiver_interruptions += 1
+        self.complete_since = None
         return True
 
     def _archiver_overdue(self, now: float) -> bool:
@@ -296,11 +307,10 @@ class Stopping:
         PostgreSQL waits without a timeout until the archiver has finished and each standby has the last record. The
         cluster accepts no writes meanwhile, although the data on disk are already complete.
         """
-        if not (self.returns or self.impatient) or self.runtime.disk_silent():
+        if not (self.request.restarting or self.archiver_interruptions) or self.runtime.disk_silent():
             return False
         if self.complete_since is None:
-            state = controldata.read_head(self.runtime.settings.data_dir).state
-            self.complete_since = now if state in (_COMPLETE, _COMPLETE_STANDBY) else None
+            self.complete_since = now if self._control_state() in _SHUT_DOWN else None
         return self.complete_since is not None and now - self.complete_since >= self._limits.archiver_exit
 
     def _terminate_consumers(self) -> None:
@@ -324,6 +334,10 @@ class Stopping:
         with contextlib.suppress(psutil.Error):
             walsender.terminate()
 
+    def _terminate_all_walsenders(self) -> None:
+        for walsender in stragglers.find(self.postmaster).walsenders:
+            self._terminate_walsender(walsender.process)
+
     def _terminate_walsenders_again(self) -> None:
         """Repeat SIGTERM for the walsenders that have not exited.
 
@@ -344,7 +358,7 @@ class Stopping:
         clients = client_backends(self.postmaster, self.runtime.settings.scope)
         logger.warning(
             "PostgreSQL did not stop within %g seconds (%d client backends left: %s); stopping it immediately",
-            *(self.timeout, len(clients), ", ".join(clients[:5]) or "none"),
+            *(self.request.timeout, len(clients), ", ".join(clients[:5]) or "none"),
         )
         self._request_immediate_shutdown()
 
@@ -357,7 +371,7 @@ class Stopping:
         """
         if self.runtime.known_major < pg.CHECKPOINTER_TITLE or self.runtime.disk_silent():
             return False
-        if controldata.read_head(self.runtime.settings.data_dir).state not in _RECOVERING:
+        if self._control_state() not in _RECOVERING:
             return False
         try:
             left = self.postmaster.children()
@@ -374,10 +388,10 @@ class Stopping:
     def _report(self, now: float) -> None:
         left = stragglers.find(self.postmaster)
         silent = self.runtime.disk_silent()  # reading a disk that hangs would block the shutdown forever
-        state = "nothing" if silent else controldata.read_head(self.runtime.settings.data_dir).state
+        state = "nothing" if silent else self._control_state()
         if left.workers:
             waiting = f"these processes to exit: {stragglers.describe(left.workers)}"
-        elif state in (_COMPLETE, _COMPLETE_STANDBY):
+        elif state in _SHUT_DOWN:
             waiting = f"replication or archiving to finish: {stragglers.describe(left.archivers + left.walsenders)}"
         elif blocking := [w for w in left.walsenders if w.process.pid in self.consumers or stragglers.cannot_send(w)]:
             waiting = f"replication or archiving to finish: {stragglers.describe(blocking)}"
@@ -389,24 +403,23 @@ class Stopping:
         )
 
     def _call_on_shutdown(self) -> None:
-        if self.on_shutdown is None or self.mode is StopMode.IMMEDIATE or self.runtime.disk_silent():
+        hook = self.request.on_shutdown
+        if hook is None or self.request.mode is StopMode.IMMEDIATE or self.runtime.disk_silent():
             return
-        state = controldata.read_head(self.runtime.settings.data_dir).state
-        if state == _COMPLETE_STANDBY:
-            self.on_shutdown = None
-        if state != _COMPLETE:
-            return
-        lsns = controldata.shutdown_lsns(self.runtime.settings, controldata.read_control_data(self.runtime.settings))
-        hook, self.on_shutdown = self.on_shutdown, None
-        if hook and lsns:
-            self.returns = hook(lsns) is True or self.returns
+        state, settings = self._control_state(), self.runtime.settings
+        if state in _SHUT_DOWN:
+            self.request = replace(self.request, on_shutdown=None)
+        if state == _COMPLETE and (
+            lsns := controldata.shutdown_lsns(settings, controldata.read_control_data(settings))
+        ):
+            if hook(lsns) is True:
+                self.request = replace(self.request, restarting=True)
             self._call_on_safe()
 
     def _call_on_safe(self) -> None:
-        hook, self.on_safe = self.on_safe, None
+        hook, self.request = self.request.on_safe, replace(self.request, on_safe=None)
         if hook and hook() is True:
-            for walsender in stragglers.find(self.postmaster).walsenders:
-                self._terminate_walsender(walsender.process)
+            self._terminate_all_walsenders()
 
 
 def _await_disk(runtime: ServerRuntime) -> bool:
@@ -463,49 +476,35 @@ def _logical_walsenders(runtime: ServerRuntime) -> frozenset[int]:
     if runtime.known_major < pg.BACKEND_TYPES:
         return frozenset()
     try:
-        rows = runtime.heartbeat.query(_CONSUMERS, timeout=_QUESTION_SECONDS, connect=False)
+        rows = runtime.heartbeat.query(_CONSUMERS, timeout=_QUERY_SECONDS, connect=False)
         return frozenset(pid for (pid,) in rows)
     except QueryError:
         return frozenset()
 
 
-def stop(
-    runtime: ServerRuntime,
-    mode: StopMode,
-    *,
-    checkpoint: bool = False,
-    timeout: float | None = None,
-    on_shutdown: Callable[[ShutdownLsns], object] | None = None,
-    on_safe: Callable[[], object] | None = None,
-    restarting: bool = False,
-    quiet: bool = False,
-    checkpoint_timeout: float | None = None,
-    wal_is_safe: Callable[[], bool] | None = None,
-) -> bool:
-    """Stop the server; see `Server.stop`. With `restarting`, keep the state and run no callback.
+def stop(runtime: ServerRuntime, request: StopRequest) -> bool:
+    """Stop the server; see `Server.stop`.
 
     This may be called while another thread is stopping the server; both calls then return. The before_stop script
     delays only a clean stop, that is, one with a preceding checkpoint or with `on_shutdown`. A primary that has lost
     the leader lock stops immediately, while the script runs concurrently.
     """
-    postmaster = runtime.postmaster()
+    postmaster, mode, timeout = runtime.postmaster(), request.mode, request.timeout
     if postmaster is None:
         runtime.end_backends()
-        if on_safe:
-            on_safe()
+        if request.on_safe:
+            request.on_safe()
         return True
-    if checkpoint and mode is not StopMode.IMMEDIATE and not runtime.starting:
+    if request.runs_checkpoint and not runtime.starting:
         _checkpoint_before(runtime, timeout)
-    if not restarting and postmaster.alive:
+    if not request.restarting and postmaster.alive:
         runtime.set_state(PgState.STOPPING)
-    orderly = on_shutdown is not None or (checkpoint and mode is not StopMode.IMMEDIATE)
-    stop_scripts.run_before_stop(runtime, postmaster, wait=orderly)
-    if on_shutdown and "on_stop" in runtime.settings.callbacks and not (restarting or quiet):
-        on_shutdown = partial(stop_scripts.report_stop_before, on_shutdown, runtime, postmaster)
-    stopping = Stopping(
-        runtime, postmaster, mode, timeout, on_shutdown, on_safe, restarting, checkpoint_timeout=checkpoint_timeout
-    )
-    stopping.wal_is_safe = wal_is_safe
+    clean = request.on_shutdown is not None or request.runs_checkpoint
+    stop_scripts.run_before_stop(runtime, postmaster, wait=clean)
+    if request.on_shutdown and "on_stop" in runtime.settings.callbacks and not (request.restarting or request.quiet):
+        on_shutdown = partial(stop_scripts.report_stop_before, request.on_shutdown, runtime, postmaster)
+        request = replace(request, on_shutdown=on_shutdown)
+    stopping = Stopping(runtime, postmaster, request)
     if mode is StopMode.FAST and (timeout is None or timeout > runtime.settings.limits.logical_consumers):
         stopping.consumers = _logical_walsenders(runtime)  # a shorter stop waits neither for them nor for this query
     try:
@@ -534,8 +533,8 @@ def stop(
         runtime.set_state(PgState.STOP_FAILED)
         return False
     runtime.close_sessions()
-    if not restarting:
-        stop_scripts.report_stop(runtime, orderly=orderly, quiet=quiet)
+    if not request.restarting:
+        stop_scripts.report_stop(runtime, clean=clean, quiet=request.quiet)
     return True
 
 
@@ -545,7 +544,7 @@ def abort_start(runtime: ServerRuntime) -> None:
     if postmaster is None:
         return
     logger.info("Stopping PostgreSQL (pid %d), which is still starting", postmaster.pid)
-    runtime.set_start_aborted(True)
+    runtime.start_aborted = True
     try:
         postmaster.signal(signal.SIGQUIT)
     except OSError as error:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from ...config.redact import without_arguments
 from ...domain.server import PgState, ShutdownLsns
 from ...system.threads import start_thread
-from ..server.child_programs import Commands
+from ..server.child_programs import Commands, Script
 from ..server.postmaster import Postmaster
 from ..server.runtime import ServerRuntime
 
@@ -50,7 +50,7 @@ def run_before_stop(runtime: ServerRuntime, postmaster: Postmaster, *, wait: boo
 
 def _run_script(script: str, commands: Commands, seconds: float, umask: int) -> None:
     try:
-        done = commands.run(shlex.split(script), timeout=seconds, script=True, echo=True, umask=umask)
+        done = commands.run(shlex.split(script), timeout=seconds, script=Script(umask, echo=True))
     except ValueError as error:
         logger.error("postgresql.before_stop is not a valid shell command: %s", error)
         return
@@ -60,11 +60,11 @@ def _run_script(script: str, commands: Commands, seconds: float, umask: int) -> 
         logger.info("before_stop script `%s` exited with %d", without_arguments(script), done.code)
 
 
-def report_stop(runtime: ServerRuntime, *, orderly: bool, quiet: bool = False) -> None:
+def report_stop(runtime: ServerRuntime, *, clean: bool, quiet: bool = False) -> None:
     """Set the state to stopped and run on_stop, unless that has been done."""
     if runtime.set_state(PgState.STOPPED) and not quiet:
         runtime.fire("on_stop")
-        runtime.callbacks.grant(_HAND_OVER_GRACE_SECONDS if orderly else _GRACE_SECONDS)
+        runtime.callbacks.grant(_HAND_OVER_GRACE_SECONDS if clean else _GRACE_SECONDS)
 
 
 def report_stop_before(
@@ -76,5 +76,5 @@ def report_stop_before(
     because it would remove an address or a DNS record that already belongs to the successor.
     """
     if postmaster.wait(_EXIT_SECONDS):
-        report_stop(runtime, orderly=True)
+        report_stop(runtime, clean=True)
     return release(lsns)

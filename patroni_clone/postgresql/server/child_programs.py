@@ -35,6 +35,25 @@ Supervisor = Callable[[int, int], str]
 """Receives a running program's pid and the size of its error output. Returns why it must be terminated, or ''."""
 
 
+class OutputHooks(Struct, frozen=True):
+    """The functions that watch the standard error of a running program."""
+
+    listener: Callable[[str], None] | None = None
+    """Receives each line within half a second."""
+    enough: Callable[[str], bool] | None = None
+    """Receives each line, too. Once it returns True, the program is terminated and counts as successful."""
+    supervisor: Supervisor | None = None
+    """Is called about twice a second."""
+
+
+class Script(Struct, frozen=True):
+    """How a program of the user is run. It also receives the variables in `SCRIPTS`."""
+
+    umask: int = -1
+    echo: bool = False
+    """The output goes to the daemon's streams. Only what a listener receives is also returned."""
+
+
 class Completed(Struct, frozen=True):
     """The result of a program. `code` is negative for a signal, and None if it did not run or was cancelled."""
 
@@ -48,8 +67,8 @@ class Completed(Struct, frozen=True):
 
     def tail(self, lines: int = 5) -> str:
         """Return the last lines of the output, for a log message."""
-        said = [line for line in (self.stderr or self.stdout).strip().splitlines() if line.strip()]
-        return " | ".join(said[-lines:])
+        filled = [line for line in (self.stderr or self.stdout).strip().splitlines() if line.strip()]
+        return " | ".join(filled[-lines:])
 
 
 SEE_OUTPUT = "see its messages in the daemon's standard output and standard error"
@@ -228,17 +247,10 @@ def _tee(stream: IO[bytes]) -> Iterator[int]:
 class _OutputReader:
     """Reads the lines that a running program writes to a file."""
 
-    def __init__(
-        self,
-        stream: IO[bytes],
-        listener: Callable[[str], None],
-        enough: Callable[[str], bool] | None,
-        supervisor: Supervisor | None,
-    ) -> None:
-        self._supervisor = supervisor
+    def __init__(self, stream: IO[bytes], hooks: OutputHooks) -> None:
+        self._descriptor, self._hooks = stream.fileno(), hooks
         self.problem = ""
         """Why the supervisor has given up the program, or ''."""
-        self._descriptor, self._listener, self._is_enough = stream.fileno(), listener, enough
         self._offset, self._rest = 0, b""
         self._enough = False
         self.satisfied = False
@@ -248,7 +260,7 @@ class _OutputReader:
         """Return when the program has exited, `enough` has accepted a line, or the supervisor has given up. Raises
         TimeoutExpired like `Popen.wait`."""
         end = None if timeout is None else time.monotonic() + timeout
-        often = _ENOUGH_SECONDS if self._is_enough else _LISTEN_SECONDS
+        often = _ENOUGH_SECONDS if self._hooks.enough else _LISTEN_SECONDS
         while True:
             left = often if end is None else min(often, end - time.monotonic())
             try:
@@ -261,7 +273,7 @@ class _OutputReader:
                     return None
                 if end is not None and time.monotonic() >= end:
                     raise
-            if self._supervisor is not None and (problem := self._supervisor(child.pid, self._offset)):
+            if self._hooks.supervisor and (problem := self._hooks.supervisor(child.pid, self._offset)):
                 self.problem = problem if child.poll() is None else ""
                 return self._read()
 
@@ -271,8 +283,10 @@ class _OutputReader:
         *lines, self._rest = (self._rest + new.replace(b"\r", b"\n")).split(b"\n")
         for line in lines:
             text = line.decode(errors="replace")
-            self._listener(text)
-            self._enough = self._enough or (self._is_enough is not None and self._is_enough(text))
+            if self._hooks.listener:
+                self._hooks.listener(text)
+            if self._hooks.enough and not self._enough:
+                self._enough = self._hooks.enough(text)
 
 
 class Commands:
@@ -308,61 +322,48 @@ class Commands:
         shell: bool = False,
         c_locale: bool = False,
         cwd: str | None = None,
-        listener: Callable[[str], None] | None = None,
-        script: bool = False,
-        enough: Callable[[str], bool] | None = None,
-        supervisor: Supervisor | None = None,
-        umask: int = -1,
-        echo: bool = False,
+        script: Script | None = None,
+        hooks: OutputHooks | None = None,
     ) -> Completed:
-        """Run a program until it exits, and return its output. If it cannot be run, the code is None and stderr says
-        why.
+        """Run a program until it exits, and return its result. If it cannot be run, stderr has the reason.
 
-        * `env` is added to the daemon's environment, and `cwd` and `umask` replace the daemon's.
-        * With `echo`, the output goes to the daemon's streams. Only what a `listener` receives is also returned.
-        * Without `timeout` (seconds), only `cancel` limits the run time.
-        * `script` marks a program of the user; see `child_environment`.
-        * `listener` receives each line of standard error within half a second.
-        * `enough` receives these lines, too. Once it returns True, the program is terminated and counts as successful.
-        * `supervisor` is called about twice a second, and can have the program terminated.
+        `env` is added to the daemon's environment. Without `timeout` (seconds), only `cancel` limits the run time.
         """
-        program = argv if isinstance(argv, str) else argv[0]
+        program, echo = argv if isinstance(argv, str) else argv[0], script and script.echo
         # The output goes to files, because a background process that a script leaves behind would keep pipes open.
         with _output_file() as out, _output_file() as err, contextlib.ExitStack() as pipes:
-            echoed = pipes.enter_context(_tee(err)) if echo and listener else None
+            echoed = pipes.enter_context(_tee(err)) if echo and hooks and hooks.listener else None
             with self._lock:
                 if self._cancel.is_set():
                     return Completed(None, "", f"{program} was not run, because the action has been cancelled")
                 try:
                     self._child = child = subprocess.Popen(
                         argv,
-                        env=child_environment(env, c_locale=c_locale, script=script),
+                        env=child_environment(env, c_locale=c_locale, script=script is not None),
                         stdin=subprocess.DEVNULL,
                         stdout=None if echo else out,
                         stderr=echoed if echo else err,
-                        umask=umask,
+                        umask=script.umask if script else -1,
                         shell=shell,
                         cwd=cwd,
                         start_new_session=True,
                     )
                 except (FileNotFoundError, PermissionError):
-                    return Completed(None, "", missing_program(program, script=script))
+                    return Completed(None, "", missing_program(program, script=script is not None))
                 except (OSError, ValueError) as error:
                     return Completed(None, "", f"{program} cannot be run: {error}")
-            watched = listener or enough or supervisor
-            heard = _OutputReader(err, listener or (lambda _: None), enough, supervisor) if watched else None
-            problem = self._await(child, timeout, heard)
+            reader = _OutputReader(err, hooks) if hooks else None
+            problem = self._await(child, timeout, reader)
             pipes.close()
-            said = _content(err)
             if problem:
-                return Completed(None, _content(out), f"{said}\n{program} {problem}")
-            return Completed(0 if heard and heard.satisfied else child.returncode, _content(out), said)
+                return Completed(None, _content(out), f"{_content(err)}\n{program} {problem}")
+            return Completed(0 if reader and reader.satisfied else child.returncode, _content(out), _content(err))
 
-    def _await(self, child: subprocess.Popen[bytes], timeout: float | None, listening: _OutputReader | None) -> str:
+    def _await(self, child: subprocess.Popen[bytes], timeout: float | None, reader: _OutputReader | None) -> str:
         """Wait for the child. Return why it was terminated, or '' if it exited by itself."""
         try:
-            if listening:
-                listening.until_end(child, timeout)
+            if reader:
+                reader.until_end(child, timeout)
                 if child.returncode is None:
                     self._terminate(child)
                     child.wait()
@@ -375,8 +376,8 @@ class Commands:
         finally:
             with self._lock:
                 self._child = None
-        if listening and listening.problem:
-            return f"was terminated, because {listening.problem}"
+        if reader and reader.problem:
+            return f"was terminated, because {reader.problem}"
         return "was cancelled" if self._cancel.is_set() else ""
 
     def cancel(self) -> None:

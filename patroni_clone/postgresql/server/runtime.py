@@ -1,5 +1,4 @@
-"""The state that all parts of the facade share: the current settings, state and role, the postmaster and the
-sessions."""
+"""The state that the modules of this package share: the server's settings, state, role, postmaster and sessions."""
 
 from __future__ import annotations
 
@@ -43,7 +42,37 @@ class ServerRuntime:
     """The shared state of one server. Thread-safe. `on_change` is called, with no lock held, when state or role
     changes.
 
-    Any module may read the public attributes, but only the owner that is named above an attribute assigns it."""
+    Any module may read the public attributes. If an owner is named above an attribute, only that module assigns it."""
+
+    positions: Positions | None = None
+    """None if the server is not a running primary."""
+    start_aborted = False
+    """True if the daemon has aborted the current start."""
+    killed = False
+    """True if the daemon is killing this server, so its exit does not count as a crash."""
+    without_archive = False
+    """True if a promotion has given up the archive. The next start without an upstream omits restore_command."""
+    archiver_terminated = False
+    """True if a shutdown has terminated a hung archiver, and the server has not followed an upstream since."""
+    converting = False
+    """True while pg_upgrade or a restore works on the data directory. The daemon must not adopt their servers."""
+    progress: Progress | None = None
+    # -- owned by `facade`
+    waiver = Waiver.NONE
+    # -- owned by `provisioning`; `monitor` also fills it in if the volume is mounted late
+    unfinished: Unfinished | None = None
+    # -- owned by `copies.bootstrap`
+    bootstrapping = False
+    # -- owned by `lifecycle.start`
+    pending_callback: Action | None = None
+    # -- owned by `lifecycle.promote`
+    promoted: Postmaster | None = None
+    """The last postmaster whose promotion has begun."""
+    failed_promotion_timeline = 0
+    """The timeline on which the last promotion has failed."""
+    # -- owned by `lifecycle.stop`
+    held_up_since: float | None = None
+    """The monotonic time at which the current stop began, while clients are delaying it. Otherwise None."""
 
     def __init__(
         self,
@@ -75,46 +104,19 @@ class ServerRuntime:
         self.commands = Commands()
         self.heartbeat = Connection(self.conn_kwargs, "Patroni heartbeat")
         self.restapi = Connection(self.conn_kwargs, "Patroni restapi")
-        # -- owned by the methods of this class
-        self.positions: Positions | None = None
-        """None if the server is not a running primary."""
         self.crashes: deque[float] = deque(maxlen=_CRASHES)
         """The Unix times at which the server exited unexpectedly, or failed to start as the leader."""
-        self.start_aborted = False
-        """True if the daemon has aborted the current start."""
-        self.killed = False
-        """True if the daemon is killing this server, so its exit does not count as a crash."""
-        self.without_archive = False
-        """True if a promotion has given up the archive. The next start without an upstream omits restore_command."""
-        self.archiver_terminated = False
-        """True if a shutdown has terminated a hung archiver, and the server has not followed an upstream since."""
-        self.converting = False
-        """True while pg_upgrade or a restore works on the data directory. The daemon must not adopt their servers."""
-        self.progress: Progress | None = None
+        self.storing_wal = threading.Lock()
+        """Held while the daemon writes the last WAL of a crashed primary into `pg_wal`."""
         # -- owned by `facade`
         self.settings = settings
-        self.waiver = Waiver.NONE
-        # -- owned by `provisioning`; `monitor` also fills it in if the volume is mounted late
-        self.unfinished: Unfinished | None = None
-        # -- owned by `copies.bootstrap`
-        self.bootstrapping = False
         # -- owned by `configuration.manager`
         self.pending_restart: Mapping[str, PendingChange] = {}
         # -- owned by `lifecycle.start`
         self.umask = script_umask(settings.data_dir)
         """The umask of the user's scripts. It is kept here, because they also run while the disk hangs."""
-        self.pending_callback: Action | None = None
-        # -- owned by `lifecycle.promote`
-        self.promoted: Postmaster | None = None
-        """The last postmaster whose promotion has begun."""
-        self.failed_promotion_timeline = 0
-        """The timeline on which the last promotion has failed."""
-        self.storing_wal = threading.Lock()
-        """Held while the daemon writes the last WAL of a crashed primary into `pg_wal`."""
-        # -- owned by `lifecycle.stop`
+        # -- owned by `lifecycle.stop_scripts`
         self.stop_commands = Commands()
-        self.held_up_since: float | None = None
-        """The monotonic time at which the current stop began, while clients are delaying it. Otherwise None."""
         # -- owned by `health.prober`
         self.on_crash: Callable[[], None] = lambda: None
         self.disk_silent: Callable[[], bool] = lambda: False
@@ -164,24 +166,6 @@ class ServerRuntime:
         """Publish the progress of the running clone or rewind, or None when it has ended."""
         self.progress = progress
 
-    def set_positions(self, positions: Positions | None) -> None:
-        self.positions = positions
-
-    def set_start_aborted(self, aborted: bool) -> None:
-        self.start_aborted = aborted
-
-    def set_killed(self, killed: bool) -> None:
-        self.killed = killed
-
-    def set_without_archive(self, without: bool) -> None:
-        self.without_archive = without
-
-    def set_archiver_terminated(self, terminated: bool) -> None:
-        self.archiver_terminated = terminated
-
-    def set_converting(self, converting: bool) -> None:
-        self.converting = converting
-
     @property
     def starting(self) -> bool:
         return self._state in (PgState.STARTING, PgState.BOOTSTRAP_STARTING)
@@ -194,6 +178,7 @@ class ServerRuntime:
         return "standby_leader" if self._role is Role.STANDBY_LEADER else "replica"
 
     def fire(self, action: Action, role: Role | None = None) -> None:
+        """Run the user's callback for an event, except during a bootstrap."""
         if not self.bootstrapping:
             self.callbacks.fire(action, role or self._role, self.umask)
 
@@ -222,7 +207,7 @@ class ServerRuntime:
         return self._postmaster
 
     @property
-    def place(self) -> str:
+    def working_directory(self) -> str:
         """The working directory of the last known server, as the kernel reports it."""
         return self._real_data_dir
 

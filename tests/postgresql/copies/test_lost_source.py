@@ -17,7 +17,7 @@ from patroni_clone.domain.server import Progress, RewindResult, Role, StartResul
 from patroni_clone.postgresql.copies.rewind import Rewinder
 from patroni_clone.postgresql.copies.source_watch import SourceWatch
 from patroni_clone.postgresql.directory.rewind_marker import marked
-from patroni_clone.postgresql.server.child_programs import Commands
+from patroni_clone.postgresql.server.child_programs import Commands, OutputHooks
 from testbed.machine.ports import free_ports
 from testbed.postgresql.postgres import (
     NO_SLOTS,
@@ -117,7 +117,7 @@ def test_a_silent_copy_goes_on_while_its_source_responds(tmp_path: Path) -> None
         settings = with_limits(source.settings, silent_source=0.5, source_probe_interval=0.1)
         watch = SourceWatch(settings, source.upstream, "a slow checkpoint")
         connected = f"exec 3<>/dev/tcp/127.0.0.1/{source.settings.port}; sleep 2"
-        assert Commands().run(["bash", "-c", connected], supervisor=watch).ok
+        assert Commands().run(["bash", "-c", connected], hooks=OutputHooks(supervisor=watch)).ok
 
 
 def test_a_rewind_keeps_the_log_of_the_former_primary(tmp_path: Path) -> None:

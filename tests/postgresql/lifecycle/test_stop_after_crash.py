@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from patroni_clone.domain.server import PgState, Role, StartResult, StopMode
-from patroni_clone.postgresql.lifecycle.stop import Stopping
+from patroni_clone.postgresql.lifecycle.stop import Stopping, StopRequest
 from patroni_clone.postgresql.server.controldata import read_head
 from testbed.postgresql.postgres import connect, ended, eventually, member_config, primary, standby, with_word
 
@@ -48,7 +48,7 @@ def test_a_standby_that_writes_its_last_checkpoint_is_not_taken_for_one(tmp_path
         try:
             server.send_signal(signal.SIGINT)
             eventually(lambda: server.children() == [checkpointer])
-            assert not Stopping(member.server.runtime, postmaster, StopMode.FAST, None, None, None)._shutdown_is_stuck()
+            assert not Stopping(member.server.runtime, postmaster, StopRequest(StopMode.FAST))._shutdown_is_stuck()
         finally:
             checkpointer.resume()
         assert member.server.stop()

@@ -9,7 +9,7 @@ import pytest
 
 from patroni_clone.config.environment import drop_libpq, for_scripts, take
 from patroni_clone.postgresql.server import child_programs
-from patroni_clone.postgresql.server.child_programs import Commands, child_environment
+from patroni_clone.postgresql.server.child_programs import Commands, Script, child_environment
 
 STARTED_WITH = {
     "PGDATA": "/data",
@@ -41,7 +41,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("started")
 def test_scripts_see_what_the_daemon_was_started_with_without_its_secrets() -> None:
-    seen = Commands().run(["env"], script=True).stdout
+    seen = Commands().run(["env"], script=Script()).stdout
     assert "hunter2" not in seen
     for name, value in STARTED_WITH.items():
         assert "hunter2" in value or f"{name}={value}\n" in seen
@@ -75,7 +75,7 @@ def test_a_program_runs_without_a_directory_for_temporary_files(monkeypatch: pyt
 
 
 def test_a_missing_script_is_not_looked_for_among_the_programs_of_postgresql() -> None:
-    said = Commands().run(["/no/basebackup.sh"], script=True).stderr
+    said = Commands().run(["/no/basebackup.sh"], script=Script()).stderr
     assert "Correct the command in the configuration" in said
     assert "bin_dir" not in said
     assert "Set postgresql.bin_dir" in Commands().run(["/no/pg_ctl"]).stderr

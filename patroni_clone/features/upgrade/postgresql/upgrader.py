@@ -26,7 +26,7 @@ from ....postgresql.directory.removal import remove_data_directory
 from ....postgresql.directory.replaced_version import replaced
 from ....postgresql.directory.sidecar_notes import noted_place
 from ....postgresql.server import controldata
-from ....postgresql.server.child_programs import Commands
+from ....postgresql.server.child_programs import Commands, Script
 from ....postgresql.server.connection import LONG_ROLE_OPTIONS, QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
 from .. import port
@@ -133,7 +133,7 @@ class Upgrader(port.Upgrader):
             raise UpgradeError(f"postgresql.upgrade.{moment} is not a valid shell command: {error}") from None
         # Later hooks run after the action has ended or was cancelled.
         commands = self._runtime.commands if moment == "before" else Commands()
-        done = commands.run(argv, timeout=HOOK_SECONDS, script=True)
+        done = commands.run(argv, timeout=HOOK_SECONDS, script=Script())
         if done.ok:
             logger.info("postgresql.upgrade.%s was successful", moment)
         elif moment == "before":
@@ -168,7 +168,7 @@ class Upgrader(port.Upgrader):
         settings, major = self._runtime.settings, self._runtime.major
         labels = controldata.read_control_data(settings).labels
         old = {"bin_dir": settings.bin_dir, "config_file": settings.postgresql_conf, "locks": labels.get(_LOCKS, "")}
-        self._runtime.set_converting(True)
+        self._runtime.converting = True
         began = time.monotonic()
         try:
             if self._archives:
@@ -198,7 +198,7 @@ class Upgrader(port.Upgrader):
             raise UpgradeError(_error_message(error)) from None
         finally:
             conversion.end_processes()
-            self._runtime.set_converting(False)
+            self._runtime.converting = False
         return new
 
     def _try_start(self, conversion: Conversion, target: Target, linked: Sequence[str]) -> None:

@@ -29,7 +29,7 @@ from patroni_clone.postgresql.health.disk_probes import DiskProbes
 from patroni_clone.postgresql.health.disk_program import attempt, reserve, tablespaces
 from patroni_clone.postgresql.health.probe_history import ProbeHistory, fault_of
 from patroni_clone.postgresql.health.progress_signs import Children, Writes, completed_writes
-from patroni_clone.postgresql.lifecycle.stop import stop
+from patroni_clone.postgresql.lifecycle.stop import StopRequest, stop
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
@@ -256,7 +256,7 @@ def test_sessions_that_outlive_their_postmaster_are_ended_though_a_probe_is_late
         try:
             eventually(lambda: processes.title(session.pid) == title[0])  # the kernel shows it a moment later
             left: list[bool] = []
-            assert stop(runtime, StopMode.IMMEDIATE, on_safe=lambda: left.append(session.poll() is None))
+            assert stop(runtime, StopRequest(StopMode.IMMEDIATE, on_safe=lambda: left.append(session.poll() is None)))
             assert left == [False]
         finally:
             session.kill()

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.server import StopMode
-from patroni_clone.postgresql.lifecycle.stop import Stopping
+from patroni_clone.postgresql.lifecycle.stop import Stopping, StopRequest
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from patroni_clone.postgresql.server.runtime import ServerRuntime
@@ -37,7 +37,7 @@ def shutdown(where: Path, state: int, child: str, timeout: float, **limits: floa
         try:
             postmaster = Postmaster(process.pid)
             eventually(lambda: [processes.title(each.pid) for each in postmaster.children()] == [title])
-            yield Stopping(runtime, postmaster, StopMode.FAST, timeout, None, None)
+            yield Stopping(runtime, postmaster, StopRequest(StopMode.FAST, timeout=timeout))
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)

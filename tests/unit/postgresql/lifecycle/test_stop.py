@@ -12,7 +12,7 @@ import pytest
 
 from patroni_clone.domain.server import PgState, ShutdownLsns, StopMode
 from patroni_clone.postgresql.directory import ballast
-from patroni_clone.postgresql.lifecycle.stop import Stopping, abort_start, client_backends, stop
+from patroni_clone.postgresql.lifecycle.stop import Stopping, StopRequest, abort_start, client_backends, stop
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
 from testbed.postgresql.postgres import eventually
@@ -37,7 +37,7 @@ def primary(server: ImitatedServer) -> ImitatedServer:
 )
 def test_each_mode_has_its_signal(primary: ImitatedServer, mode: StopMode, name: str) -> None:
     primary.run(INT="exit", TERM="exit")
-    assert stop(primary.runtime, mode)
+    assert stop(primary.runtime, StopRequest(mode))
     assert primary.lines("signals") == [name]
     assert primary.runtime.state is PgState.STOPPED
     assert primary.runtime.callbacks.fired
@@ -45,28 +45,30 @@ def test_each_mode_has_its_signal(primary: ImitatedServer, mode: StopMode, name:
 
 def test_a_restart_keeps_the_state_and_runs_no_callback(primary: ImitatedServer) -> None:
     primary.run(INT="exit")
-    assert stop(primary.runtime, StopMode.FAST, restarting=True)
+    assert stop(primary.runtime, StopRequest(StopMode.FAST, restarting=True))
     assert primary.runtime.state is PgState.RUNNING
     assert not primary.runtime.callbacks.fired
 
 
 def test_the_stop_of_a_crashed_server_is_safe_only_after_its_backends_are_killed(primary: ImitatedServer) -> None:
     backend, seen = primary.leave_backend(), []
-    assert stop(primary.runtime, StopMode.IMMEDIATE, on_safe=lambda: seen.append(was_terminated(backend)))
+    assert stop(primary.runtime, StopRequest(StopMode.IMMEDIATE, on_safe=lambda: seen.append(was_terminated(backend))))
     assert seen == [True]
 
 
 def test_a_backend_that_outlives_the_shutdown_is_killed(primary: ImitatedServer) -> None:
     backend = primary.leave_backend()
     primary.run()
-    assert stop(primary.runtime, StopMode.IMMEDIATE)
+    assert stop(primary.runtime, StopRequest(StopMode.IMMEDIATE))
     assert was_terminated(backend)
 
 
 def test_a_server_that_ignores_all_signals_is_killed_before_the_stop_is_safe(primary: ImitatedServer) -> None:
     postmaster, seen = primary.run(CLIENT, QUIT=""), []
     [client] = postmaster.children()
-    assert stop(primary.runtime, StopMode.FAST, timeout=0.06, on_safe=lambda: seen.append(was_terminated(client)))
+    assert stop(
+        primary.runtime, StopRequest(StopMode.FAST, timeout=0.06, on_safe=lambda: seen.append(was_terminated(client)))
+    )
     assert seen == [True]
     assert not postmaster.alive
 
@@ -78,13 +80,13 @@ def test_a_stop_is_safe_as_soon_as_no_client_is_left(primary: ImitatedServer) ->
         seen.append(postmaster.alive)
         postmaster.kill()
 
-    assert stop(primary.runtime, StopMode.FAST, timeout=60, on_safe=on_safe)
+    assert stop(primary.runtime, StopRequest(StopMode.FAST, timeout=60, on_safe=on_safe))
     assert seen == [True]
 
 
 def test_a_single_user_server_is_not_stopped(primary: ImitatedServer) -> None:
     postmaster = primary.run(single_user=True)
-    assert not stop(primary.runtime, StopMode.IMMEDIATE)
+    assert not stop(primary.runtime, StopRequest(StopMode.IMMEDIATE))
     assert primary.runtime.state is PgState.STOP_FAILED
     assert postmaster.alive
 
@@ -105,7 +107,7 @@ def test_only_a_clean_shutdown_of_a_primary_reports_its_last_position(
     shut_down = f"{primary.entering(final_state)}; exit"
     primary.run(INT=shut_down, QUIT=shut_down)
     seen: list[ShutdownLsns] = []
-    assert stop(primary.runtime, mode, on_shutdown=seen.append)
+    assert stop(primary.runtime, StopRequest(mode, on_shutdown=seen.append))
     assert [lsns.checkpoint for lsns in seen] == reported
 
 
@@ -117,7 +119,7 @@ def test_a_full_disk_gets_its_ballast_back_instead_of_a_checkpoint(
     reserved = write(primary.data_dir / ballast.NAME)
     primary.runtime.disk_full = lambda: full
     primary.run(INT="exit")
-    assert stop(primary.runtime, StopMode.FAST, checkpoint=True)
+    assert stop(primary.runtime, StopRequest(StopMode.FAST, checkpoint=True))
     assert message in caplog.text
     assert reserved.exists() is not full
 
@@ -142,7 +144,9 @@ def test_an_unknown_process_and_a_role_with_the_name_of_an_auxiliary_process_are
 
 def overdue(server: ImitatedServer, postmaster: Postmaster, mode: StopMode = StopMode.FAST, **options: Any) -> Stopping:
     """Return a shutdown that began 100 seconds ago, so that each of its checks is due once before its timeout."""
-    return Stopping(server.runtime, postmaster, mode, 90.0, None, None, began=time.monotonic() - 100, **options)
+    return Stopping(
+        server.runtime, postmaster, StopRequest(mode, timeout=90.0, **options), began=time.monotonic() - 100
+    )
 
 
 def test_a_stop_is_not_safe_while_a_backend_outlives_a_postmaster_that_has_just_died(primary: ImitatedServer) -> None:
@@ -155,8 +159,9 @@ def test_a_stop_is_not_safe_while_a_backend_outlives_a_postmaster_that_has_just_
         return False
 
     primary.runtime.disk_silent = die_while_the_disk_is_checked
-    stopping = overdue(primary, postmaster)
-    stopping.on_shutdown, stopping.on_safe = lambda _: None, lambda: seen.append(was_terminated(backend))
+    stopping = overdue(
+        primary, postmaster, on_shutdown=lambda _: None, on_safe=lambda: seen.append(was_terminated(backend))
+    )
     assert stopping.wait()
     assert seen == [True]
 
@@ -204,28 +209,31 @@ def test_a_walsender_gets_less_time_if_another_server_has_the_wal(
 
 
 @pytest.mark.parametrize(
-    ("state", "returns", "terminated"),
+    ("state", "restarting", "terminated"),
     [("shut down", True, [ARCHIVER]), ("shut down", False, []), ("shutting down", True, [])],
 )
 def test_only_a_restart_leaves_the_remaining_wal_to_the_next_archiver(
-    server: ImitatedServer, state: str, returns: bool, terminated: list[str]
+    server: ImitatedServer, state: str, restarting: bool, terminated: list[str]
 ) -> None:
     server.set_control(state)
     server.set_limits(archiver_exit=0)
-    assert terminated_by(overdue(server, server.run(ARCHIVER), returns=returns)) == terminated
+    assert terminated_by(overdue(server, server.run(ARCHIVER), restarting=restarting)) == terminated
 
 
 def test_a_restart_becomes_immediate_if_interrupting_the_archiver_does_not_help(server: ImitatedServer) -> None:
     server.set_limits(archiver_exit=0)
-    assert Stopping(server.runtime, server.run(), StopMode.FAST, None, None, None, returns=True).wait()
+    assert Stopping(server.runtime, server.run(), StopRequest(StopMode.FAST, restarting=True)).wait()
     assert server.lines("signals") == ["QUIT"]
 
 
 def test_only_the_logical_walsenders_are_terminated_before_the_shutdown_checkpoint(primary: ImitatedServer) -> None:
     logical = "postgres: demo: walsender app app [local]"
     postmaster = primary.run(WALSENDER, logical)
-    consumers = frozenset(child.pid for child in postmaster.children() if processes.title(child.pid) == logical)
-    assert terminated_by(overdue(primary, postmaster, consumers=consumers)) == [logical]
+    stopping = overdue(primary, postmaster)
+    stopping.consumers = frozenset(
+        child.pid for child in postmaster.children() if processes.title(child.pid) == logical
+    )
+    assert terminated_by(stopping) == [logical]
 
 
 @pytest.mark.parametrize(("state", "given_up"), [("in archive recovery", True), ("in production", False)])
