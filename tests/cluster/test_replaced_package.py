@@ -18,7 +18,7 @@ from testbed.clusters.cluster import TestCluster
 from testbed.clusters.released import RELEASES, released_tree, run_from
 from tests.support.backup import Backups, backed_up_cluster
 
-_DYNAMIC = {"synchronous_mode": True, "synchronous_node_count": 2, "primary_start_timeout": 0}
+_DYNAMIC = {"synchronous_mode": True, "synchronous_node_count": 2, "primary_start_timeout": 0, "warm_cache": False}
 _REFUSAL = "patroni_clone was upgraded while this daemon was running. Restart the daemon"
 _REFUSING_MODULES = {"release_check", "choice", "restore.private_server", "verify.scratch"}
 
@@ -54,7 +54,8 @@ def fail_over(cluster: TestCluster) -> None:
 
 
 def warm_caches(cluster: TestCluster) -> None:
-    cluster.sql(cluster.leader(), "CREATE EXTENSION pg_buffercache")
+    """Enable the warm cache only now, so that its child programs come from the new files."""
+    cluster.sql(cluster.leader(), "CREATE EXTENSION IF NOT EXISTS pg_buffercache")
     cluster.ctl("edit-config", "--force", "-s", "warm_cache.interval=1")
     standby = cluster.replicas()[0]
     cluster.wait(lambda: standby.get("/patroni").get("warm_cache", {}).get("cached_bytes"), 60, "a warm cache")

@@ -317,6 +317,7 @@ def test_daemons_go_on_working_or_ask_for_their_restart_after_the_package_is_rep
         cluster.create("new-etcd")
         assert_healthy(cluster)
         cluster.on_all(f"apt-get install -y {PACKAGE}; sync --file-system /")
+        since = int(time.time()) + 1  # A child program fails if it starts while dpkg replaces its files.
         cluster.on_all("systemctl reload patroni")
         with undisturbed_pooled_clients(cluster):
             make_primary(cluster, cluster.choose_standby())
@@ -329,7 +330,7 @@ def test_daemons_go_on_working_or_ask_for_their_restart_after_the_package_is_rep
         assert_healthy(cluster)
         assert cluster.run("patronictl version batman --release").count(RELEASES[-1]) >= 3
         assert cluster.application.ledger.required() <= cluster.application.stored_rows()
-        assert "Traceback" not in "".join(cluster.on_all("journalctl -u patroni"))
+        assert "Traceback" not in "".join(cluster.on_all(f"journalctl -u patroni --since @{since}"))
         standby = cluster.choose_standby()
         cluster.members[standby].run("systemctl restart patroni")
         assert_healthy(cluster)
