@@ -114,7 +114,7 @@ def _run(arguments: Sequence[str] | None) -> int:
 def _run_daemon(config_file: str | None) -> int:
     if os.getpid() == 1:
         return supervise([sys.executable, "-m", "patroni_clone", *sys.argv[1:]])
-    from .daemon.main import run
+    from .daemon.command import run
 
     return run(config_file)
 

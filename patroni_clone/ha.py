@@ -476,7 +476,7 @@ class HaLoop:
                 self._awaiting_change -= 1
             return self._published
 
-    def store_changed(self, key: str, kind: ChangeKind) -> None:
+    def dcs_changed(self, key: str, kind: ChangeKind) -> None:
         """Wake the loop if a key that another client has changed needs it. The DCS client's thread calls this."""
         if self._state.lease.handed_over and self._action.current is not None:
             return  # the end of the action wakes the loop, and before it there is nothing to decide

@@ -22,7 +22,7 @@ except ModuleNotFoundError as missing:
 from . import RELEASE
 from .features.backup.restore import attachments as restore
 from .features.upgrade import attachments as upgrade
-from .loop.recording_codec import WireError, decode, encode
+from .loop.recording_codec import RecordingError, decode, encode
 from .reports.events.decision_log import account
 from .reports.recording.recorder import ROUTINE
 from .rules import cycle
@@ -69,14 +69,14 @@ def _comparable(decision: Any) -> Any:
 def replay(path: Path, damaged: Callable[[str], None] | None = None) -> Iterator[Replayed]:
     """Yield every decision of a recording. Raises OSError.
 
-    An invalid line raises WireError, unless `damaged` is given, which is then called with the message.
+    An invalid line raises RecordingError, unless `damaged` is given, which is then called with the message.
     """
     with path.open(encoding="utf-8", errors="replace") as file:
         for number, text in enumerate(file, 1):
             location = f"{path}:{number}"
             try:
                 obs, recorded, release = _parse_line(location, text)
-            except WireError as error:
+            except RecordingError as error:
                 if damaged is None:
                     raise
                 damaged(str(error))
@@ -98,13 +98,13 @@ def _parse_line(location: str, text: str) -> tuple[Observation, Any, object]:
             else (decode(entry["observation"], features=_TYPES), _as_written_now(entry["decision"]))
         )
     except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise WireError(f"{location}: not a line of a flight recording ({error})") from error
+        raise RecordingError(f"{location}: not a line of a flight recording ({error})") from error
     if journal:
-        raise WireError(
+        raise RecordingError(
             f"{location}: this is a decision log. To replay decisions, name the file *.flight.jsonl beside it"
         )
     if not isinstance(obs, Observation):
-        raise WireError(f"{location}: the observation is missing")
+        raise RecordingError(f"{location}: the observation is missing")
     return obs, recorded, entry.get("release")
 
 
@@ -112,7 +112,7 @@ def _as_written_now(decision: Any) -> Any:
     """Encode a recorded decision again, so that former names and unknown fields do not count as differences."""
     try:
         return json.loads(json.dumps(encode(decode(decision, features=_TYPES))))
-    except WireError:
+    except RecordingError:
         return decision
 
 
@@ -222,8 +222,8 @@ def main(argv: Sequence[str] | None = None) -> int:
                 different += not found.same
                 printer.show(found)
             if count == before:
-                raise WireError(damaged[0] if damaged else f"{path} is empty")
-    except (OSError, WireError) as error:
+                raise RecordingError(damaged[0] if damaged else f"{path} is empty")
+    except (OSError, RecordingError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
     printer.end()

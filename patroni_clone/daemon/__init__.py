@@ -1,1 +1,1 @@
-"""The daemon: `main` assembles and runs it, and the other modules check or prepare its start."""
+"""The daemon: `command` launches it, `main` assembles and runs it, and the other modules prepare its start."""

@@ -1,4 +1,8 @@
-"""Chooses the daemon's reading of ambiguous DCS settings, and notes it for a start at which the DCS is empty."""
+"""Chooses how the daemon interprets DCS settings that Patroni and releases up to 1.4 interpret differently.
+
+Such an interpretation is called a *reading*. The one under which the cluster exists in the DCS is chosen. It is saved
+beside the data directory, for a later start at which the DCS is empty.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,8 @@ def choose(config: Config) -> bool:
 def save(config: Config) -> None:
     """Note the reading beside the data directory, if one had to be chosen or the DCS is Consul. A failure is logged.
 
-    Consul's variables may be added later. Without the note, this daemon's other notes would pass for those of 1.4."""
+    Consul's environment variables may make the settings ambiguous later. Without the note, `_last_reading` would
+    then mistake this daemon's other notes for those of release 1.4."""
     reading = config.dcs_reading or (PATRONI if config.local.get("consul") is not None else None)
     note = Note(str(config.effective["postgresql"]["data_dir"]), note_names.DCS_READING)
     try:

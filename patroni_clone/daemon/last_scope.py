@@ -1,4 +1,4 @@
-"""Tells a member whose `scope` was changed from a copy of its data on another machine.
+"""Distinguishes a member whose `scope` was changed from a copy of its data on another machine.
 
 Both have the original's notes, but only the member still has the original's REST API address.
 """

@@ -22,8 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import RELEASE, __version__
 from ..api import RestApi
-from ..config import Config, ConfigError
-from ..config.environment import drop_libpq, for_scripts
+from ..config import Config
 from ..dcs import ChangeKind, Dcs, DcsConfigError, DcsError, DcsRefused, create_dcs, section_of
 from ..dcs.factory import client_section
 from ..domain.cluster import STATUS, Cluster
@@ -31,7 +30,6 @@ from ..domain.node import NodeStatus
 from ..domain.parameter import Catalogue
 from ..domain.server import DataDir, Role, StopMode
 from ..ha import HaLoop
-from ..log.journal import print_fatal
 from ..log.remarks import Remarks, for_member_key, log_failure, one_line
 from ..log.writer import Logs
 from ..loop.known_peers import KnownPeers
@@ -39,8 +37,10 @@ from ..loop.log import log_and_continue
 from ..loop.parts import Parts
 from ..peers.requests import Peers
 from ..peers.survey import Survey
+from ..postgresql.directory import note_names
 from ..postgresql.directory.election_file import ElectionFile
 from ..postgresql.directory.kept_verdict import NotedVerdict
+from ..postgresql.directory.sidecar_notes import Note
 from ..reports.events.incident_reports import guardian_kill
 from ..reports.inspector.switchover import probe_switchover
 from ..reports.loop_reports import LoopReports
@@ -61,7 +61,7 @@ from ..system import foreign_unit, helper_processes
 from ..system.data_directory_lock import Claim
 from ..system.declared_waits import is_waiting
 from ..system.notify import Notifier, extending_timeout
-from ..system.prerequisites import Fatal, check_driver, set_stack_size, share_malloc_arena
+from ..system.prerequisites import Fatal, check_driver, set_stack_size
 from ..system.reload_result import ReloadListener
 from ..system.runtime import EventAlarm, SystemRuntime
 from ..system.threads import Thread
@@ -85,45 +85,9 @@ EXIT_FAILURE, EXIT_LOG_LOST = 1, 5
 PROGRAMS = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
 """The programs that every member needs. The others are looked up on first use."""
 DIVERGED = "This member has diverged from the cluster and cannot be rewound. Run patronictl reinit CLUSTER MEMBER"
-ROOT_REFUSED = (
-    "PostgreSQL refuses to run as root. Start the daemon as the OS user that owns the data directory, usually "
-    "postgres. Set User=postgres in the systemd unit, or run: runuser -u postgres -- patroni CONFIGFILE"
-)
 
 
-def run(path: str | None) -> int:
-    """Run the daemon until it is told to stop, and return the exit code."""
-    share_malloc_arena()
-    logs = Logs()
-    scripts = for_scripts(os.environ)
-    try:
-        config = Config.load(path, os.environ)
-    except ConfigError as error:
-        print_fatal(error)
-        return EXIT_FAILURE
-    if os.geteuid() == 0:  # check this first, because files owned by root would later block the right OS user
-        print_fatal(ROOT_REFUSED)
-        return EXIT_FAILURE
-    notifier = Notifier(os.environ)
-    logs.reload(config.effective["log"])
-    logs.start()
-    drop_libpq(os.environ)
-    try:
-        code = _Daemon(config, logs, notifier, scripts).run()
-    except (Fatal, ConfigError, DcsConfigError, RestConfigError) as error:
-        logger.critical("%s", error)
-        if logs.in_file:
-            print_fatal(error)
-        code = EXIT_FAILURE
-    except Exception:
-        logger.exception("Unexpected exception at start or shutdown, please report it as a BUG")
-        code = EXIT_FAILURE
-    if not logs.close():
-        os._exit(code or EXIT_LOG_LOST)  # the writer is stuck, and a normal exit would wait for it
-    return code
-
-
-class _Daemon:
+class Daemon:
     """Owns the parts, which it creates in this order: DCS, configuration, server, loop, REST API."""
 
     _dcs: Dcs
@@ -200,7 +164,7 @@ class _Daemon:
         finally:
             self._dcs.close()
 
-    # ---------------------------------------------------------------- making the parts
+    # ---------------------------------------------------------------- creating the parts
 
     def _choose_dcs(self) -> None:
         """Create the DCS client. Raises DcsConfigError."""
@@ -278,9 +242,9 @@ class _Daemon:
                 raise Fatal(missing_program(program))
         self._server = Postgresql(
             settings,
-            on_exit=self._server_exited,
-            on_change=self._server_changed,
-            on_stream=self._server_streams,
+            on_exit=partial(self._notify_loop, HaLoop.server_exited),
+            on_change=partial(self._notify_loop, HaLoop.server_changed),
+            on_stream=partial(self._notify_loop, HaLoop.wake),
             place_of=self._config.place_of_parameter,
             features=server_features(self._config),
         )
@@ -292,24 +256,21 @@ class _Daemon:
 
     def _make_supervision(self) -> None:
         """Create the parts that watch the server and the other members, and the recorder."""
-        from ..postgresql.directory import note_names
-        from ..postgresql.directory.sidecar_notes import Note
         from ..postgresql.health import HealthChecker
 
         config, settings = self._config, self._server.settings
         self._claims.append(Claim(settings.data_dir))
         self._peers = Peers(config.effective)
         self._api_url = advertised_url(config.effective["restapi"])
-        directory, scope = recording_place(config.effective), str(config.effective["scope"])
+        directory, scope = _recording_location(config.effective), str(config.effective["scope"])
         self._recorder = Recorder(
             *directory, lambda: self._server.runtime.disk_silent(), scope, self._dcs.report_decision
         )
         program = os.path.basename(settings.program("postgres"))
         self._guard = GuardianClient(settings.data_dir, program, self._guardian_killed)
         self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guard)
-        self._health_checker = HealthChecker(
-            self._server.runtime, self._watchdog.execute, self._server_streams, self._watchdog.ready
-        )
+        wake = partial(self._notify_loop, HaLoop.wake)
+        self._health_checker = HealthChecker(self._server.runtime, self._watchdog.execute, wake, self._watchdog.ready)
         self._last_scope = LastScope(settings.data_dir, self._api_url)
         ask = partial(self._peers.ask, former_scope=self._last_scope.at_start)
         self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, note_names.MEMBERS), ask)
@@ -332,7 +293,7 @@ class _Daemon:
             identity=self._identity,
             site=config.effective.get("site"),
             upgrader=self._versions.upgrader(self._server),
-            fitness=self._health_checker,
+            health_checker=self._health_checker,
             known_peers=self._known_peers,
             verdict=NotedVerdict(lambda: self._server.settings.data_dir),
             election_note=self._election_note,
@@ -395,9 +356,6 @@ class _Daemon:
 
     def _follow_data_directory(self) -> None:
         """Move the claim, the guardian and the known peers to the data directory of another major version."""
-        from ..postgresql.directory import note_names
-        from ..postgresql.directory.sidecar_notes import Note
-
         data_dir = str(self._config.effective["postgresql"]["data_dir"])
         self._claims.append(Claim(data_dir))
         self._guard.move_to(data_dir)
@@ -457,16 +415,12 @@ class _Daemon:
             self._survey.close()
             self._election_note.close()
             self._recorder.close()
-            self._stop_helpers()
-
-    def _stop_helpers(self) -> None:
-        """Stop the helper processes, except for a guardian that is still armed."""
-        self._health_checker.close()
-        for feature in self._features:
-            feature.loop.close()
-        self._guard.prepare(False)
-        self._guard.drop_killer()
-        helper_processes.wait_for_children()
+            self._health_checker.close()
+            for feature in self._features:
+                feature.loop.close()
+            self._guard.prepare(False)  # A guardian that is still armed keeps running.
+            self._guard.drop_killer()
+            helper_processes.wait_for_children()
 
     def _run_loop(self) -> int:
         """Run the loop to its regular end, because a bug must not leave the server without supervision."""
@@ -516,7 +470,7 @@ class _Daemon:
             self._reporter.after_cycle()
         self._peers.prepare(status.cluster, status.name)
         settled = status.action is None and server.data_dir is DataDir.PRESENT and server.role is not Role.UNINITIALIZED
-        # nothing is written into a directory that belongs to another cluster
+        # Nothing is written into a directory that belongs to another cluster.
         system_id = status.cluster.initialize if status.cluster else None
         same_cluster = system_id and server.system_identifier == system_id
         if settled and same_cluster and not self._server.runtime.disk_silent():  # the loop would wait for the disk
@@ -525,12 +479,14 @@ class _Daemon:
                 self._known_peers.update(status.cluster)
                 self._last_scope.save(self._server.settings.data_dir, self._api_url, status.scope)
         if settled:
-            self._config.version_proved = True  # when these data are removed, those of another version do not count
+            self._config.version_proved = True  # If these data are removed, those of another version must not be used.
         elif status.action is None and server.data_dir is DataDir.EMPTY:
             self._versions.follow_late_volume()
         if settled and not self._settled:
             self._settled = True
-            self._exempt_from_collection()
+            # Exempt long-lived objects, such as modules, from garbage collection. A scan blocks all threads for 20 ms.
+            gc.collect()
+            gc.freeze()
 
     def _report_to_systemd(self, status: NodeStatus) -> None:
         """Update the line of `systemctl status`, and warn if another unit controls the server."""
@@ -544,14 +500,6 @@ class _Daemon:
         if self._own_remarks.put("unit", remark) and remark:
             logger.warning("%s", remark)
 
-    @staticmethod
-    def _exempt_from_collection() -> None:
-        """Exempt long-lived objects, such as modules and the parts, from garbage collection.
-
-        Each scan of them would block all threads for 20 ms."""
-        gc.collect()
-        gc.freeze()
-
     # ---------------------------------------------------------------- called from other threads
 
     def _dcs_changed(self, key: str, kind: ChangeKind) -> None:
@@ -560,19 +508,12 @@ class _Daemon:
         elif self._serving and key == STATUS and _is_position_stale(self._loop.status()):
             self._loop.wake()
         elif self._serving:
-            self._loop.store_changed(key, kind)
+            self._loop.dcs_changed(key, kind)
 
-    def _server_exited(self) -> None:
+    def _notify_loop(self, method: Callable[[HaLoop], None]) -> None:
+        """Call a method of the loop, unless the daemon is still starting."""
         if self._serving:
-            self._loop.server_exited()
-
-    def _server_streams(self) -> None:
-        if self._serving:
-            self._loop.wake()
-
-    def _server_changed(self) -> None:
-        if self._serving:
-            self._loop.server_changed()
+            method(self._loop)
 
     # ---------------------------------------------------------------- signal handlers: they take no locks
 
@@ -638,7 +579,7 @@ class _Daemon:
         return failures
 
 
-def recording_place(effective: Mapping[str, Any]) -> tuple[str, str]:
+def _recording_location(effective: Mapping[str, Any]) -> tuple[str, str]:
     """Return the directory and the file name prefix for the decision log and the flight recording.
 
     The directory is `journal_dir`, otherwise `log.dir`, otherwise beside the data directory, but never inside it."""

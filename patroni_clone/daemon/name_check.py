@@ -57,7 +57,7 @@ def is_in_use(dcs: Dcs, view: Cluster, config: Mapping[str, Any]) -> bool:
     if member is None or not may_be_in_use(view, config):
         return False
     would_release = view.leader_name == member.name and not controldata.major_version(config["postgresql"]["data_dir"])
-    if would_release and not (_leads_here(member, config) or address_reused(member, config)):
+    if would_release and not (_is_own_address(member, config) or address_reused(member, config)):
         return True  # No commits are here, and a primary that has lost the DCS may still rely on its lock.
     return _is_still_written(dcs, member, _timing(view))
 
@@ -72,7 +72,7 @@ def may_be_in_use(view: Cluster, config: Mapping[str, Any]) -> bool:
     if _managed_server_runs(config["postgresql"]):
         return False
     # A host name proves nothing, because the hosts file of a clone resolves it to the clone.
-    return not (_has_ip_address(member.api_url) and _leads_here(member, config))
+    return not (_has_ip_address(member.api_url) and _is_own_address(member, config))
 
 
 def _has_shut_down(view: Cluster, member: Member) -> bool:
@@ -87,7 +87,7 @@ def _has_ip_address(url: str) -> bool:
         return False
 
 
-def _leads_here(member: Member, config: Mapping[str, Any]) -> bool:
+def _is_own_address(member: Member, config: Mapping[str, Any]) -> bool:
     return leads_here(member.api_url or "", read_settings(config["restapi"]))
 
 
@@ -132,7 +132,8 @@ def _managed_server_runs(section: Mapping[str, Any]) -> bool:
 def wait_without_limit(name: str, read: Callable[[], Cluster]) -> Cluster:
     """Like `wait_until_free`, but log its error and continue.
 
-    A daemon that exited would be restarted, and one of its many tests would find the other daemon too busy to answer.
+    A daemon that exited would be restarted and would repeat the check. One of those many checks would find the other
+    daemon too busy to overwrite the mark.
     """
     while True:
         try:

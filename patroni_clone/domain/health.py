@@ -217,7 +217,7 @@ FRESH_SECONDS = 90.0
 """The maximum age of the last successful disk probe."""
 
 
-def told(health: Health, vitals: Vitals, now: float) -> bool | None:
+def reported_health(health: Health, vitals: Vitals, now: float) -> bool | None:
     """Return the member's answer to the question whether it is healthy, or None if it gives no answer.
 
     A member whose server crashes now and then gives no answer. It still has its WAL and can be promoted, so no other

@@ -91,7 +91,7 @@ class Member(Struct, frozen=True, dict=True):
         return self.state == "running"
 
     @property
-    def feeds_nobody(self) -> bool:
+    def cannot_send_wal(self) -> bool:
         """True if no standby can stream from this member for some time.
 
         That is the case if its server is stopped, fails to start, is being cloned, has data from before an upgrade, or

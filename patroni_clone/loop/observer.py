@@ -99,7 +99,7 @@ class Observer:
         )
         parts.server.set_cluster_wal(foreign_timeline.cluster_wal(state.last))
         with log_and_continue:
-            state.last = replace(state.last, vitals=parts.fitness.look(assessment.watch(state.last)))
+            state.last = replace(state.last, vitals=parts.health_checker.look(assessment.watch(state.last)))
         return state.last
 
     def _observe_server(self) -> ServerSnapshot:

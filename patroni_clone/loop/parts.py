@@ -46,7 +46,7 @@ class Parts(Struct, frozen=True):
     watchdog: Watchdog
     runtime: Runtime
     identity: Callable[[], Identity]
-    fitness: HealthChecker
+    health_checker: HealthChecker
     upgrader: object = None
     """The port of the upgrade feature. The core does not use it; see `features.upgrade.port`."""
     known_peers: KnownPeers | None = None

@@ -180,7 +180,7 @@ def _reclone(procedure: Reclone, state: LoopState, task: CriticalTask) -> bool:
         return False
     if state.memory.divergence.rewind is rewind_memory.Rewind.NEED:  # Foreign WAL must never reach the archive.
         state.parts.server.archive_complete_segments(only_save=True)
-    if not make_room(state, procedure.source, None, cause="it has diverged from the leader"):
+    if not clear_for_clone(state, procedure.source, None, cause="it has diverged from the leader"):
         return task.cancelled
     state.apply(rewind_memory.RESET)
     if not _fill_data_directory(state, procedure.source, f"from {procedure.source.name}"):
@@ -207,7 +207,7 @@ def _backups_are_unusable(state: LoopState) -> bool:
     return leader is not None and leader.data.get("basebackup_only") is True
 
 
-def make_room(
+def clear_for_clone(
     state: LoopState,
     leader: Upstream,
     before: ServerSnapshot | None,
@@ -289,7 +289,7 @@ def _replace_data(
     if state.view.leader_name == parts.name and (state.lease.left > 0 or state.dynamic(state.view).standby_cluster):
         state.lease.release(None, role=None)  # another member leads during the clone
     basebackup_only = basebackup_only or _backups_are_unusable(state)
-    if not make_room(state, leader, before, reusable=not basebackup_only, discard=discard):
+    if not clear_for_clone(state, leader, before, reusable=not basebackup_only, discard=discard):
         logger.error("reinitialize: the data directory was not changed")
         return True
     state.apply(rewind_memory.RESET)
@@ -316,7 +316,7 @@ def _start_standby(procedure: StartStandby, state: LoopState, task: CriticalTask
     remember_clean_stop(state)
     forget_sync_names(state)
     if state.last is not None and assessment.full(state.last.vitals):
-        state.parts.fitness.remove_reserve()
+        state.parts.health_checker.remove_reserve()
     state.parts.server.follow(procedure.upstream, procedure.role, timeout=procedure.timeout, task=task)
     return True
 
@@ -474,7 +474,7 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
     local = parts.server.local_position() if options.remove_on_interrupted_rewind else None
     if options.remove_on_rewind_failure or options.remove_on_diverged_timelines or (local and local.damaged):
         logger.error("%s pg_rewind failed, replacing the data directory as configured", failed)
-        if task.cancelled or not make_room(state, source, None, cause="it has diverged and pg_rewind failed"):
+        if task.cancelled or not clear_for_clone(state, source, None, cause="it has diverged and pg_rewind failed"):
             return task.cancelled  # An immediate cycle would begin the same rewind again.
         state.apply(rewind_memory.RESET)
     else:

@@ -38,7 +38,7 @@ _PLAIN = (int, bool, float, type(None))
 _SHORT = 200
 
 
-class WireError(ValueError):
+class RecordingError(ValueError):
     """A value cannot be encoded, or a document was not produced by `encode`."""
 
 
@@ -104,7 +104,7 @@ def encode(value: Any, known: dict[int, Any] | None = None) -> Any:
         return value
     if isinstance(value, str):
         return clean(value)
-    raise WireError(f"no way to write a {kind.__name__}")
+    raise RecordingError(f"no way to write a {kind.__name__}")
 
 
 def _encode_struct(value: Struct, known: dict[int, Any]) -> dict[str, Any]:
@@ -131,14 +131,14 @@ def _encode_mapping(value: Mapping[Any, Any], known: dict[int, Any]) -> Any:
 
 
 def decode(value: Any, unknown: Callable[[str], None] | None = None, *, features: Iterable[RecordedTypes]) -> Any:
-    """Return the value that was passed to `encode`, without its secrets. Raises WireError.
+    """Return the value that was passed to `encode`, without its secrets. Raises RecordingError.
 
     A later version may have recorded fields that this one lacks. They are skipped, and `unknown` is called with the
     name of each."""
     try:
         return _decode(value, registry(tuple(features)), unknown)
     except (KeyError, TypeError, AttributeError, ValueError, RecursionError) as error:
-        raise WireError(f"not a recorded value: {error!r}") from error
+        raise RecordingError(f"not a recorded value: {error!r}") from error
 
 
 def _decode(value: Any, types: Registry, unknown: Callable[[str], None] | None) -> Any:

@@ -149,7 +149,7 @@ class Scheduler:
                 self._recheck_delay = _RECHECK_SECONDS
             postponed = self._state.memory.promotion.postponed_since
             if (obs.server.starting or postponed is not None) and self._action.current is None:
-                short = postponed is not None and obs.now < postponed + quorum_barrier.PATIENCE_SECONDS
+                short = postponed is not None and obs.now < postponed + quorum_barrier.VOTER_TIMEOUT_SECONDS
                 times.append(_HURRY_SECONDS if short else _RECHECK_SECONDS)
             if sync.awaits_standby_after_restore(obs):
                 times.append(_RECHECK_SECONDS)
@@ -167,7 +167,7 @@ class Scheduler:
                 left = (health.unable_at or 0.0) - self._parts.runtime.monotonic()
                 times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)
             if obs.cluster.unlocked:
-                backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.patience(obs)
+                backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.wait_left(obs)
                 if waiting > 0 >= backoff and not obs.pause:
                     # No key changes when a standby gets the WAL that it lacks.
                     times.append(_HURRY_SECONDS if precedence.slots_decide(obs) else _RECHECK_SECONDS)

@@ -206,7 +206,7 @@ class Shutdown:
             return
         if state.last.dynamic.unable_mode != "on":
             return
-        vitals = parts.fitness.look(assessment.watch(state.last))
+        vitals = parts.health_checker.look(assessment.watch(state.last))
         state.last = replace(state.last, now=now, wall=parts.runtime.wall(), vitals=vitals, memory=state.memory)
         state.apply(health_memory.assessed(assessment.health(state.last)))
         if not state.memory.faults.health.failing or now < self._asked_at + _ASK_SECONDS:

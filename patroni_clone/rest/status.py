@@ -10,7 +10,7 @@ from typing import Any, Protocol
 
 from .. import RELEASE, __version__
 from ..domain import pg_versions as pg
-from ..domain.health import Fault, sizes, told
+from ..domain.health import Fault, reported_health, sizes
 from ..domain.member_status import FAULT_TIMERS
 from ..domain.node import NodeStatus
 from ..domain.python310 import UTC
@@ -248,7 +248,7 @@ class Facts:
         """Return the health fields, which other members use in an election. There are none if no probe has run."""
         status, health = self.status, self.status.health
         result: dict[str, Any] = {}
-        able = told(health, status.vitals, status.published_at)
+        able = reported_health(health, status.vitals, status.published_at)
         if able is not None:
             result["able"] = able
         if health.proof is not None:

@@ -139,8 +139,8 @@ def _add_health(data: dict[str, Any], obs: Observation) -> None:
     seen = assessment.crashes(obs)
     if seen:
         data["crashes"] = list(seen)
-    gave_way = assessment.gave_way(obs)
-    if 0 <= wall - gave_way < assessment.STAND_BACK_SECONDS:
+    gave_way = assessment.last_step_down(obs)
+    if 0 <= wall - gave_way < assessment.LOW_RANK_SECONDS:
         data["gave_way"] = int(gave_way)  # Rounded up, the time would briefly be in the future and not count.
 
 

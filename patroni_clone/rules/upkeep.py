@@ -123,7 +123,7 @@ def _standby_cluster(obs: Observation) -> Steps:
 
 def _initialize_key(obs: Observation) -> Steps:
     """Note since when an empty `/initialize` that this member created has been unused."""
-    orphan = obs.cluster.initialize_revision if bootstrap.left_by_us(obs) else None
+    orphan = obs.cluster.initialize_revision if bootstrap.may_own_empty_key(obs) else None
     if orphan == (obs.memory.bootstrap.orphaned_key and obs.memory.bootstrap.orphaned_key[0]):
         return ()
     return (bootstrap_memory.orphan_observed(None if orphan is None else (orphan, obs.now)),)

@@ -9,7 +9,7 @@ from typing import Any
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import Member
-from patroni_clone.domain.health import told
+from patroni_clone.domain.health import reported_health
 from patroni_clone.domain.peer_messages import Consent, FailsafePing, PeerAnswer
 from patroni_clone.domain.server import PgState
 from patroni_clone.domain.tags import Tags
@@ -185,7 +185,7 @@ class SimPeers:
             replaying=snapshot.replaying,
             streaming=snapshot.replication_state == "streaming" if snapshot.in_recovery else None,
             begun=snapshot.timeline_begun,
-            able=told(status.health, status.vitals, status.published_at),
+            able=reported_health(status.health, status.vitals, status.published_at),
             trouble=status.health.why,
             no_room=status.health.no_room,
             rooms=status.vitals.rooms,
@@ -319,7 +319,7 @@ class SimNode:
             self.runtime,
             lambda: self._identity,
             upgrader=self.upgrader,
-            fitness=self.disk,
+            health_checker=self.disk,
             known_peers=self._known_peers,
             verdict=SimVerdict(self.server),
             election_note=SimElectionNote(self.server),
@@ -327,7 +327,7 @@ class SimNode:
         )
         while True:
             try:
-                dcs.start(lambda key, kind: self.loop.store_changed(key, kind) if self.loop else None)
+                dcs.start(lambda key, kind: self.loop.dcs_changed(key, kind) if self.loop else None)
                 break
             except Exception:
                 self.host.sleep(5.0)

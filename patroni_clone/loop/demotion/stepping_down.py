@@ -174,7 +174,7 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
         remember_clean_stop(state)
     state.apply(rewind_memory.CHECK_REQUIRED | health_memory.READ_ONLY_BEGUN | recovery_memory.CRASH_RECOVERY_TRIED)
     if not running:
-        parts.fitness.remove_reserve()
+        parts.health_checker.remove_reserve()
         result = parts.server.start(Role.REPLICA, None, timeout=_RECEIVE_SECONDS, task=task)
         starting, running = result is StartResult.STARTING, result is StartResult.UP
     if starting:
@@ -244,7 +244,7 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
 
     While the backends are frozen, no commit is acknowledged. Standbys can still receive the flushed WAL, because
     walsenders do not need the disk."""
-    checker, server = state.parts.fitness, state.last.server if state.last else None
+    checker, server = state.parts.health_checker, state.last.server if state.last else None
     if server is None or not server.postmaster_alive:
         yield from _abandon(procedure, state, task)
         return
@@ -289,7 +289,7 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
         task.complete(True)  # A later cancellation must not interrupt what follows the kill.
     if isinstance(task, _ParallelTask):
         task.begin_kill()
-    while left := parts.fitness.kill():
+    while left := parts.health_checker.kill():
         state.killed_processes_left = True
         if not told:
             told = True
@@ -348,7 +348,7 @@ def _replace_crashed(procedure: StepDown, state: LoopState, task: CriticalTask) 
     tail = TailSender(state, task, last.timeline, procedure.holders) if procedure.sends_wal else None
 
     def complete() -> bool:
-        return tail.complete() if tail else not state.parts.fitness.commits_after(last.timeline, end)
+        return tail.complete() if tail else not state.parts.health_checker.commits_after(last.timeline, end)
 
     if not complete():
         raise _CancelledError("no standby is known to have every commit")

@@ -70,7 +70,7 @@ class TailSender:
 
     def _flush(self) -> bool:
         """Find and flush the end of the WAL, and return True if a candidate lacks some of it."""
-        self.end = self._state.parts.fitness.flush_wal(self._timeline, self.end)
+        self.end = self._state.parts.health_checker.flush_wal(self._timeline, self.end)
         size = max(self.end - self._receipts[name].replayed for name in self._candidates)
         if size > MAX_TAIL_BYTES:
             raise _AbandonedError(f"a standby lacks more than {MAX_TAIL_BYTES >> 20} MB of WAL")
@@ -119,7 +119,7 @@ class TailSender:
 
     def _piece(self, start: int) -> WalPiece:
         parts, identifier = self._state.parts, self._state.view.initialize or ""
-        content = parts.fitness.read_wal(self._timeline, start, self.end)
+        content = parts.health_checker.read_wal(self._timeline, start, self.end)
         return WalPiece(parts.name, identifier, self._timeline, start, content)
 
 
@@ -140,7 +140,7 @@ class TailReceiver:
             return WalReceipt(error=why)
         new = piece.content[stored - piece.start :]  # What this standby has received is never written again.
         try:
-            parts.fitness.store_wal(piece.timeline, stored, new)
+            parts.health_checker.store_wal(piece.timeline, stored, new)
         except OSError as error:
             logger.warning("The last WAL of %s could not be stored: %s", piece.leader, error)
             return WalReceipt(error=str(error))

@@ -148,7 +148,7 @@ def _resume_replay(loop: Context, _: s.ResumeReplay, obs: m.Observation) -> m.Ob
 @HANDLERS.add(s.ResumeServer, on_error=IGNORE)
 def _resume_server(loop: Context, _: s.ResumeServer, obs: m.Observation) -> m.Observation:
     logger.warning("PostgreSQL was suspended by a signal. Sending SIGCONT to its processes")
-    loop.parts.fitness.resume()
+    loop.parts.health_checker.resume()
     return obs
 
 

@@ -129,7 +129,7 @@ def check_candidates(
         exclusion = _ineligible(obs, member, at_least) or (_not_streaming(obs, member) if planned else None)
         if exclusion is None:
             voters.append(member)  # A member that is too unhealthy to be promoted still has a vote.
-            exclusion = _no_better(obs, member, for_room, last_resort)
+            exclusion = _unhealthy_or_diverged(obs, member, for_room, last_resort)
         if site not in (None, member.site):
             continue  # It only votes.
         if exclusion is None:
@@ -213,7 +213,9 @@ def _not_streaming(obs: Observation, member: Member) -> _Exclusion | None:
     return _exclude(Code.STREAMING, member, f"{member.name} is not streaming")
 
 
-def _no_better(obs: Observation, member: Member, for_disk_space: bool, last_resort: bool) -> _Exclusion | None:
+def _unhealthy_or_diverged(
+    obs: Observation, member: Member, for_disk_space: bool, last_resort: bool
+) -> _Exclusion | None:
     """Return why the member's health or divergence excludes it, or None.
 
     Neither counts if the operator has requested a failover to the member. In a switchover to it, only a recent

@@ -110,7 +110,7 @@ def _position_unknown(obs: Observation) -> Verdict | None:
     if not server.running or server.primary or server.known_position is not None:
         return None
     forced = request is not None and request.candidate == obs.name and not request.leader
-    left = precedence.patience(obs)
+    left = precedence.wait_left(obs)
     if forced or left <= 0:
         return None
     text = f"The WAL position of {obs.subject} is unknown, because PostgreSQL has not answered"

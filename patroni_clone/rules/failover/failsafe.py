@@ -24,7 +24,7 @@ from ..remote_cluster import remote
 from ..steps import AskConsent, Decision, LeadByConsent, Reason, ask, done
 from . import clean_stop
 from .candidates import Verdict, requested
-from .precedence import patience
+from .precedence import wait_left
 
 CONTINUE = "continue to run as a leader because failsafe mode is enabled and all members are accessible"
 TRY_SECONDS = 2.0  # TCP retransmits a lost first packet after one second.
@@ -116,8 +116,8 @@ def veto(obs: Observation) -> Verdict | None:
     if obs.name not in listed:
         why = f"failsafe mode is on and {obs.subject} is not in /failsafe"
         complete = clean_stop.has_commits(obs, stop) if stop else obs.server.position >= obs.cluster.status.optime
-        if not (request and request.candidate == obs.name) and (patience(obs) > 0 or not complete):
-            detail = f"{patience(obs):.0f} seconds left" if complete else "and it lacks WAL of the last primary"
+        if not (request and request.candidate == obs.name) and (wait_left(obs) > 0 or not complete):
+            detail = f"{wait_left(obs):.0f} seconds left" if complete else "and it lacks WAL of the last primary"
             return Verdict(False, (Reason(Code.FAILSAFE, f"{why}, {detail}"),))
     elif obs.now < until:
         why = (

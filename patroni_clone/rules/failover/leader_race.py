@@ -40,7 +40,7 @@ from . import (
     wording,
 )
 from .candidates import Verdict, foreign_wal, left_behind, refuse
-from .precedence import patience
+from .precedence import wait_left
 
 
 class _Race(Struct, frozen=True):
@@ -78,19 +78,19 @@ def _foreign_wal(obs: Observation, race: _Race) -> Verdict | None:
 
 
 def _diverged(obs: Observation, race: _Race) -> Verdict | None:
-    if not divergence.has_left_history(obs) or patience(obs) <= 0:
+    if not divergence.has_left_history(obs) or wait_left(obs) <= 0:
         return None
     text = f"The data of {obs.subject} have diverged from the cluster's history and need patronictl reinit"
     if foreign_timeline.branch_point(obs):
         text = f"The archive has led {obs.subject} to timeline {obs.server.timeline}, which this cluster has not begun"
-    return refuse(Code.DIVERGED, f"{text}, so other members go first for {patience(obs):.0f} seconds")
+    return refuse(Code.DIVERGED, f"{text}, so other members go first for {wait_left(obs):.0f} seconds")
 
 
 def _lagging(obs: Observation, race: _Race) -> Verdict | None:
     lag, limit = _lag(obs), obs.dynamic.maximum_lag_on_failover
     if not race.lag_test or not eligibility.lags_too_far(obs, lag):
         return None
-    if patience(obs) <= 0:
+    if wait_left(obs) <= 0:
         require_peers(obs, race.members)  # `following` fetches the WAL from a member that cannot be promoted.
     if _remote_wal_lost(obs, race.members):
         return None
@@ -206,8 +206,8 @@ def is_rival(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
     if positions.diverged(obs, member) and answer.in_recovery:
         return False
     fetch_seconds = obs.dynamic.timing.ttl if answer.position > obs.server.position else 0
-    unhealthy = answer.able is False and not answer.no_room and patience(obs) <= 0
-    unlisted = failsafe.unlisted(obs, member.name) and patience(obs) <= -fetch_seconds
+    unhealthy = answer.able is False and not answer.no_room and wait_left(obs) <= 0
+    unlisted = failsafe.unlisted(obs, member.name) and wait_left(obs) <= -fetch_seconds
     stuck = (unhealthy or unlisted) and obs.memory.election.unlocked_since is not None
     return not (
         answer.error or eligibility.find_bar(obs.dynamic, member.tags, answer) or (stuck and answer.in_recovery)
@@ -255,7 +255,7 @@ def _lags_on_later_timeline(obs: Observation, member: Member, answer: PeerAnswer
     protected = obs.sync_active or obs.quorum_active or remote.configured(obs)
     later = answer.timeline > max(history.newest(obs.cluster) if protected else 0, obs.server.timeline)
     lag = _published_position(obs, answer.timeline, member.dcs_outdated) - answer.position
-    return later and lag > obs.dynamic.maximum_lag_on_failover and patience(obs) <= 0
+    return later and lag > obs.dynamic.maximum_lag_on_failover and wait_left(obs) <= 0
 
 
 def _votes_of_ineligible(obs: Observation, polled: Iterable[Member]) -> int:
@@ -275,15 +275,15 @@ def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | 
     They may be unreachable only from here. One of them is then promoted in a moment. That does not apply to the
     leader whose failure has caused this election."""
     mine, answers = assessment.own_rank(obs), obs.answers.peers
-    if mine is assessment.Rank.WELL or obs.memory.election.unlocked_since is None or patience(obs) <= 0:
+    if mine is assessment.Rank.HEALTHY or obs.memory.election.unlocked_since is None or wait_left(obs) <= 0:
         return None
     last_view = obs.memory.election.last_led_view
     standbys = [m for m in polled if last_view is None or m.name != last_view.leader_name]
-    silent = [m.name for m in standbys if m.name not in answers or missing_peers.comes_back(answers[m.name])]
+    silent = [m.name for m in standbys if m.name not in answers or missing_peers.may_report_position(answers[m.name])]
     if not silent:
         return None
     text = f"{' and '.join(silent)} may be healthier than {obs.subject} ({precedence.WORSE[mine]})"
-    return Reason(Code.ABLE, f"{text}. Waiting for up to {patience(obs):.0f} seconds", silent[0])
+    return Reason(Code.ABLE, f"{text}. Waiting for up to {wait_left(obs):.0f} seconds", silent[0])
 
 
 def _summarize_positions(obs: Observation, polled: Iterable[Member]) -> Reason:

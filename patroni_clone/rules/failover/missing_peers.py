@@ -13,7 +13,7 @@ from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import Reason
 from . import clean_stop, history, outdated_dcs, wording
-from .precedence import patience
+from .precedence import wait_left
 
 _LEASES_AFTER_POWER_FAILURE = 3.0  # This is a multiple of ttl.
 
@@ -23,7 +23,7 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
 
     A standby that has followed no leader since its start cannot know what it lacks. After a power failure the other
     members, including the former primary, may start a moment later, so they get `ttl` seconds, like a failed leader."""
-    left, since = patience(obs), obs.memory.election.unlocked_since
+    left, since = wait_left(obs), obs.memory.election.unlocked_since
     if obs.sync_active or remote.configured(obs) or since is None:
         return None
     for member in polled:
@@ -33,7 +33,7 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
             return Reason(Code.POSITION, text, member.name)
     if left <= 0:
         return None
-    late = _seconds_for_late_members(obs, since, left) if _followed_nobody(obs) else 0.0
+    late = _seconds_for_late_members(obs, since, left) if _has_followed_no_leader(obs) else 0.0
     if late <= 0:
         return _wait_for_known_wal(obs, polled, left)
     text = "This server was a standby, and has not followed a leader since its start. Waiting for up to"
@@ -59,7 +59,7 @@ def _wait_for_known_wal(obs: Observation, polled: Sequence[Member], left: float)
     That includes a standby that has published more WAL but cannot be asked, for example because a certificate has
     expired. If that standby is alive, it is promoted at once."""
     answers, position, published = obs.answers.peers, obs.server.position, obs.cluster.status.optime
-    silent = [m.name for m in polled if m.name not in answers or comes_back(answers[m.name])]
+    silent = [m.name for m in polled if m.name not in answers or may_report_position(answers[m.name])]
     replaying = [m.name for m in polled if m.name in answers and answers[m.name].replaying]
     ahead = [m for m in map(obs.cluster.member, silent) if m is not None and _published_more(obs, m)]
     if ahead:
@@ -81,7 +81,7 @@ def _wait_for_known_wal(obs: Observation, polled: Sequence[Member], left: float)
     return Reason(test, text, who[0], value, limit)
 
 
-def _followed_nobody(obs: Observation) -> bool:
+def _has_followed_no_leader(obs: Observation) -> bool:
     """Return True if this server started as a standby and has not followed a leader since.
 
     Return False if the DCS shows who has all WAL, because this member was the last leader or that leader stopped
@@ -111,13 +111,13 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     has_more = answer.stored_commit_end > obs.server.position and not (member.diverged or member.trouble)
     was_primary = member.role == Role.DEMOTED or member.name == memory.note.leader
     # If the member key still shows a running server, the whole machine has failed.
-    down = comes_back(answer) and (member.role == Role.DEMOTED or not member.running)
+    down = may_report_position(answer) and (member.role == Role.DEMOTED or not member.running)
     recovers = was_primary and not member.trouble and (down or answer.replaying)
     timeout: float = obs.dynamic.primary_start_timeout
     minimum = _LEASES_AFTER_POWER_FAILURE * obs.dynamic.timing.ttl
     if answer.unreadable:  # A volume may be mounted late, but on a broken one no start is tried, so none fails.
         timeout = min(timeout, minimum)
-    if not _followed_nobody(obs):
+    if not _has_followed_no_leader(obs):
         if has_more and not was_primary:
             return min(timeout, obs.dynamic.timing.ttl)
         in_new_pod = member.replaced_pod and (answer.server_down or answer.replaying)
@@ -138,7 +138,7 @@ def _published_more(obs: Observation, member: Member) -> bool:
     return standby and member.timeline == obs.server.timeline and (member.lsn or 0) > obs.server.position
 
 
-def comes_back(answer: PeerAnswer) -> bool:
+def may_report_position(answer: PeerAnswer) -> bool:
     """Return True if a member without a position may report one soon. It will not if it has no data or failed
     to start."""
     return answer.error is not None and not (answer.uninitialized or answer.start_failed)

@@ -15,7 +15,7 @@ from ..startup import divergence
 from ..steps import Reason
 from . import eligibility, foreign_timeline, history, wording
 from .candidates import left_behind
-from .precedence import patience
+from .precedence import wait_left
 
 
 def other_members(obs: Observation) -> list[Member]:
@@ -35,7 +35,7 @@ def known_members(obs: Observation) -> list[Member]:
     In quorum mode, an election that has lasted for `ttl` also includes the voters whose member keys have expired. They
     are probably down, so asking them earlier would delay the failover, but they may only have lost the DCS."""
     members, election = other_members(obs), obs.memory.election
-    if obs.quorum_active and election.unlocked_since is not None and patience(obs) <= 0:
+    if obs.quorum_active and election.unlocked_since is not None and wait_left(obs) <= 0:
         sync = obs.cluster.sync
         missing = {*sync.voters, sync.leader} - {obs.name, *(m.name for m in members)}
         members += [Member(name, {"api_url": url}) for name, url in election.voter_addresses.items() if name in missing]

@@ -27,8 +27,8 @@ from . import clean_stop, own_failover, wording
 from .candidates import requested
 
 WORSE: Mapping[assessment.Rank, str] = {
-    assessment.Rank.GAVE_WAY: "which has stepped down within the last 10 minutes",
-    assessment.Rank.SCARCE: "which is short of disk space, as the last leader was",
+    assessment.Rank.STEPPED_DOWN: "which has stepped down within the last 10 minutes",
+    assessment.Rank.LOW_DISK_SPACE: "which is short of disk space, as the last leader was",
     assessment.Rank.COLLATION: "whose collation versions differ from those of the databases",
     assessment.Rank.UNABLE: "whose server cannot serve clients",
 }
@@ -40,7 +40,7 @@ seconds. For a smaller difference, the wait would cost as much as it saves.
 _SLOT_SECONDS = 3.0  # the longest wait for a member with more logical slots
 
 
-def patience(obs: Observation) -> float:
+def wait_left(obs: Observation) -> float:
     """Return how many more seconds this member waits for preferred members. The result is 0 or less after the wait."""
     since = obs.now if obs.memory.election.unlocked_since is None else obs.memory.election.unlocked_since
     return since + obs.dynamic.timing.ttl - obs.now if obs.cluster.unlocked else 0.0
@@ -77,7 +77,7 @@ class _Rival(Struct, frozen=True):
 def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
     """Return whether the other standby, which is not ahead of this member, goes first."""
     wanted = answer.site is not None and answer.site == _target_site(obs)
-    if patience(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not wanted):
+    if wait_left(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not wanted):
         return _NO_WAIT
     if own_failover.has_tried(obs, member.name):
         return _NO_WAIT  # It would win again, and fail again.
@@ -172,7 +172,7 @@ def _logical_slots(obs: Observation, rival: _Rival) -> Preference | None:
 def _slot_advantage(obs: Observation, first: str, second: str) -> list[str]:
     """Return the slots for which one member now goes before another. The operator's choice of a member prevails."""
     ahead, behind, request = obs.cluster.member(first), obs.cluster.member(second), requested(obs.cluster)
-    if ahead is None or behind is None or obs.dynamic.timing.ttl - patience(obs) >= _SLOT_SECONDS:
+    if ahead is None or behind is None or obs.dynamic.timing.ttl - wait_left(obs) >= _SLOT_SECONDS:
         return []
     if ahead.tags.failover_priority < behind.tags.failover_priority or (request and request.candidate == second):
         return []
@@ -199,7 +199,7 @@ PREFERENCES: tuple[Callable[[Observation, _Rival], Preference | None], ...] = (
 def _wait_for(
     obs: Observation, rival: _Rival, test: Code, advantage: str, value: object = None, limit: object = None
 ) -> Preference:
-    text = f"{rival.member.name} {advantage}, so it goes first for {patience(obs):.0f} seconds"
+    text = f"{rival.member.name} {advantage}, so it goes first for {wait_left(obs):.0f} seconds"
     return Preference((Reason(test, text, rival.member.name, value, limit),), other_first=True)
 
 

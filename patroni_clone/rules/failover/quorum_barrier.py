@@ -29,7 +29,7 @@ from ..steps import Decision, Detach, ReadHistory, Reason, ReleaseLock, RequestV
 from . import clean_stop, votes
 from .candidates import left_behind
 
-PATIENCE_SECONDS = 3.0
+VOTER_TIMEOUT_SECONDS = 3.0
 """How long the winner waits for a voter that cannot promise, such as a Patroni member, to stream from it."""
 _REQUEST_SECONDS = 5.0  # the winner repeats its request for as long as it waits
 
@@ -74,7 +74,7 @@ def _answers_awaited(obs: Observation, members: tuple[Member, ...], needed: int)
     since = obs.memory.promotion.postponed_since
     if since is None:
         return needed
-    if obs.dynamic.timing.short and obs.now < since + PATIENCE_SECONDS:
+    if obs.dynamic.timing.short and obs.now < since + VOTER_TIMEOUT_SECONDS:
         return max(needed, sum(member.name != obs.cluster.sync.leader for member in members))
     return len(members)
 
@@ -126,13 +126,17 @@ def _member(obs: Observation, name: str) -> Member | None:
 def _is_final(obs: Observation, answer: PeerAnswer) -> bool:
     """Return True if the position in the answer counts as final.
 
-    A member that cannot promise counts once it streams from this server, or else after `PATIENCE_SECONDS`. Patroni
+    A member that cannot promise counts once it streams from this server, or else after `VOTER_TIMEOUT_SECONDS`. Patroni
     itself does not wait at all."""
     if answer.error or not answer.in_recovery or answer.replaying:
         return False
     since = obs.memory.promotion.postponed_since
     here = (s.application_name.lower() for s in obs.server.walsenders if s.state in ("catchup", "streaming"))
-    return answer.detached or answer.name.lower() in here or (since is not None and obs.now >= since + PATIENCE_SECONDS)
+    return (
+        answer.detached
+        or answer.name.lower() in here
+        or (since is not None and obs.now >= since + VOTER_TIMEOUT_SECONDS)
+    )
 
 
 # ------------------------------------------------------------------------------------------ the voter

@@ -22,7 +22,7 @@ def _named(cluster: Cluster, name: str, tags: Tags) -> Member | None:
     found = cluster.member(tags.replicatefrom)
     if found is None or found.name in (name, cluster.leader_name) or not found.conn_kwargs:
         return None
-    return None if found.feeds_nobody or found.role in PRIMARY_ROLES else found
+    return None if found.cannot_send_wal or found.role in PRIMARY_ROLES else found
 
 
 def forms_cycle(cluster: Cluster, name: str, tags: Tags) -> bool:

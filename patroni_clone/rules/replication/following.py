@@ -76,7 +76,7 @@ def _furthest(obs: Observation) -> Member | None:
     if not obs.cluster.unlocked or obs.pause or obs.memory.election.unlocked_since is None or not obs.server.position:
         return None
     mine = obs.server
-    waited = precedence.patience(obs) <= 0 or (clean_stop.lacks_commits(obs) and not mine.replaying)
+    waited = precedence.wait_left(obs) <= 0 or (clean_stop.lacks_commits(obs) and not mine.replaying)
     newest = max(mine.timeline, history.newest(obs.cluster))  # Any later timeline was begun by a manual promotion.
     sources = []
     for name, answer in obs.answers.peers.items():
@@ -141,7 +141,7 @@ def _demote(obs: Observation, message: str) -> Decision:
         return done("continue to run as primary without lock", SetRole(Role.PRIMARY))
     if remote.configured(obs):
         return done(message, Begin(DEMOTE_CLUSTER, DemoteCluster()))
-    return done(message, divergence.request_check(obs), Demote(examine=divergence.beside_its_leader(obs)))
+    return done(message, divergence.request_check(obs), Demote(examine=divergence.on_timeline_of_leader(obs)))
 
 
 def _point_at(obs: Observation, target: Upstream | None, steps: list[Step], following: Decision) -> Decision:

@@ -47,7 +47,7 @@ UPGRADED_SECONDS = 60.0  # see `_just_upgraded`
 _RESTORED_SECONDS = 600.0  # see `awaits_standby_after_restore`
 _CHECKPOINT_SECONDS = 300.0  # The loop waits for this shutdown, so it must end even if the checkpointer hangs.
 POSTPONED = "Postponing promotion because synchronous replication state was updated by somebody else"
-DEAF = (
+CHECKPOINT_RUNNING = (
     "Postponing promotion until the running checkpoint has ended, because commits would not wait for a standby "
     "before then"
 )
@@ -399,7 +399,7 @@ def _require(obs: Observation, required: Required) -> Decision | None:
     text, memory = _setting_for(obs, required), obs.memory.replication.sync
     if obs.server.synchronous_standby_names == (text or ""):
         if text and sync_standbys.unread(obs) and not _waited_for_checkpointer(obs):
-            return done(DEAF)
+            return done(CHECKPOINT_RUNNING)
         if not (memory.mark or memory.absent):
             return None
         # What is known about the standbys dates from an earlier time as the primary.

@@ -130,7 +130,7 @@ def create(obs: Observation) -> Decision:
     if _must_clone_remote(obs):
         name, copy = "bootstrap from the remote member", Clone(remote.member(obs), "from the remote member")
         return done(f"trying to {name}", Begin(name, copy))
-    if left_by_us(obs) and obs.memory.bootstrap.orphaned_key:
+    if may_own_empty_key(obs) and obs.memory.bootstrap.orphaned_key:
         return _remove_orphaned_key(obs, *obs.memory.bootstrap.orphaned_key)
     if obs.cluster.initialize is None and not obs.tags.nofailover and obs.options.has_bootstrap_section:
         if wait := _keys_lost(obs) or _may_exist(obs):
@@ -235,7 +235,7 @@ def _remove_orphaned_key(obs: Observation, revision: int, since: float) -> Decis
     return done("starting the interrupted bootstrap again", Log(text, "warning"), begun, DropInitialize(revision))
 
 
-def left_by_us(obs: Observation) -> bool:
+def may_own_empty_key(obs: Observation) -> bool:
     """Return True if this member may have left the empty `/initialize`, and no other member is creating the cluster.
 
     The daemon may have been killed, or may never have learned that it had won the key."""
@@ -248,7 +248,7 @@ def left_by_us(obs: Observation) -> bool:
 def founded_here(obs: Observation) -> bool:
     """Return True if this standby has the data with which this member created the cluster, but the DCS has no record of
     them. The daemon was killed first, or the write of `/initialize` failed."""
-    return left_by_us(obs)
+    return may_own_empty_key(obs)
 
 
 def wait_for_creator(obs: Observation) -> Decision | None:

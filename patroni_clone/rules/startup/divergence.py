@@ -152,7 +152,7 @@ def resolve(obs: Observation) -> Decision | None:
             # The upstream server has accepted its position. "streaming" would not prove that, because a walreceiver
             # also shows it just before it is refused.
             return Decision((rewind_memory.CHECK_SKIPPED,))
-        if not _can_tell(obs):
+        if not _leader_is_promoted(obs):
             return None
         if facts is None:
             return ask(CheckDivergence(source))
@@ -216,7 +216,7 @@ def compared_with(obs: Observation) -> Upstream | None:
     return None if leader is None or leader.name == obs.name or not leader.conn_kwargs else upstream_of(leader)
 
 
-def beside_its_leader(obs: Observation) -> bool:
+def on_timeline_of_leader(obs: Observation) -> bool:
     """Return True if another member is the primary on this server's timeline, so that there has been no promotion
     since.
 
@@ -233,7 +233,7 @@ def beside_its_leader(obs: Observation) -> bool:
     return 0 < timeline == leader.timeline
 
 
-def _can_tell(obs: Observation) -> bool:
+def _leader_is_promoted(obs: Observation) -> bool:
     if remote.configured(obs):
         return True
     leader = obs.cluster.leader_member

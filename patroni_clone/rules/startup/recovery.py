@@ -135,7 +135,7 @@ def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[
     recoverable = obs.cluster.unlocked or obs.rewind_support.usable
     # Crash recovery on a snapshot of the leader's disk would write a record of its own and switch to the next segment.
     # This member could then no longer stream, and would seem to have the most WAL if the leader failed.
-    copied = divergence.beside_its_leader(obs)
+    copied = divergence.on_timeline_of_leader(obs)
     if state in _UNCLEAN and not obs.memory.recovery.crash_recovery_done and recoverable and not copied:
         return done(
             CRASH_RECOVERY,

@@ -43,7 +43,7 @@ from ..remote_cluster import remote
 from . import leader_changes, unreachable_primary
 
 _ROW, _ROW_SECONDS = 3, 30.0  # A server is able again after this many successes over this time.
-STAND_BACK_SECONDS = 600.0  # For this long after stepping down, a member is promoted only if no other can be.
+LOW_RANK_SECONDS = 600.0  # For this long after stepping down, a member is promoted only if no other can be.
 # The successor of a primary with a full disk needs this much free space on each disk.
 _AMPLE_SEGMENTS, _AMPLE_SHARE = 8, 0.02
 _RESERVE_SEGMENTS = 2
@@ -63,10 +63,10 @@ def watch(obs: Observation) -> Watch | None:
         return None
     members = obs.cluster.members if obs.owner and obs.server.error else ()
     replicated = max((m.lsn or 0 for m in members if m.replication_state == "streaming"), default=0)
-    return Watch(obs.owner, patience(obs), dynamic.unable_reserve, probes_often(dynamic), replicated)
+    return Watch(obs.owner, probe_timeout(obs), dynamic.unable_reserve, probes_often(dynamic), replicated)
 
 
-# ------------------------------------------------------------------------------------------ patience
+# ------------------------------------------------------------------------------------------- timeouts
 
 
 def _changes(obs: Observation) -> int:
@@ -74,7 +74,7 @@ def _changes(obs: Observation) -> int:
     return leader_changes.count(obs.cluster, obs.dynamic, obs.wall, first_leader=first)
 
 
-def patience(obs: Observation) -> float:
+def probe_timeout(obs: Observation) -> float:
     """Return the seconds without a successful probe after which the server is unable. Each recent leader change doubles
     them."""
     return leader_changes.doubled_timeout(obs.dynamic, _changes(obs))
@@ -110,10 +110,10 @@ def health(obs: Observation) -> Health:
     found = [_assess_probe(obs, probe, tried) for probe, tried in obs.vitals.tried.items() if _applies(obs, probe)]
     worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
     if worst.proof is None and obs.dynamic.unable_unreachable:  # Another fault may be what has closed the port.
-        worst = unreachable_primary.health(obs, patience(obs))
+        worst = unreachable_primary.health(obs, probe_timeout(obs))
     before = obs.memory.faults.health
     explained = before.no_room and worst.trouble is Fault.CRASHES
-    if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
+    if before.unable and (explained or not worst.unable) and not _has_recovered(obs, before):
         holders = {*before.wal_holders, *_wal_holders(obs)} if before.no_room else ()
         return replace(before, healing=not before.no_room, wal_holders=tuple(sorted(holders)))
     return worst
@@ -135,7 +135,7 @@ def _assess_probe(obs: Observation, probe: Probe, tried: ProbeState) -> Health:
     since = tried.failing_since
     if since is None or tried.trouble is None:
         return Health()
-    seconds = patience(obs) * (0.5 if tried.certain else 1.0)
+    seconds = probe_timeout(obs) * (0.5 if tried.certain else 1.0)
     if tried.trouble is Fault.NO_ROOM:
         # The timeout is not doubled. Only a member with free space is promoted, so failovers cannot go back and forth.
         seconds = min(seconds, obs.dynamic.unable_after)
@@ -154,7 +154,7 @@ def _crash_loop(obs: Observation) -> Health:
     return Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, since, since, text)
 
 
-def _proved_again(obs: Observation, before: Health) -> bool:
+def _has_recovered(obs: Observation, before: Health) -> bool:
     """Return True if the probe that made the server unable has succeeded often enough since."""
     if before.proof is Probe.SERVER:
         return True
@@ -286,10 +286,10 @@ class Rank(IntEnum):
     """The order of precedence by health. In an election, a member waits `ttl` seconds for members with a
     lower value."""
 
-    WELL = 0
-    GAVE_WAY = 1
+    HEALTHY = 0
+    STEPPED_DOWN = 1
     """The member was unable to serve a short time ago."""
-    SCARCE = 2
+    LOW_DISK_SPACE = 2
     """The last leader stepped down because of a full disk, and this member has little disk space."""
     COLLATION = 3
     """The member's machine sorts text differently, so its text indexes are wrong until they are rebuilt."""
@@ -303,16 +303,16 @@ def own_rank(obs: Observation) -> Rank:
     if obs.server.collation_mismatch:
         return Rank.COLLATION
     if health.unable:
-        return Rank.GAVE_WAY
+        return Rank.STEPPED_DOWN
     disk_spaces = {where: disk_space for where, disk_space in obs.vitals.rooms.items() if where in PLACES}
     if _last_leader_was_full(obs) and disk_spaces and not has_ample_space(disk_spaces, obs.vitals.wal_segment):
-        return Rank.SCARCE
-    return Rank.GAVE_WAY if has_stepped_down(obs) else Rank.WELL
+        return Rank.LOW_DISK_SPACE
+    return Rank.STEPPED_DOWN if has_stepped_down(obs) else Rank.HEALTHY
 
 
 def has_stepped_down(obs: Observation) -> bool:
-    """Return True if this member has stepped down within the last `STAND_BACK_SECONDS`."""
-    return 0 <= obs.wall.timestamp() - gave_way(obs) < STAND_BACK_SECONDS
+    """Return True if this member has stepped down within the last `LOW_RANK_SECONDS`."""
+    return 0 <= obs.wall.timestamp() - last_step_down(obs) < LOW_RANK_SECONDS
 
 
 def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
@@ -322,10 +322,10 @@ def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
     if member.collation_mismatch:
         return Rank.COLLATION
     if answer.trouble:
-        return Rank.GAVE_WAY
+        return Rank.STEPPED_DOWN
     if _last_leader_was_full(obs) and answer.rooms and not has_ample_space(answer.rooms, obs.vitals.wal_segment):
-        return Rank.SCARCE
-    return Rank.GAVE_WAY if "gave_way" in member.data else Rank.WELL
+        return Rank.LOW_DISK_SPACE
+    return Rank.STEPPED_DOWN if "gave_way" in member.data else Rank.HEALTHY
 
 
 def _last_leader_was_full(obs: Observation) -> bool:
@@ -334,7 +334,7 @@ def _last_leader_was_full(obs: Observation) -> bool:
     return former is not None and bool(former.trouble.get("room"))
 
 
-def gave_way(obs: Observation) -> float:
+def last_step_down(obs: Observation) -> float:
     """Return the Unix time at which this member last stepped down, even under an earlier daemon, or 0."""
     member = obs.cluster.member(obs.name)
     told = member.data.get("gave_way") if member is not None else None

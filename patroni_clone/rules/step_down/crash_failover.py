@@ -186,7 +186,7 @@ def _plan(obs: Observation, last: LastPrimary) -> StepDown | str:
 def _is_ready(obs: Observation, member: Member) -> bool:
     """Return True unless the member would wait in the election, or would soon run out of disk space."""
     answer = obs.answers.peers[member.name]
-    healthy = assessment.rank(obs, member, answer) is assessment.Rank.WELL
+    healthy = assessment.rank(obs, member, answer) is assessment.Rank.HEALTHY
     low = assessment.is_low_on_space(answer.rooms, obs.vitals.wal_segment)
     return healthy and not low and not failsafe.unlisted(obs, member.name)
 

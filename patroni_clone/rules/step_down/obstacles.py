@@ -78,10 +78,10 @@ def _successor_needs_this_member(obs: Observation) -> bool:
     return obs.dynamic.strict and standbys == 1 and obs.server.archiving
 
 
-def _stopped_in_vain(obs: Observation) -> bool:
+def _failed_recently(obs: Observation) -> bool:
     """Each stop disconnects the readers, so the interval doubles after each one that has not replaced this primary."""
     stops = obs.memory.faults.futile_stops
-    interval = min(obs.dynamic.unable_after * 2.0 ** (len(stops) - 1), assessment.STAND_BACK_SECONDS)
+    interval = min(obs.dynamic.unable_after * 2.0 ** (len(stops) - 1), assessment.LOW_RANK_SECONDS)
     return bool(stops) and obs.now < stops[-1] + interval
 
 
@@ -127,7 +127,7 @@ OBSTACLES: Sequence[tuple[set[str], Callable[[Observation], object], str]] = (
     ({_CRASHED, _CRASH_LOOP}, own_failover.has_returned,
         "no standby could be promoted when this member stepped down within the last hour"),
     ({_UNREACHABLE}, assessment.has_stepped_down, "this member has already stepped down within the last 10 minutes"),
-    ({_UNREACHABLE}, _stopped_in_vain, "the last attempt failed and will be repeated"),
+    ({_UNREACHABLE}, _failed_recently, "the last attempt failed and will be repeated"),
     ({_UNREACHABLE}, _still_connected, "{[0]} has not given up its replication connection yet"),
     ({_CRASHED}, lambda obs: [member.name for member in _others(obs) if member.diverged or not member.running],
         "{[0]} is down or has not rejoined yet"),

@@ -151,7 +151,7 @@ def decide(obs: Observation) -> Decision | None:
     health = obs.memory.faults.health
     if health.ability is Ability.ABLE or not may_decide(obs):
         return None
-    method = way_for(obs.server, health, standby_cluster=remote.configured(obs))
+    method = method_for(obs.server, health, standby_cluster=remote.configured(obs))
     # The server has not stopped cleanly, so it may have WAL that the standbys lack. Only a failover may discard that.
     must_send_wal = method == READ_ONLY and health.no_room and not _failover_requested(obs)
     if _change_requested(obs) and not (health.failing and method in (FENCE, ABANDON)) and not must_send_wal:
@@ -218,7 +218,7 @@ def _standby_leader(obs: Observation) -> bool:
     return remote.configured(obs) and obs.server.role not in PRIMARY_ROLES
 
 
-def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) -> str:
+def method_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) -> str:
     """Return the method of stepping down; see the table at the top of this module."""
     if standby_cluster:
         return RELEASE
@@ -264,7 +264,7 @@ def _second_timeout(obs: Observation) -> float:
     """Return the seconds to wait before a loss of WAL is accepted, or a cancelled step-down is repeated.
 
     This is `unable_primary.after`. While the server runs as a primary, each recent leader change doubles it."""
-    return assessment.patience(obs) if obs.server.primary else obs.dynamic.unable_after
+    return assessment.probe_timeout(obs) if obs.server.primary else obs.dynamic.unable_after
 
 
 def _second_timeout_expired(obs: Observation, health: Health) -> bool:
@@ -364,7 +364,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
         return None
     if _recently_cancelled(obs) and not loss_accepted:
         return None
-    method = way_for(obs.server, health, standby_cluster=_standby_leader(obs))
+    method = method_for(obs.server, health, standby_cluster=_standby_leader(obs))
     if method == RELEASE and running.kind in (RestartServer, RewindFrom, RecoverCrash, StartStandby):
         # A standby accepts no writes, so the action need not end first.
         verdict = _check_successor(obs, health, method)
@@ -541,7 +541,7 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
         lines.append(f"the {probe} probe {last_success}{last_error}")
     if not status.is_leader(now):
         return tuple(lines)
-    method = way_for(status.server, health, standby_cluster=dynamic.standby_cluster is not None)
+    method = method_for(status.server, health, standby_cluster=dynamic.standby_cluster is not None)
     if dynamic.pause:
         return (*lines, "the primary does not step down while the cluster is paused")
     lines.append(status.outlook.text or "the daemon is querying the other members")

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.daemon.main import _Daemon
+from patroni_clone.daemon.main import Daemon
 from patroni_clone.domain.node import Reinitialize, Request, Restart, ScheduleRestart, WriteFailover
 from patroni_clone.domain.peer_messages import FailsafePing
 from patroni_clone.domain.server import Role, StopMode
@@ -52,7 +52,7 @@ def test_a_defect_during_the_shutdown_stops_the_primary_unless_paused(pause: boo
     if pause:
         paused(world, first)
     faults.setattr(first.loop, "run", raising(RuntimeError("a defect")))
-    assert _Daemon._run_loop(SimpleNamespace(_loop=first.loop, _server=first.server, _stopping=True)) == 1
+    assert Daemon._run_loop(SimpleNamespace(_loop=first.loop, _server=first.server, _stopping=True)) == 1
     assert first.server.alive is pause
 
 

@@ -104,13 +104,13 @@ def test_after_a_hand_over_only_the_end_of_the_action_wakes_the_loop(
     monkeypatch.setattr(node.server, "current", lambda: (PgState.STOPPING, Role.PRIMARY))
     old.server_exited()
     assert not woken
-    old.store_changed(CONFIG, "changed")
+    old.dcs_changed(CONFIG, "changed")
     assert woken.pop()
     old._state.lease._handed_over = True
-    old.store_changed(CONFIG, "changed")
+    old.dcs_changed(CONFIG, "changed")
     assert not woken
     monkeypatch.setattr(old._action, "current", None)
-    old.store_changed(CONFIG, "changed")
+    old.dcs_changed(CONFIG, "changed")
     old.server_exited()
     assert len(woken) == 2
 

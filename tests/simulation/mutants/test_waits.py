@@ -50,7 +50,7 @@ def a_busy_checkpointer_is_awaited_forever(patch: Patch) -> tuple[Plan, str]:
 
 
 def a_replaying_standby_is_awaited_forever(patch: Patch) -> tuple[Plan, str]:
-    patch.setattr(missing_peers, "patience", lambda obs: 1.0)
+    patch.setattr(missing_peers, "wait_left", lambda obs: 1.0)
     return Plan(), "no primary"
 
 

@@ -21,9 +21,9 @@ import pytest
 import yaml
 
 from patroni_clone import RELEASE, __version__
-from patroni_clone.daemon.main import Fatal, check_driver, set_stack_size
 from patroni_clone.demo.members import wait_until
 from patroni_clone.system.notify import Notifier
+from patroni_clone.system.prerequisites import Fatal, check_driver, set_stack_size
 from testbed.machine.ports import free_ports
 from tests.support.pipes import fill
 

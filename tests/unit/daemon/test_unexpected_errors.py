@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.daemon.main import _Daemon
+from patroni_clone.daemon.main import Daemon
 from patroni_clone.domain.server import DataDir, StopMode
 from patroni_clone.postgresql.server.controldata import inspect
 from tests.support.api import GivenNode, call, node_status, running
@@ -82,7 +82,7 @@ def test_no_server_is_left_without_a_daemon(
     stopping: bool, pause: bool, code: int, stops: list[StopMode], caplog: pytest.LogCaptureFixture
 ) -> None:
     """An exception during the shutdown must not leave the server or threads running."""
-    daemon: Any = object.__new__(_Daemon)
+    daemon: Any = object.__new__(Daemon)
     daemon._stopping, daemon._loop, daemon._server = stopping, FailingLoop(1, pause=pause), StoppedServer()
     assert daemon._run_loop() == code
     assert daemon._server.stops == stops

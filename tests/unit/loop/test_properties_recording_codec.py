@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from patroni_clone.features.upgrade.attachments import RECORDED_TYPES
 from patroni_clone.loop.recorded_types import registry
-from patroni_clone.loop.recording_codec import WireError, decode, encode
+from patroni_clone.loop.recording_codec import RecordingError, decode, encode
 from patroni_clone.replay import replay
 from patroni_clone.rules.observation import Observation, Role
 from tests.support.effort import LONG, in_proportion
@@ -48,7 +48,7 @@ def test_a_value_comes_back_as_it_was(value: Any) -> None:
 
 @given(ANY_JSON)
 def test_any_json_is_a_value_or_a_wire_error(value: Any) -> None:
-    with contextlib.suppress(WireError):
+    with contextlib.suppress(RecordingError):
         decode(value, features=())
 
 

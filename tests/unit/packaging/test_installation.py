@@ -109,7 +109,7 @@ def test_the_scripts_keep_their_own_variables() -> None:
 def test_the_daemon_starts_where_these_classes_take_no_type() -> None:
     """As in Python 3.10, where `class X(logging.StreamHandler[TextIO])` is an error that no type checker finds."""
     older = "import logging; del logging.StreamHandler.__class_getitem__, logging.LoggerAdapter.__class_getitem__"
-    modules = "import patroni_clone.daemon.main, patroni_clone.ctl, patroni_clone.scripts.raft_controller"
+    modules = "import patroni_clone.daemon.command, patroni_clone.ctl, patroni_clone.scripts.raft_controller"
     program = modules if sys.version_info < (3, 11) else f"{older}; {modules}"
     subprocess.run([sys.executable, "-c", program], check=True, cwd=TOP)
 

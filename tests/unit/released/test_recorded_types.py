@@ -11,7 +11,7 @@ from msgspec import Struct
 from patroni_clone.features.backup.restore import attachments as restore
 from patroni_clone.features.upgrade import attachments as upgrade
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry, registry
-from patroni_clone.loop.recording_codec import WireError, decode
+from patroni_clone.loop.recording_codec import RecordingError, decode
 from testbed.clusters.released import RELEASES
 
 FEATURES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)
@@ -49,7 +49,7 @@ def test_a_field_of_a_later_version_is_skipped_and_reported() -> None:
 
 
 def test_a_class_that_is_not_registered_is_refused() -> None:
-    with pytest.raises(WireError):
+    with pytest.raises(RecordingError):
         decode({"$": "RecordedTypes"}, features=())
 
 

@@ -52,7 +52,7 @@ from patroni_clone.features.backup.verify.verification import Verification
 print(Verification(None, Scratch("", None), None, None).run(0.0, "").error)
 """
 _RUN_LATE_IMPORTS = """
-import ast, sys, types, patroni_clone.daemon.main
+import ast, sys, types, patroni_clone.daemon.command
 from pathlib import Path
 from patroni_clone.daemon import name_check, startup_guard, upstream_check
 from patroni_clone.daemon.feature_list import import_features

@@ -21,7 +21,7 @@ from patroni_clone.domain.python310 import UTC
 from patroni_clone.domain.reporting.events import Selection
 from patroni_clone.domain.server import ControlData, PendingChange, Role, ServerOptions, Upstream
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop.recording_codec import WireError, decode, encode
+from patroni_clone.loop.recording_codec import RecordingError, decode, encode
 from patroni_clone.replay import main, replay
 from patroni_clone.reports.recording.recorder import REMEMBERED, Lines, Recorder, line
 from patroni_clone.rules.memory.rewind_memory import Rewind
@@ -60,9 +60,9 @@ def test_values_come_back_as_they_were() -> None:
 
 def test_only_what_was_recorded_is_made() -> None:
     for text in ({"$": "Popen", "args": "true"}, {"$": "Observation"}, {"$e": "Role", "v": "KING"}):
-        with pytest.raises(WireError):
+        with pytest.raises(RecordingError):
             decode(text, features=())
-    with pytest.raises(WireError):
+    with pytest.raises(RecordingError):
         encode(object())
 
 

@@ -450,7 +450,7 @@ def test_unless_strict_a_checkpoint_delays_no_promotion_and_no_standby_counts_un
 def test_no_promotion_while_commits_would_wait_for_no_standby() -> None:
     obs = elected(SyncState("n1", ("n2",), 0, 5), {**ON, **STRICT}, synchronous_standby_names="n2", deaf=True)
     obs = replace(obs, memory=memory_with(sync=SyncMemory(proven=5)))
-    assert sync.before_promotion(obs).message == sync.DEAF
+    assert sync.before_promotion(obs).message == sync.CHECKPOINT_RUNNING
     assert sync.before_promotion(replace_server(obs, deaf=False)) is None
 
 

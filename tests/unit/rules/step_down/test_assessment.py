@@ -70,7 +70,7 @@ def test_a_late_success_resets_the_timer() -> None:
 
 def test_each_change_of_leader_doubles_the_timeout_up_to_an_hour() -> None:
     def timeout(*leaders: str, **when: int) -> float:
-        return assessment.patience(seen({}, view=cluster(history=led_by(*leaders, **when))))
+        return assessment.probe_timeout(seen({}, view=cluster(history=led_by(*leaders, **when))))
 
     assert [timeout(), timeout("n2"), timeout("n2", "n2", "n1")] == [60, 120, 240]
     assert timeout("n2", "n1", minutes_ago=61) == 60
@@ -89,7 +89,7 @@ def test_a_restored_cluster_begins_with_the_usual_timeout() -> None:
     """The promotion of its first leader stands in the history, too."""
     founded = memory_with(sole_leader=True)
     timeout = [
-        assessment.patience(seen({}, view=cluster(history=led_by(*leaders)), memory=founded))
+        assessment.probe_timeout(seen({}, view=cluster(history=led_by(*leaders)), memory=founded))
         for leaders in (("n1",), ("n1", "n2"), ("n2",))
     ]
     assert timeout == [60, 120, 120]
@@ -97,7 +97,7 @@ def test_a_restored_cluster_begins_with_the_usual_timeout() -> None:
 
 def test_a_time_that_cannot_be_read_doubles_nothing() -> None:
     rows = ((1, 1, "", "yesterday", "n2"), (2, 1, "", None, "n1"), (3, 1), (4, 1, "", "2030-01-01T11:59:00", "n2"))
-    assert assessment.patience(seen({}, view=cluster(history=History(rows)))) == 60
+    assert assessment.probe_timeout(seen({}, view=cluster(history=History(rows)))) == 60
 
 
 def test_a_server_is_healthy_again_after_three_successes_over_30_seconds() -> None:

@@ -66,7 +66,7 @@ def with_own_key(obs: Observation, **fields: Any) -> Observation:
 
 def test_a_new_daemon_knows_the_crashes_and_the_step_down_that_its_predecessor_has_published() -> None:
     obs = with_own_key(probed(), crashes=[NOW - 5], gave_way=NOW - 9)
-    assert (assessment.crashes(obs), assessment.gave_way(obs)) == ((NOW - 5,), NOW - 9)
+    assert (assessment.crashes(obs), assessment.last_step_down(obs)) == ((NOW - 5,), NOW - 9)
 
 
 def test_the_probes_learn_from_the_standbys_that_a_silent_primary_writes() -> None:
@@ -87,11 +87,11 @@ def test_a_member_without_disk_space_does_not_replace_a_full_primary(rooms: dict
 @pytest.mark.parametrize(
     ("key", "answer", "rank"),
     [
-        ({}, {}, Rank.WELL),
+        ({}, {}, Rank.HEALTHY),
         ({}, {"able": False}, Rank.UNABLE),
-        ({}, {"trouble": CRASH_LOOP}, Rank.GAVE_WAY),
-        ({"gave_way": NOW}, {}, Rank.GAVE_WAY),
-        ({}, {"rooms": SCARCE}, Rank.WELL),
+        ({}, {"trouble": CRASH_LOOP}, Rank.STEPPED_DOWN),
+        ({"gave_way": NOW}, {}, Rank.STEPPED_DOWN),
+        ({}, {"rooms": SCARCE}, Rank.HEALTHY),
     ],
 )
 def test_the_rank_of_another_member(key: dict[str, Any], answer: dict[str, Any], rank: Rank) -> None:
@@ -101,7 +101,9 @@ def test_the_rank_of_another_member(key: dict[str, Any], answer: dict[str, Any],
 def test_little_disk_space_lowers_the_rank_after_a_leader_with_a_full_disk() -> None:
     last = cluster("n3", member("n3", role="primary", unable={"room": True}))
     obs = probed(Vitals(rooms=SCARCE), last_led_view=last)
-    assert assessment.own_rank(obs) is assessment.rank(obs, member("n2"), peer("n2", rooms=SCARCE)) is Rank.SCARCE
+    assert (
+        assessment.own_rank(obs) is assessment.rank(obs, member("n2"), peer("n2", rooms=SCARCE)) is Rank.LOW_DISK_SPACE
+    )
 
 
 @pytest.mark.parametrize(("counted", "changes"), [(True, 1), (False, 0)])
