@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from .cli.command_options import upgrade_options
 from .cli.completion import complete_file, complete_flush, complete_member
 from .cli.options import (
     QUERY_FORMATS,
@@ -45,7 +46,6 @@ from .cli.options import (
 )
 from .cli.program import Commands, LazyCommands, print_version, start_logging
 from .cli.standby_cluster_options import promote_options, swap_options
-from .cli.upgrade_options import upgrade_options
 from .system import console
 
 if TYPE_CHECKING:
@@ -225,7 +225,7 @@ def events(session: Session, /, cluster_name: str | None, group: int | None, **o
 @option_group
 @pass_session
 def dsn(session: Session, /, cluster_name: str | None, role: str | None, member: str | None, group: int | None) -> None:
-    from .cli.state import show_dsn
+    from .cli.pause import show_dsn
 
     show_dsn(session, cluster_name, group, role, member)
 
@@ -271,7 +271,7 @@ def query(
 @flag("--release", help="Also show the releases of patroni_clone. This is the default on a terminal.")
 @pass_session
 def version(session: Session, /, cluster_name: str | None, member_names: tuple[str, ...], **options: Any) -> None:
-    from .cli.state import show_version
+    from .cli.pause import show_version
 
     show_version(session, cluster_name, member_names, **options)
 
@@ -478,7 +478,7 @@ def flush(
 @option_wait
 @pass_session
 def pause(session: Session, /, cluster_name: str | None, group: int | None, wait: bool) -> None:
-    from .cli.state import set_pause
+    from .cli.pause import set_pause
 
     set_pause(session, cluster_name, group, paused=True, wait=wait)
 
@@ -489,7 +489,7 @@ def pause(session: Session, /, cluster_name: str | None, group: int | None, wait
 @option_wait
 @pass_session
 def resume(session: Session, /, cluster_name: str | None, group: int | None, wait: bool) -> None:
-    from .cli.state import set_pause
+    from .cli.pause import set_pause
 
     set_pause(session, cluster_name, group, paused=False, wait=wait)
 
@@ -616,7 +616,7 @@ def swap_cluster(session: Session, /, cluster_name: str | None, **options: Any) 
 @option_format
 @pass_session
 def remove(session: Session, /, cluster_name: str, group: int | None, output: Any) -> None:
-    from .cli import state
+    from .cli import pause as state
 
     state.remove(session, cluster_name, group, output)
 
