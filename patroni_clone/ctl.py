@@ -1,4 +1,4 @@
-"""The commands and options of `patronictl`. Their implementations are in `cli/`.
+"""The commands of `patronictl`. Their implementations, and the longer lists of options, are in `cli/`.
 
 Each command imports its implementation when it runs, so that `--help` and shell completion stay fast.
 """
@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from .cli.command_options import upgrade_options
-from .cli.completion import complete_file, complete_flush, complete_member
+from .cli import command_options
+from .cli.completion import complete_flush, complete_member
 from .cli.options import (
-    QUERY_FORMATS,
     NonEmptyString,
     argument_cluster,
     argument_clusters,
@@ -27,25 +26,18 @@ from .cli.options import (
     argument_shown_cluster,
     flag,
     option_citus_group,
-    option_dry_run,
     option_force,
     option_format,
-    option_formats,
     option_group,
-    option_hold,
-    option_replay_wait,
     option_report_format,
     option_report_formats,
     option_role,
-    option_scheduled,
     option_site,
     option_wait,
     option_watch,
-    option_watch_every,
     text_option,
 )
-from .cli.program import Commands, LazyCommands, print_version, start_logging
-from .cli.standby_cluster_options import promote_options, swap_options
+from .cli.program import Commands, LazyCommands, start_logging
 from .system import console
 
 if TYPE_CHECKING:
@@ -93,31 +85,13 @@ def pass_session(command: Callable[..., None], unknown_status: int | None = None
 
 
 _pass_strict_session = partial(pass_session, unknown_status=1)
-"""For the commands that Patroni lacks."""
+"""For the commands that Patroni lacks. Patroni's own commands treat an unknown cluster as an empty one."""
 _pass_report_session = partial(pass_session, unknown_status=3)
-"""For those of them whose exit statuses 1 and 2 report a fault of the cluster."""
+"""For `status` and `doctor`, whose exit statuses 1 and 2 report a fault of the cluster."""
 
 
 @click.group(cls=Commands, sections=SECTIONS, context_settings={"help_option_names": ["-h", "--help"]})
-@text_option(
-    "-c",
-    "--config-file",
-    metavar="PATH",
-    envvar="PATRONICTL_CONFIG_FILE",
-    shell_complete=complete_file,
-    help="Read this configuration file or directory.",
-)
-@click.option(
-    "-d",
-    "--dcs-url",
-    "--dcs",
-    "dcs_url",
-    metavar="URL",
-    envvar="DCS_URL",
-    help="Use this DCS, such as etcd3://db1:2379.",
-)
-@flag("-k", "--insecure", help="Do not verify the TLS certificates of the REST API.")
-@flag("--version", is_eager=True, expose_value=False, callback=print_version, help="Show the version and exit.")
+@command_options.GLOBAL
 @click.pass_context
 def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, insecure: bool) -> None:
     """Inspect and control a PostgreSQL cluster. For example:
@@ -141,16 +115,11 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
 @argument_shown_cluster
 @option_group
 @option_report_format
-@click.option(
-    "-v",
-    "--verbose",
-    is_flag=True,
-    help="Show every warning and error with its ID, including those that only result from another.",
+@flag(
+    "-v", "--verbose", help="Show every warning and error with its ID, including those that only result from another."
 )
 @_pass_report_session
-def status(
-    session: Session, /, cluster_name: str | None, group: int | None, output: str, verbose: bool = False
-) -> None:
+def status(session: Session, /, cluster_name: str | None, group: int | None, output: str, verbose: bool) -> None:
     """Show whether the cluster is healthy, and if not, what to do.
 
     The exit status is 0 if the cluster is healthy, 1 if it is degraded or paused, 2 if it is failing over or has no
@@ -169,7 +138,6 @@ def status(
 @flag("-t", "--timestamp", "with_time", help="Print the current time above the table.")
 @option_format
 @option_watch
-@option_watch_every
 @pass_session
 def list_members(session: Session, /, cluster_names: tuple[str, ...], group: int | None, **options: Any) -> None:
     from .cli.listing import show_members
@@ -181,7 +149,6 @@ def list_members(session: Session, /, cluster_names: tuple[str, ...], group: int
 @argument_clusters
 @option_group
 @option_watch
-@option_watch_every
 @pass_session
 def topology(session: Session, /, cluster_names: tuple[str, ...], group: int | None, **options: Any) -> None:
     from .cli.listing import show_members
@@ -203,19 +170,15 @@ def history(session: Session, /, cluster_name: str | None, group: int | None, ou
 @ctl.command("events", help="Show failovers, backups and other incidents, oldest first.")
 @argument_shown_cluster
 @option_citus_group
-@text_option("--since", help="Start at this time, or this long ago, such as 10min, 2h or 7d.")
-@text_option("--until", help="End at this time, or this long ago.")
-@text_option("--kind", help="Show only these kinds, such as failover,switchover.")
-@flag("--messages", help="Show the messages of the daemons instead of the incidents.")
-@click.option(
-    "-n", "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Show this many entries."
-)
+@command_options.EVENTS
 @option_report_formats("tsv")
 @_pass_strict_session
-def events(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
-    from .cli.events import show
+def events(
+    session: Session, /, cluster_name: str | None, group: int | None, output: str, messages: bool, **wanted: Any
+) -> None:
+    from .cli.events import parse_selection, show
 
-    show(session, cluster_name, group, **options)
+    show(session, cluster_name, group, parse_selection(**wanted), output, messages)
 
 
 @ctl.command("dsn", help="Print a connection string for the leader or another member.")
@@ -225,7 +188,7 @@ def events(session: Session, /, cluster_name: str | None, group: int | None, **o
 @option_group
 @pass_session
 def dsn(session: Session, /, cluster_name: str | None, role: str | None, member: str | None, group: int | None) -> None:
-    from .cli.pause import show_dsn
+    from .cli.dsn import show_dsn
 
     show_dsn(session, cluster_name, group, role, member)
 
@@ -233,35 +196,15 @@ def dsn(session: Session, /, cluster_name: str | None, role: str | None, member:
 @ctl.command("query", help="Run SQL on the leader or another member.")
 @argument_default_cluster
 @option_group
-@option_formats(QUERY_FORMATS, "--format")
-@click.option("-f", "--file", type=click.File("rb"), help="Run the SQL in this file.")
-@flag("--password", "ask_password", help="Prompt for the password.")
-@click.option("-U", "--username", help="Connect as this database user.")
-@option_watch
-@option_watch_every
-@option_role(None)
-@text_option("-m", "--member", shell_complete=complete_member, help="Connect to this member.")
-@click.option("--delimiter", default="\t", help="Separate the columns with this string instead of a tab.")
-@text_option("-c", "--command", help="Run this SQL.")
-@click.option("-d", "--dbname", help="Connect to this database.")
+@command_options.QUERY
 @pass_session
-def query(
-    session: Session,
-    /,
-    cluster_name: str | None,
-    group: int | None,
-    ask_password: bool,
-    role: str | None,
-    member: str | None,
-    username: str | None,
-    dbname: str | None,
-    **options: Any,
-) -> None:
-    from .cli import query as queries
+def query(session: Session, /, cluster_name: str | None, group: int | None, ask_password: bool, **options: Any) -> None:
+    from .cli.query import Target, run, sql_from
 
     password = click.prompt("Password", hide_input=True, type=str) if ask_password else None
-    target = queries.Target(role, member, username, password, dbname)
-    queries.run(session, cluster_name, group, target, **options)
+    target = Target(password=password, **{key: options.pop(key) for key in ("role", "member", "username", "dbname")})
+    sql = sql_from(options.pop("command"), options.pop("file"))
+    run(session, cluster_name, group, target, sql, **options)
 
 
 @ctl.command("version", help="Show the versions of patronictl and of a cluster's members.")
@@ -271,7 +214,7 @@ def query(
 @flag("--release", help="Also show the releases of patroni_clone. This is the default on a terminal.")
 @pass_session
 def version(session: Session, /, cluster_name: str | None, member_names: tuple[str, ...], **options: Any) -> None:
-    from .cli.pause import show_version
+    from .cli.version import show_version
 
     show_version(session, cluster_name, member_names, **options)
 
@@ -302,7 +245,7 @@ def doctor(session: Session, /, cluster_name: str | None, group: int | None, **o
 
     The exit status is 2 if there are errors, 1 if there are warnings, 3 if the state is unknown, and otherwise 0.
     """
-    if options.pop("migration", False):
+    if options.pop("migration"):
         from .features.migration.command import run
     else:
         from .cli.doctor.command import run
@@ -332,47 +275,31 @@ def poolers(session: Session, /, cluster_name: str | None, group: int | None, **
 @ctl.command("switchover", help="Stop the primary cleanly, and promote a standby.")
 @argument_default_cluster
 @option_group
-@text_option(
-    "--leader",
-    "--primary",
-    "leader",
-    shell_complete=complete_member,
-    help="Refuse unless this member is the current leader.",
-)
-@click.option("--master", "leader_before", hidden=True)
-@click.option("--candidate", shell_complete=complete_member, help="Promote this member.")
-@option_site
-@option_scheduled
-@option_hold
-@option_replay_wait
-@option_dry_run
+@command_options.SWITCHOVER
 @option_force
 @pass_session
 def switchover(
-    session: Session, /, cluster_name: str | None, group: int | None, leader_before: str | None, **options: Any
+    session: Session, /, cluster_name: str | None, group: int | None, force: bool, dry_run: bool, **options: Any
 ) -> None:
-    from .cli.switchover import run
+    from .cli.switchover import Request, run
 
-    options["leader"] = options["leader"] or leader_before
-    run(session, "switchover", cluster_name, group, **options)
+    scheduled, master = options.pop("scheduled"), options.pop("master")
+    request = Request("switchover", leader=options.pop("leader") or master, **options)
+    run(session, cluster_name, group, request, scheduled, force=force, dry_run=dry_run)
 
 
 @ctl.command("failover", help="Promote a standby, even if commits are lost.")
 @argument_default_cluster
 @option_group
-@text_option("--candidate", shell_complete=complete_member, help="Promote this member.")
-@flag(
-    "--without-archive",
-    help="Promote a candidate whose restore_command hangs. Commits that only the WAL archive has are lost.",
-)
-@option_site
-@option_dry_run
+@command_options.FAILOVER
 @option_force
 @pass_session
-def failover(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
-    from .cli.switchover import run
+def failover(
+    session: Session, /, cluster_name: str | None, group: int | None, force: bool, dry_run: bool, **options: Any
+) -> None:
+    from .cli.switchover import Request, run
 
-    run(session, "failover", cluster_name, group, **options)
+    run(session, cluster_name, group, Request("failover", **options), force=force, dry_run=dry_run)
 
 
 # ---------------------------------------------------------------- members
@@ -383,12 +310,7 @@ def failover(session: Session, /, cluster_name: str | None, group: int | None, *
 @argument_members
 @option_group
 @option_role()
-@flag("--any", "any_one", help="Restart only one of the selected members.")
-@option_scheduled
-@text_option("--pg-version", "version", help="Restart only servers older than this version, such as 16.4.")
-@flag("--pending", help="Restart only members that have a pending restart.")
-@text_option("--timeout", help="If the restart takes more seconds than this, report an error and allow a failover.")
-@option_hold
+@command_options.RESTART
 @option_force
 @pass_session
 def restart(
@@ -396,13 +318,14 @@ def restart(
 ) -> None:
     from .cli import maintenance
 
-    maintenance.restart(session, cluster_name, member_names, group, **options)
+    choice = {key: options.pop(key) for key in ("role", "any_one", "force")}
+    maintenance.restart(session, cluster_name, member_names, group, maintenance.RestartOptions(**options), **choice)
 
 
 @ctl.command("upgrade", help="Upgrade PostgreSQL to a new minor or major version.")
 @argument_default_cluster
 @option_group
-@upgrade_options
+@command_options.UPGRADE
 @option_force
 @option_report_format
 @_pass_strict_session
@@ -453,17 +376,11 @@ def reinit(
 @option_force
 @pass_session
 def flush(
-    session: Session,
-    /,
-    cluster_name: str,
-    member_names: tuple[str, ...],
-    target: str,
-    group: int | None,
-    **options: Any,
+    session: Session, /, cluster_name: str, member_names: tuple[str, ...], group: int | None, **options: Any
 ) -> None:
     from .cli import maintenance
 
-    if target == "restart":
+    if options.pop("target") == "restart":
         maintenance.flush_restart(session, cluster_name, member_names, group, **options)
     else:
         maintenance.flush_switchover(session, cluster_name, group)
@@ -507,37 +424,14 @@ def show_config(session: Session, /, cluster_name: str | None, group: int | None
 @ctl.command("edit-config", help="Change the dynamic configuration, by default in an editor.")
 @argument_default_cluster
 @option_citus_group
-@flag("-q", "--quiet", help="Do not show the changes.")
-@click.option("-s", "--set", "settings", multiple=True, help="Set KEY=VALUE. This option can be repeated.")
-@click.option(
-    "-p", "--pg", "parameters", multiple=True, help="Set a PostgreSQL NAME=VALUE. This option can be repeated."
-)
-@click.option(
-    "--apply",
-    shell_complete=complete_file,
-    help="Merge this YAML file into the configuration. Use - for standard input.",
-)
-@click.option(
-    "--replace",
-    shell_complete=complete_file,
-    help="Replace the configuration with this YAML file. Use - for standard input.",
-)
-@flag("--skip-checks", help="Store the configuration even if it is invalid or harmful.")
+@command_options.EDIT_CONFIG
 @option_force
 @pass_session
-def edit_config(
-    session: Session,
-    /,
-    cluster_name: str | None,
-    group: int | None,
-    quiet: bool,
-    force: bool,
-    skip_checks: bool,
-    **changes: Any,
-) -> None:
+def edit_config(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
     from .cli.edit_config import Changes, edit
 
-    edit(session, cluster_name, group, Changes(**changes), force=force, quiet=quiet, skip_checks=skip_checks)
+    changes = Changes(**{key: options.pop(key) for key in Changes.__struct_fields__})
+    edit(session, cluster_name, group, changes, **options)
 
 
 @ctl.command("failover-time", help="Show or change how soon a failed primary is replaced.")
@@ -562,10 +456,7 @@ def failover_time(
 @ctl.command("demote-cluster", help="Turn a primary cluster into a standby cluster.")
 @argument_default_cluster
 @option_force
-@click.option("--host", help="Replicate from the remote server at this address.")
-@click.option("--port", type=int, help="Connect to this port of the remote server.")
-@click.option("--restore-command", help="Restore the remote primary's WAL with this command.")
-@click.option("--primary-slot-name", help="Use this replication slot on the remote server.")
+@command_options.DEMOTE_CLUSTER
 @pass_session
 def demote_cluster(session: Session, /, cluster_name: str | None, force: bool, **remote: Any) -> None:
     from .cli import standby_cluster
@@ -576,16 +467,16 @@ def demote_cluster(session: Session, /, cluster_name: str | None, force: bool, *
 @ctl.command("promote-cluster", help="Turn a standby cluster into a primary cluster.")
 @argument_default_cluster
 @option_force
-@promote_options
+@command_options.PROMOTE_CLUSTER
 @pass_session
 def promote_cluster(
     session: Session,
     /,
     cluster_name: str | None,
     force: bool,
-    after_shutdown: bool = False,
-    grace: float | None = None,
-    cancel: bool = False,
+    after_shutdown: bool,
+    grace: float | None,
+    cancel: bool,
     **accept: bool,
 ) -> None:
     from .features.swap.after_shutdown import command
@@ -601,7 +492,7 @@ def promote_cluster(
 
 @ctl.command("swap-cluster", help="Swap the roles of this standby cluster and its primary.")
 @argument_default_cluster
-@swap_options
+@command_options.SWAP_CLUSTER
 @option_force
 @_pass_strict_session
 def swap_cluster(session: Session, /, cluster_name: str | None, **options: Any) -> None:
@@ -616,9 +507,9 @@ def swap_cluster(session: Session, /, cluster_name: str | None, **options: Any) 
 @option_format
 @pass_session
 def remove(session: Session, /, cluster_name: str, group: int | None, output: Any) -> None:
-    from .cli import pause as state
+    from .cli.remove import remove_cluster
 
-    state.remove(session, cluster_name, group, output)
+    remove_cluster(session, cluster_name, group, output)
 
 
 def _restart_pending(session: Session, cluster_name: str, in_place: bool, force: bool) -> int:
@@ -640,33 +531,7 @@ ctl.add_command(LazyCommands("backup", _backup_commands, help="Take and list bac
 
 @ctl.command("restore")
 @argument_default_cluster
-@text_option(
-    "--to",
-    metavar="TARGET",
-    help="Prepare a restore to a time with a time zone, an LSN, the name of a restore point, or latest.",
-)
-@click.option(
-    "--timeline",
-    type=click.IntRange(1, 2**32 - 1),
-    metavar="N",
-    help="Follow this timeline. The default is the timeline that the primary was on at the restore target.",
-)
-@text_option(
-    "--backup", metavar="LABEL", help="Restore this backup. The default is the newest intact one before the target."
-)
-@text_option(
-    "--member",
-    shell_complete=complete_member,
-    help="Restore on this standby, which becomes the primary after --commit.",
-)
-@flag("--dry-run", help="Show which backup, timeline and member would be used, and change nothing.")
-@flag(
-    "--commit",
-    help="Switch the cluster to the data that --to has restored. All transactions after the target are discarded.",
-)
-@flag("--keep-config", help="In a new cluster, do not restore the dynamic configuration that the backup holds.")
-@flag("--cancel", help="Cancel the restore, and reinitialize the standby on which it ran.")
-@flag("--force", help="Do not ask for confirmation. With --to, the restore is prepared but never committed.")
+@command_options.RESTORE
 @_pass_strict_session
 def restore(session: Session, /, cluster_name: str | None, **options: Any) -> None:
     """Restore the cluster to an earlier point in time.
@@ -702,9 +567,7 @@ def completion(shell: str) -> None:
 
 
 @ctl.command("configure", hidden=True, help="Create a configuration file.")
-@click.option("-c", "--config-file", "path", shell_complete=complete_file, help="Write to this file.")
-@click.option("-d", "--dcs", "dcs_url", help="Use the DCS at this URL.")
-@click.option("-n", "--namespace", help="Use this namespace in the DCS.")
+@command_options.CONFIGURE
 @pass_session
 def configure(session: Session, /, **given: Any) -> None:
     from .cli.legacy_commands import configure as ask

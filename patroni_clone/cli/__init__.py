@@ -1,5 +1,5 @@
-"""The implementation of `patronictl`: configuration lookup, tables, prompts, and the body of each command.
+"""The implementation of `patronictl`: the search for its configuration, its tables and prompts, and its commands.
 
-The messages listed in tests/released/texts.txt are Patroni's. They never change, because users and programs search for
-them.
+Many messages are Patroni's, and tests/released/texts.txt lists them. They never change, not even to correct their
+spelling, because users and programs search for them.
 """

@@ -1,7 +1,7 @@
 """`show-config` and `edit-config`.
 
 A change comes from options, files or an editor. It is shown as a diff, and written unless another client has changed
-the configuration meanwhile. The messages are Patroni's, because programs search for them.
+the configuration meanwhile.
 """
 
 from __future__ import annotations
@@ -57,10 +57,6 @@ class Changes(Struct, frozen=True):
     def any(self) -> bool:
         return bool(self.replace or self.apply or self.settings or self.parameters)
 
-    @property
-    def from_stdin(self) -> bool:
-        return "-" in (self.replace, self.apply)
-
 
 def show(session: Session, name: str | None, group: int | None) -> None:
     """Print the dynamic configuration, or nothing if there is none."""
@@ -77,11 +73,12 @@ def edit(
     *,
     force: bool,
     quiet: bool,
-    skip_checks: bool = False,
+    skip_checks: bool,
 ) -> None:
     """Change the dynamic configuration in the DCS, unless another client changes it at the same time.
 
-    With `force`, nothing is asked, and only what `PATCH /config` refuses is refused. With `skip_checks`, nothing is.
+    With `force`, the user is not asked, and only the changes that `PATCH /config` refuses are refused. With
+    `skip_checks`, the refusals become warnings.
     """
     dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
@@ -134,7 +131,7 @@ def _change(
         dcs, cluster, config.data, wanted, replaced=bool(changes.replace), force=force, skip_checks=skip_checks
     )
     if not force:
-        if changes.from_stdin:
+        if "-" in (changes.replace, changes.apply):  # Standard input cannot also answer a prompt.
             click.echo("Use --force option to apply changes")
             return
         if not click.confirm("Apply these changes?"):
@@ -223,8 +220,7 @@ def apply_changes(config: Mapping[str, Any], changes: Changes, *, force: bool = 
         result = patched(result, _read_file(changes.apply, merged=True, force=force))
     settings = [*changes.settings, *(f"{'.'.join(_PARAMETERS)}.{p}" for p in changes.parameters)]
     for setting in settings:
-        path, value = _parse_setting(setting)
-        result = _with_value(result, path, value)
+        result = _with_value(result, *_parse_setting(setting))
     return result
 
 
@@ -238,15 +234,15 @@ def _parse_setting(text: str) -> tuple[tuple[str, ...], Any]:
     if parameter:
         parts = (*_PARAMETERS, ".".join(parts[2:]))
     try:
-        meant = parse_value(value, f"bootstrap.dcs.{'.'.join(parts)}")
+        parsed = parse_value(value, f"bootstrap.dcs.{'.'.join(parts)}")
     except ValueError as error:
         if parameter:
             return parts, value  # The value is in PostgreSQL's syntax, such as "$user", public.
         raise click.ClickException(f"Invalid parameter setting {text}: the value is not valid YAML") from error
     unquoted = value.strip()[:1] not in ("'", '"', "[")
-    if parameter and unquoted and meant is not None and not isinstance(meant, bool) and str(meant) != value:
+    if parameter and unquoted and parsed is not None and not isinstance(parsed, bool) and str(parsed) != value:
         return parts, value
-    return parts, meant
+    return parts, parsed
 
 
 def _with_value(config: Mapping[str, Any], path: tuple[str, ...], value: Any) -> dict[str, Any]:
@@ -309,11 +305,10 @@ def _run_editor(text: str, cluster: str, force: bool = False) -> dict[str, Any]:
 def show_diff(before: str, after: str) -> None:
     """Print the difference between two texts. On a terminal, it is coloured and shown in a pager."""
     lines = list(difflib.unified_diff(before.splitlines(keepends=True), after.splitlines(keepends=True), n=3))
-    if not sys.stdout.isatty():
+    if sys.stdout.isatty():
+        subprocess.run(_pager(), input="".join(map(_colour_line, lines)).encode(), check=False)
+    else:
         click.echo("".join(lines), nl=False)
-        return
-    text = "".join(_colour_line(line) for line in lines)
-    subprocess.run(_pager(), input=text.encode(), check=False)
 
 
 def _colour_line(line: str) -> str:

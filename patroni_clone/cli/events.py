@@ -17,7 +17,7 @@ from ..domain.schedule_time import read_moment
 from ..peers import event_poll
 from ..peers.httpclient import ApiClient, among_members
 from . import table
-from .explain import _own_member as own_member
+from .local_member import own_member
 from .session import DcsUnreachable, Session
 from .wrapping import escaped, wrapped
 
@@ -26,27 +26,22 @@ _ENDS = {DONE: "over", FAILED: "failed", CANCELLED: "cancelled"}
 _LABEL_WIDTH = 10
 
 
-def show(
-    session: Session,
-    name: str | None,
-    group: int | None,
-    *,
-    since: str | None,
-    until: str | None,
-    kind: str | None,
-    limit: int,
-    output: str,
-    messages: bool = False,
-) -> None:
-    """Print the events, and name the members whose events are missing. Raises ClickException if no member answers.
-
-    The format `pretty` shows incidents, unless `messages` is set or a kind that only messages have is selected."""
+def parse_selection(since: str | None, until: str | None, kind: str | None, limit: int) -> Selection:
+    """Convert the options that select the events. Raises BadParameter."""
     try:
         kinds = parse_kinds(kind) if kind else ()
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="'--kind'") from None
-    selection = Selection(_time(since, "--since"), _time(until, "--until"), kinds, limit)
-    answers = _collect(session, *_first_members(session, name, group), selection)
+    return Selection(_parse_time(since, "--since"), _parse_time(until, "--until"), kinds, limit)
+
+
+def show(
+    session: Session, name: str | None, group: int | None, selection: Selection, output: str, messages: bool
+) -> None:
+    """Print the events, and name the members whose events are missing. Raises ClickException if no member answers.
+
+    The format `pretty` shows incidents, unless `messages` is set or a kind that only messages have is selected."""
+    answers = _collect(session, *_members_to_ask(session, name, group), selection)
     report = event_poll.merge(answers, selection)
     problems = [
         f"The events of {member} are {'missing' if member in report.unreachable else 'incomplete'}: {why}."
@@ -54,13 +49,13 @@ def show(
     ]
     if len(report.unreachable) == len(answers):
         raise click.ClickException(_printable_lines("No member has returned its events.", *problems))
-    as_incidents = output == "pretty" and not messages and set(kinds) <= set(INCIDENT_KINDS)
+    as_incidents = output == "pretty" and not messages and set(selection.kinds) <= set(INCIDENT_KINDS)
     incidents = report.incidents
-    if text := "\n\n".join(map(_entry, incidents)) if as_incidents else render(report, output):
+    if text := "\n\n".join(map(_format_incident, incidents)) if as_incidents else render(report, output):
         click.echo(text)
     count, noun = (len(incidents), "incidents") if as_incidents else (len(report.events), "events")
-    if count == limit:
-        problems.append(f"Only the newest {limit} {noun} are shown. Use --limit or --until to see earlier ones.")
+    if count == selection.limit:
+        problems.append(f"Only the newest {count} {noun} are shown. Use --limit or --until to see earlier ones.")
     elif not count:
         advice = " Use --messages to see the daemons' messages." if as_incidents else ""
         problems.append(f"No {noun} were found.{advice}")
@@ -68,7 +63,7 @@ def show(
         click.echo(_printable_lines(*problems), err=True)
 
 
-def _time(text: str | None, option: str) -> datetime | None:
+def _parse_time(text: str | None, option: str) -> datetime | None:
     """Parse an age or a time. A time of day that is still to come today refers to yesterday."""
     from dateutil import tz
 
@@ -83,13 +78,13 @@ def _time(text: str | None, option: str) -> datetime | None:
     return time - timedelta(days=1) if time > now and text.replace(":", "").isdigit() and ":" in text else time
 
 
-def _first_members(session: Session, name: str | None, group: int | None) -> tuple[str, Mapping[str, str]]:
+def _members_to_ask(session: Session, name: str | None, group: int | None) -> tuple[str, Mapping[str, str]]:
     """Return the cluster's name and the members in the DCS. Without the DCS, return the member of this machine."""
     try:
         dcs = session.connect_to_own_group(name, group)
         cluster = dcs.read()
     except DcsUnreachable as error:
-        own = own_member(session)
+        own = own_member(session.config)
         if own is None or name not in (None, "", session.scope) or group not in (None, session.citus_group):
             raise
         click.echo(f"{error.message}\nAsking the members that {own.name} knows.", err=True)
@@ -102,9 +97,9 @@ def _first_members(session: Session, name: str | None, group: int | None) -> tup
 def _collect(session: Session, scope: str, members: Mapping[str, str], selection: Selection) -> dict[str, Report | str]:
     """Ask the members, and then the further members that they know, such as one whose member key has expired."""
 
-    def ask(whom: Mapping[str, str]) -> dict[str, Report | str]:
+    def ask(addresses: Mapping[str, str]) -> dict[str, Report | str]:
         return event_poll.poll(
-            whom, scope, selection, lambda url: client.request("GET", url, timeout=event_poll.ANSWER_SECONDS)
+            addresses, scope, selection, lambda url: client.request("GET", url, timeout=event_poll.ANSWER_SECONDS)
         )
 
     with closing(ApiClient(among_members(session.config), authenticated=False)) as client:
@@ -118,7 +113,7 @@ def render(report: Report, output: str) -> str:
     rows = [event.document() for event in report.events]
     if output == "pretty":
         width = max((len(event.member) for event in report.events), default=0)
-        return _printable_lines(*(_line(event, width) for event in report.events))
+        return _printable_lines(*(_format_event(event, width) for event in report.events))
     if output == "tsv":
         return table.tab_separated(_COLUMNS, [{key: escaped(row[key]) for key in row} for row in rows])
     document: dict[str, object] = {"events": rows, "unreachable": report.unreachable, "problems": dict(report.problems)}
@@ -126,7 +121,7 @@ def render(report: Report, output: str) -> str:
     return json.dumps(document) if output == "json" else table.dump_yaml(document).rstrip("\n")
 
 
-def _entry(incident: Incident) -> str:
+def _format_incident(incident: Incident) -> str:
     """Format an incident as a heading and one line for each thing that is known about it."""
     began = incident.began.astimezone()
     state = "IN PROGRESS" if incident.status == IN_PROGRESS else "its end was not recorded"
@@ -143,7 +138,7 @@ def _entry(incident: Incident) -> str:
     return "\n".join((click.style(heading, bold=True), *lines))
 
 
-def _line(event: Event, width: int) -> str:
+def _format_event(event: Event, width: int) -> str:
     time = event.time.astimezone().isoformat(" ", "milliseconds")
     return f"{time}  {event.member:{width}}  {event.kind:11}  {event.message}"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 from urllib.parse import urlencode
@@ -11,6 +11,7 @@ import click
 
 from ..domain.cluster import Cluster, Member
 from ..domain.member_status import MemberStatus
+from .local_member import own_member
 from .session import ApiError, ClusterConnection, DcsUnreachable, Session, with_group
 from .status import without_dcs_warnings
 from .table import dump_document
@@ -31,7 +32,7 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
         document = _fetch_explanation(dcs, cluster, member, {})
         _add_dcs_majority(session, cluster, document)
     except DcsUnreachable as error:
-        own = _own_member(session)
+        own = own_member(session.config)
         if own is None or name not in (None, session.scope) or member not in (None, own.name):
             raise
         if group not in (None, session.citus_group):
@@ -59,27 +60,14 @@ def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, An
     document["text"] = "\n".join((document.pop("text_without_sites", document["text"]), "", *lines))
 
 
-def _own_member(session: Session) -> Member | None:
-    """Return the member whose configuration file is in use, or None if the file is not a member's."""
-    from ..rest.settings import RestConfigError, advertised_url
-
-    restapi = session.config.get("restapi")
-    if not isinstance(restapi, Mapping):
-        return None
-    try:
-        return Member(str(session.config.get("name") or "this member"), {"api_url": advertised_url(restapi)})
-    except RestConfigError:
-        return None
-
-
 @without_dcs_warnings()
 def show_dry_run(
     dcs: ClusterConnection,
     action: str,
     leader: str | None,
     candidate: str | None,
-    site: str | None = None,
-    replay_wait: int | None = None,
+    site: str | None,
+    replay_wait: int | None,
 ) -> bool:
     """Print the expected course of the election, and return True if there would be a new leader."""
     cluster = dcs.read()
@@ -116,22 +104,18 @@ def warn_of_faults(
             click.echo(wrapped(f"Warning: {fault}"), err=True)
 
 
-def _members(dcs: ClusterConnection, cluster: Cluster, wanted: str | None) -> list[Member]:
-    if wanted is not None:
-        member = cluster.member(wanted)
-        if member is None:
-            raise click.ClickException(f"Member {wanted} does not exist in cluster {dcs.name}")
-        return [member]
-    if not cluster.members and cluster.initialize is None:
-        raise click.ClickException(f"There is no cluster {dcs.name}")
-    return sorted(cluster.members, key=lambda m: m.name != cluster.leader_name)
-
-
 def _fetch_explanation(
     dcs: ClusterConnection, cluster: Cluster, wanted: str | None, query: dict[str, str]
 ) -> dict[str, Any]:
-    """Return the explanation of the first member that provides one. Raises ClickException if none does."""
-    return _first_explanation(dcs.session, _members(dcs, cluster, wanted), query)
+    """Return the explanation of `wanted`, or of the first member that provides one. Raises ClickException."""
+    members = sorted(
+        (m for m in cluster.members if wanted in (None, m.name)), key=lambda m: m.name != cluster.leader_name
+    )
+    if not members and wanted is not None:
+        raise click.ClickException(f"Member {wanted} does not exist in cluster {dcs.name}")
+    if not members and cluster.initialize is None:
+        raise click.ClickException(f"There is no cluster {dcs.name}")
+    return _first_explanation(dcs.session, members, query)
 
 
 def _responding_first(session: Session, members: list[Member]) -> Iterator[Member]:
@@ -150,7 +134,7 @@ def _responding_first(session: Session, members: list[Member]) -> Iterator[Membe
 def _first_explanation(session: Session, members: list[Member], query: dict[str, str]) -> dict[str, Any]:
     path = "/explain" + (f"?{urlencode(query)}" if query else "")
     problems: list[str] = []
-    unable: list[str] = []
+    unsupported: list[str] = []
     for member in _responding_first(session, members):
         try:
             answer = session.request(member, "GET", path)
@@ -159,16 +143,16 @@ def _first_explanation(session: Session, members: list[Member], query: dict[str,
             continue
         document = found if isinstance(found := answer.json(), dict) else None
         if answer.status == 404 or MemberStatus(document).recognized:
-            unable.append(member.name)  # Patroni answers an unknown path as it answers /.
+            unsupported.append(member.name)  # Patroni answers an unknown path as it answers /.
         elif answer.status != 200:
             problems.append(f"{member.name} returned status {answer.status}: {answer.text}")
         elif document is not None and "text" in document:
             return document
         else:
-            unable.append(member.name)
-    if unable:
+            unsupported.append(member.name)
+    if unsupported:
         problems.append(
-            f"GET /explain is not supported by {', '.join(unable)}, which may run Patroni. Use `patronictl list`"
+            f"GET /explain is not supported by {', '.join(unsupported)}, which may run Patroni. Use `patronictl list`"
         )
     raise click.ClickException(
         "No member returned an explanation: " + ("; ".join(problems) or "the cluster has no members")

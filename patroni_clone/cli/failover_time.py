@@ -25,10 +25,10 @@ from ..watchdog.settings import Settings as WatchdogSettings
 from .session import ApiError, ClusterConnection, Session, loop_seconds, with_group
 
 _CYCLES = 3
-"""The cycles after which a member surely uses a change. The first may have read the DCS before the change, and the
-second applies it at its end."""
+"""The number of cycles after which a member is certain to use a change. The first may have read the DCS before the
+change, and the second applies the change at its end."""
 _POLL_SECONDS = 0.3
-_AGAIN = "The current settings are safe. Run the command again"
+_RETRY_ADVICE = "The current settings are safe. Run the command again"
 
 
 def show(session: Session, name: str | None, group: int | None) -> None:
@@ -50,7 +50,7 @@ def show(session: Session, name: str | None, group: int | None) -> None:
 
 
 def change(session: Session, name: str | None, group: int | None, seconds: int, *, force: bool) -> None:
-    """Write the settings of a choice step by step, and wait for the members after each. Raises ClickException."""
+    """Write the settings step by step, and wait for the members after each step. Raises ClickException."""
     dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     config, wanted = _config_of(dcs, cluster), failover_time.CHOICES[seconds]
@@ -63,7 +63,7 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
     if not steps:
         click.echo("Not changed")
         return
-    _show_changes(config, reduce(_after, steps, config))
+    _show_changes(config, reduce(_apply_step, steps, config))
     if not force and not click.confirm(f"Change the failover time of cluster {dcs.name} to {seconds} seconds?"):
         return
     for step in steps:
@@ -72,7 +72,7 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
         before, config = config, _write(dcs, config, step)
         click.echo(f"Set {_settings(config)}")
         if step is not steps[-1] or Dynamic(before).timing.ttl != timing.ttl:
-            _wait_for_members(dcs, loop_seconds(cluster), all_of_them=timing.short)
+            _wait_for_members(dcs, loop_seconds(cluster), require_all=timing.short)
     click.echo(_describe(config))
     _show_effects(dcs, dcs.read(), config)
     if client_timeouts.libpq(timing) != former_timeouts:
@@ -177,23 +177,23 @@ def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:
         )
 
 
-def _after(config: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
+def _apply_step(config: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
     return {key: value for key, value in {**config, **step}.items() if key not in step or value is not None}
 
 
 def _write(dcs: ClusterConnection, expected: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
     """Apply one step and return the new configuration, unless another client has changed the configuration."""
-    config, wanted = dcs.read().config, _after(expected, step)
+    config, wanted = dcs.read().config, _apply_step(expected, step)
     with dcs.session.dcs_errors():
         if config is None or config.data != expected or not dcs.client.set_config_value(wanted, config.revision):
-            raise click.ClickException(f"Config modification aborted due to concurrent changes. {_AGAIN}")
+            raise click.ClickException(f"Config modification aborted due to concurrent changes. {_RETRY_ADVICE}")
     return wanted
 
 
-def _wait_for_members(dcs: ClusterConnection, seconds: float, *, all_of_them: bool) -> None:
+def _wait_for_members(dcs: ClusterConnection, seconds: float, *, require_all: bool) -> None:
     """Wait until the members use the configuration that is in the DCS. Raises ClickException after `seconds`.
 
-    Members do not report their timers, but every version reports when a cycle last read the DCS. Without `all_of_them`,
+    Members do not report their timers, but every version reports when a cycle last read the DCS. Without `require_all`,
     a member whose REST API does not respond is skipped, so that it cannot prevent a return to safer settings."""
     deadline = Deadline(_CYCLES * seconds)
     waiting: Sequence[Member] = dcs.read().members
@@ -203,7 +203,7 @@ def _wait_for_members(dcs: ClusterConnection, seconds: float, *, all_of_them: bo
         try:
             reads[member.name].add(_status(dcs, member).dcs_last_seen)
         except ApiError:
-            return not all_of_them
+            return not require_all
         return len(reads[member.name]) > _CYCLES
 
     for _ in polls(deadline.remaining(), _POLL_SECONDS):
@@ -211,5 +211,5 @@ def _wait_for_members(dcs: ClusterConnection, seconds: float, *, all_of_them: bo
             return
     names = ", ".join(member.name for member in waiting)
     raise click.ClickException(
-        f"The change has not reached {names}. Check that the daemons there can read the DCS. {_AGAIN}"
+        f"The change has not reached {names}. Check that the daemons there can read the DCS. {_RETRY_ADVICE}"
     )

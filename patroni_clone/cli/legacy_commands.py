@@ -39,8 +39,7 @@ def configure(session: Session, *, path: str | None, dcs_url: str | None, namesp
 
 def scaffold(session: Session, name: str, system_identifier: str) -> None:
     """Create the `initialize` key, a member key and the leader lock. The last two expire after `ttl` seconds."""
-    target = session.connect_to_own_group(name, None)
-    if target.read().initialize is not None:
+    if session.connect_to_own_group(name, None).read().initialize is not None:
         raise click.ClickException("This cluster is already initialized")
     with closing(create_dcs({**session.config, "scope": name, "name": "scaffold"})) as dcs, session.dcs_errors():
         dcs.start()

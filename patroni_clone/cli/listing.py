@@ -16,8 +16,6 @@ from .wrapping import fitted, terminal_width
 
 logger = logging.getLogger(__name__)
 
-WATCH_SECONDS = 2.0
-
 
 def show_members(
     session: Session,
@@ -27,47 +25,41 @@ def show_members(
     *,
     extended: bool = False,
     with_time: bool = False,
-    watch: bool = False,
-    every: float | None = None,
+    interval: float | None = None,
     site: str | None = None,
 ) -> None:
     """Print the member tables of the named clusters, by default of the configured one."""
     clusters = list(names) or ([session.scope] if session.scope else [])
     if not clusters:
-        looked = session.where_looked()
-        logger.warning("Listing members: No cluster names were provided%s", looked)
-        if looked:
+        searched = session.where_looked()
+        logger.warning("Listing members: No cluster names were provided%s", searched)
+        if searched:
             raise SystemExit(1)  # No configuration was found at all.
         return
 
     def show() -> None:
-        views, width = [], 0 if extended else terminal_width()
+        tables, width = [], 0 if extended else terminal_width()
         for name in clusters:
             dcs = session.connect(name, group)
             if dcs.spans_groups:
                 groups = dcs.read_groups()
-                more = [line for _, one in sorted(groups.items()) for line in remarks(one, features=session.features)]
-                view = render_groups(name, groups, output, extended=extended, site=site, width=width)
+                notes = [line for key in sorted(groups) for line in remarks(groups[key], features=session.features)]
+                table = render_groups(name, groups, output, extended=extended, site=site, width=width)
             else:
                 cluster = dcs.read()
-                more = remarks(cluster, features=session.features)
-                view = render(name, cluster, output, extended=extended, group=group, site=site, width=width)
+                notes = remarks(cluster, features=session.features)
+                table = render(name, cluster, output, extended=extended, group=group, site=site, width=width)
                 if site is not None and site not in cluster.sites:
                     logger.warning("%s", unknown_site_message(name, cluster, site))
-            views.append((view, more))
+            tables.append((table, notes))
         if with_time:
             click.echo(timestamp(fraction=False))
-        for view, more in views:
-            click.echo(view)
-            for line in more if output in ("pretty", "topology") else ():
+        for table, notes in tables:
+            click.echo(table)
+            for line in notes if output in ("pretty", "topology") else ():
                 click.echo(fitted(line), err=True)
 
-    repeat(show, watch_interval(watch, every))
-
-
-def watch_interval(watch: bool, every: float | None) -> float | None:
-    """Return the interval in seconds that -W or -w requests, or None for a single run."""
-    return every or (WATCH_SECONDS if watch else None)
+    repeat(show, interval)
 
 
 def repeat(show: Callable[[], None], seconds: float | None, *, clear: bool = True) -> None:
@@ -78,15 +70,15 @@ def repeat(show: Callable[[], None], seconds: float | None, *, clear: bool = Tru
     if seconds is None:
         show()
         return
-    good = False
+    has_succeeded = False
     while True:
         if clear and sys.stdout.isatty():
             click.clear()
         try:
             show()
-            good = True
+            has_succeeded = True
         except click.ClickException as error:
-            if not good:
+            if not has_succeeded:
                 raise
             error.show()
         sys.stdout.flush()

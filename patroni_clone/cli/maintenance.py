@@ -1,7 +1,4 @@
-"""`restart`, `reload`, `reinit` and `flush`, which send requests to one member after another.
-
-The messages are Patroni's, because programs search for them.
-"""
+"""`restart`, `reload`, `reinit` and `flush`, which send requests to one member after another."""
 
 from __future__ import annotations
 
@@ -13,6 +10,7 @@ from datetime import datetime
 from typing import Any
 
 import click
+from msgspec import Struct
 
 from ..domain.cluster import Cluster, Failover, Member
 from ..domain.member_status import MemberStatus
@@ -28,6 +26,7 @@ from .selection import (
     confirm,
     confirm_members,
     example_time,
+    leader_first,
     parse_schedule,
     warn_of_clones,
 )
@@ -59,8 +58,7 @@ def _send_request(
         click.echo(f"Failed: {what} for member {member.name}, {error}")
         raise click.exceptions.Exit(1) from error
     failure = f"Failed: {what} for member {member.name}, status code={answer.status}, ({answer.text})"
-    text = done.get(answer.status, failure)
-    if text:
+    if text := done.get(answer.status, failure):
         click.echo(text)
     explain_denial(member, answer)
     return answer
@@ -69,22 +67,29 @@ def _send_request(
 # ---------------------------------------------------------------- restart
 
 
+class RestartOptions(Struct, frozen=True):
+    """The options of `restart` that the members receive: when, under which conditions, and how they restart."""
+
+    scheduled: str | None
+    version: str | None
+    pending: bool
+    timeout: str | None
+    hold: str | None
+
+
 def restart(
     session: Session,
     name: str,
     members: Sequence[str],
     group: int | None,
+    options: RestartOptions,
     *,
     role: str,
     any_one: bool,
-    scheduled: str | None,
-    version: str | None,
-    pending: bool,
-    timeout: str | None,
     force: bool,
-    hold: str | None = None,
 ) -> None:
     """Restart PostgreSQL on the members, immediately or at a scheduled time."""
+    scheduled, version, pending = options.scheduled, options.version, options.pending
     dcs = session.connect(name, group)
     chosen = choose_targets(dcs, dcs.read_all(), members, role, force=force)
     if scheduled is None and not force:
@@ -110,10 +115,7 @@ def restart(
         if any(dynamic(target.cluster).pause for target in chosen):
             raise click.ClickException("Can't schedule restart in the paused state")
         body["schedule"] = when.isoformat()
-    if timeout is not None:
-        body["timeout"] = timeout
-    if hold is not None:
-        body["hold"] = hold
+    body |= {key: value for key, value in (("timeout", options.timeout), ("hold", options.hold)) if value is not None}
     for target in chosen:
         _restart_one(dcs, target.member, body, replace=bool(when) and force)
 
@@ -189,9 +191,9 @@ def reinit(
     force: bool,
     from_leader: bool,
     wait: bool,
-    discard_data: bool = False,
+    discard_data: bool,
 ) -> None:
-    """Rebuild the data directories of replicas."""
+    """Replace the data directories of standbys with new base backups."""
     dcs = session.connect(name, group)
     groups = dcs.read_all()
     named_leaders = [cluster for cluster in groups.values() if cluster.leader_name in members]
@@ -222,9 +224,8 @@ def _reinit_one(dcs: ClusterConnection, member: Member, force: bool, options: di
         return _send_request(dcs, member, "reinitialize", ("POST", "/reinitialize"), body, done, seconds)
 
     answer = ask(force)
-    if answer.status != 200 and answer.text.endswith(" already in progress") and not force:
-        if not click.confirm("Do you want to cancel it and reinitialize anyway?"):
-            return answer.status
+    is_busy = answer.status != 200 and answer.text.endswith(" already in progress")
+    if is_busy and not force and click.confirm("Do you want to cancel it and reinitialize anyway?"):
         answer = ask(True)
     return answer.status
 
@@ -240,30 +241,30 @@ def _wait_for_clones(
     left alone.
     """
     click.echo(f"Waiting for reinitialize to complete on: {', '.join(m.name for m in members)}")
-    left = {m.api_url: m for m in members}
-    seen: set[str | None] = set()
+    waiting = {m.api_url: m for m in members}
+    cloning: set[str | None] = set()
     progress, deadline = Progress(), Deadline(timeout)
-    while left:
+    while waiting:
         time.sleep(_POLL_SECONDS)
-        news = []
-        for url, member in list(left.items()):
+        states = []
+        for url, member in list(waiting.items()):
             name, status = member.name, _fetch_status(dcs, member)
             if status is None:
                 continue
             state, before = status.state, started.setdefault(url, status.start_time)
             if state == _CREATING:
-                seen.add(url)
-            elif state == "running" and (url in seen or status.start_time != before):
+                cloning.add(url)
+            elif state == "running" and (url in cloning or status.start_time != before):
                 click.echo(f"Reinitialize is completed on: {name}")
-                del left[url]
+                del waiting[url]
                 continue
-            elif (state == "running" and deadline.passed) or (state == "start failed" and url in seen):
+            elif (state == "running" and deadline.passed) or (state == "start failed" and url in cloning):
                 what = "PostgreSQL still runs on the old data" if state == "running" else "PostgreSQL does not start"
                 click.echo(f"Failed: reinitialize for member {name}, {what}. Check the member's log")
-                del left[url]
+                del waiting[url]
                 continue
-            news.append(f"{name}: {state}{_progress(status)}")
-        progress.show(", ".join(news))
+            states.append(f"{name}: {state}{_progress(status)}")
+        progress.show(", ".join(states))
 
 
 def _fetch_status(dcs: ClusterConnection, member: Member) -> MemberStatus | None:
@@ -334,18 +335,9 @@ def _cancel_switchover(dcs: ClusterConnection, cluster: Cluster, planned: Failov
             click.echo("Failed: no switchover is scheduled")
             return
         click.echo(f"Failed: member={member.name}, status_code={answer.status}, ({answer.text})")
-    _cancel_in_dcs(dcs, planned)
-
-
-def _cancel_in_dcs(dcs: ClusterConnection, planned: Failover) -> None:
     logger.warning("Failing over to DCS")
     click.echo(f"{timestamp()} Could not find any accessible member of cluster {dcs.name}")
     if not dcs.client.manual_failover(None, None, revision=planned.revision):
         raise click.ClickException(
             "The scheduled switchover was not deleted, because it has changed or the DCS did not respond. Try again"
         )
-
-
-def leader_first(cluster: Cluster) -> list[Member]:
-    """Return the members that have a REST API, the leader first."""
-    return sorted((m for m in cluster.members if m.api_url), key=lambda m: m.name != cluster.leader_name)

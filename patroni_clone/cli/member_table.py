@@ -255,14 +255,10 @@ def remarks(cluster: Cluster, *, features: Iterable[CliFeature]) -> list[str]:
     problems = [f" {trouble(cluster, member)}" for member in cluster.members if member.trouble]
     unapplied = [f" {member.name}: {text}" for member in cluster.members for text in member.remarks]
     notes = [line for feature in features for line in feature.notes(cluster)]
-    return [*notes, *_demotion_lines(cluster), *problems, *unapplied]
-
-
-def _demotion_lines(cluster: Cluster) -> Iterator[str]:
-    """Report commits of a demoted cluster that the remote server lacks."""
     demotion = cluster.status.demotion
     if demotion is not None and demotion.warning and dynamic(cluster).standby_cluster is not None:
-        yield f" {demotion.warning}"
+        notes.append(f" {demotion.warning}")  # The remote server lacks commits of this demoted cluster.
+    return [*notes, *problems, *unapplied]
 
 
 def trouble(cluster: Cluster, member: Member) -> str:
@@ -270,10 +266,10 @@ def trouble(cluster: Cluster, member: Member) -> str:
     fault, now = member.trouble, time.time()
     since, unable_at = parse_int(fault.get("since")), parse_int(fault.get("unable_at"))
     lasting = f" for {max(0, now - since):.0f} s" if since else ""
-    leads = member.name == cluster.leader_name
+    is_leader = member.name == cluster.leader_name
     verb = "may be unable to" if "late" in fault else "cannot"
-    text = f"{member.name} {verb} {'write' if leads else 'lead'}: {fault.get('why', 'unknown')}{lasting}"
-    outlook = fault.get("outlook") if leads else None
+    text = f"{member.name} {verb} {'write' if is_leader else 'lead'}: {fault.get('why', 'unknown')}{lasting}"
+    outlook = fault.get("outlook") if is_leader else None
     if not isinstance(outlook, str):
         return text
     left = f" in {unable_at - now:.0f} s" if unable_at and unable_at > now and outlook.endswith("takes over") else ""
@@ -309,6 +305,7 @@ def render_groups(
     site: str | None = None,
     width: int = 0,
 ) -> str:
+    """Like `render`, but return one table for all groups of a Citus cluster."""
     columns, rows = _table(name, sorted(groups.items()), output, extended, site)
     if output not in ("pretty", "topology"):
         return _serialize(output, [c.name for c in columns], rows)

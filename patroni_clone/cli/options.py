@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -13,8 +13,6 @@ from .completion import complete_cluster, complete_member
 F = TypeVar("F", bound=Callable[..., Any])
 
 ROLES = ("leader", "primary", "standby-leader", "replica", "standby", "any")
-FORMATS = ("pretty", "tsv", "json", "yaml", "yml")
-QUERY_FORMATS = ("tsv", "pretty", "json", "yaml", "yml")
 
 _LONGEST_INTERVAL = 365 * 86400
 
@@ -90,6 +88,26 @@ def combined(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     return declare
 
 
+def option_watch(command: Callable[..., None]) -> Callable[..., None]:
+    """Declare `-W` and `-w`. The command receives `interval`, which is in seconds, or None for a single run."""
+
+    @flag("-W", "watch", help="Refresh the output every 2 seconds.")
+    @click.option(
+        "-w",
+        "--watch",
+        "every",
+        type=click.FloatRange(min=0),
+        metavar="SECONDS",
+        callback=check_interval,
+        help="Refresh the output at this interval.",
+    )
+    @wraps(command)
+    def with_interval(watch: bool, every: float | None, **arguments: Any) -> None:
+        command(interval=every or (2.0 if watch else None), **arguments)
+
+    return with_interval
+
+
 text_option = partial(click.option, type=NonEmptyString())
 flag = partial(click.option, is_flag=True)
 
@@ -98,7 +116,7 @@ argument_default_cluster = click.argument(
     "cluster_name", required=False, type=NonEmptyString(), shell_complete=complete_cluster
 )
 argument_shown_cluster = click.argument("cluster_name", required=False, shell_complete=complete_cluster)
-"""For read-only commands, where an empty name has always meant the cluster in the configuration file."""
+"""For read-only commands, where an empty name means the cluster in the configuration file."""
 argument_clusters = click.argument("cluster_names", nargs=-1, shell_complete=complete_cluster)
 argument_members = click.argument("member_names", nargs=-1, type=NonEmptyString(), shell_complete=complete_member)
 
@@ -107,31 +125,14 @@ option_citus_group = click.option(
     "--group", type=int, help="Select this Citus group. The default is the group in the configuration."
 )
 option_force = flag("--force", help="Do not ask for confirmation at any point.")
-option_format = option_formats(FORMATS, "-f", "--format")
+option_format = option_formats(("pretty", "tsv", "json", "yaml", "yml"), "-f", "--format")
 option_report_format = option_report_formats()
-option_watch = flag("-W", "watch", help="Refresh the output every 2 seconds.")
-option_watch_every = click.option(
-    "-w",
-    "--watch",
-    "every",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
-    callback=check_interval,
-    help="Refresh the output at this interval.",
-)
 option_dry_run = flag("--dry-run", help="Show which member would be promoted, and change nothing.")
 option_hold = click.option(
     "--hold",
     type=click.Choice(("must", "try", "off")),
     help="Override poolers.mode. If a connection pooler cannot be paused, 'must' refuses the operation and 'try' "
     "continues. 'off' pauses no pooler.",
-)
-option_replay_wait = click.option(
-    "--replay-wait",
-    type=click.IntRange(0, 86400),
-    metavar="SECONDS",
-    help="Override switchover_replay_wait, the time that the candidate gets to replay its WAL before the primary "
-    "stops. With 0, the primary stops at once.",
 )
 option_wait = flag("--wait", help="Wait until all members have completed the operation.")
 option_site = text_option("--site", help="Consider only the members in this site.")

@@ -1,24 +1,18 @@
-"""`pause`, `resume`, `version`, `dsn` and `remove`. The messages are Patroni's, because programs search for them."""
+"""`pause` and `resume`, which turn maintenance mode on and off."""
 
 from __future__ import annotations
 
 import logging
-import sys
-from collections.abc import Sequence
 from contextlib import suppress
 
 import click
 
-from .. import RELEASE, __version__
-from ..domain.cluster import Cluster, Member, primary_role
-from ..domain.values import format_version
+from ..domain.cluster import Cluster, primary_role
 from ..system.polling import polls
 from .config_checks import refuse_unsafe_change
-from .maintenance import leader_first
-from .member_table import Format, dynamic, is_paused, render
-from .selection import check_group, reachable_members
+from .member_table import dynamic, is_paused
+from .selection import leader_first
 from .session import ApiError, ClusterConnection, DcsUnreachable, Session, explain_denial, loop_seconds
-from .wrapping import terminal_width
 
 logger = logging.getLogger(__name__)
 
@@ -81,69 +75,3 @@ def _wait_for_members(dcs: ClusterConnection, cluster: Cluster, paused: bool) ->
             return True
     click.echo(f"{', '.join(left)} members didn't recognized {action} state after {loop_wait} seconds")
     return False
-
-
-def show_version(
-    session: Session, name: str | None, members: Sequence[str], group: int | None, release: bool = False
-) -> None:
-    """Print the version of patronictl and, if a cluster is named, of its members.
-
-    Scripts expect exactly Patroni's lines, so the releases of patroni_clone appear only on request or on a terminal.
-    """
-    release = release or sys.stdout.isatty()
-    click.echo(f"patronictl version {__version__}")
-    if release:
-        click.echo(f"patroni_clone {RELEASE}")
-    if not name:
-        return
-    click.echo("")
-    for member in (each for cluster in session.connect(name, group).read_all().values() for each in cluster.members):
-        if members and member.name not in members:
-            continue
-        try:
-            click.echo(f"{member.name}: {_member_version(session, member, release)}")
-        except ApiError as error:
-            click.echo(f"{member.name}: failed to get version: {error}")
-
-
-def _member_version(session: Session, member: Member, release: bool) -> str:
-    status = session.status_of(member)
-    if not status.version:
-        raise ApiError(f"{member.api_url} did not report a version")
-    shown = f"Patroni {status.version}"
-    if status.server_version:
-        shown += f" PostgreSQL {format_version(status.server_version)}"
-    return f"{shown} ({status.program})" if release else shown
-
-
-def show_dsn(session: Session, name: str | None, group: int | None, role: str | None, member: str | None) -> None:
-    """Print a libpq connection string for the first matching member, by default the leader."""
-    if role and member:
-        raise click.ClickException("--role and --member are mutually exclusive options")
-    found = reachable_members(session.connect(name, group).read_all(), role, member)
-    if not found:
-        raise click.ClickException("Can not find a suitable member")
-    address = found[0].conn_kwargs
-    click.echo(f"host={address['host']} port={address.get('port', 5432)}")
-
-
-def remove(session: Session, name: str, group: int | None, output: Format) -> None:
-    """Delete all keys of a cluster after up to three confirmations."""
-    dcs = session.connect(name, check_group(group, session.citus_group, force=True))
-    cluster = dcs.read()
-    click.echo(render(name, cluster, output, group=dcs.group, width=terminal_width()))
-    if cluster.leader_name:
-        click.echo("Warning: running daemons recreate their keys at once. Stop them first", err=True)
-    if click.prompt("Please confirm the cluster name to remove", type=str) != name:
-        raise click.ClickException("Cluster names specified do not match")
-    sentence = "Yes I am aware"
-    question = f'You are about to remove all information in DCS for {name}, please type: "{sentence}"'
-    if click.prompt(question, type=str) != sentence:
-        raise click.ClickException(f'You did not exactly type "{sentence}"')
-    if cluster.leader_name:
-        question = "This cluster currently is healthy. Please specify the leader name to continue"
-        if click.prompt(question, type=str) != cluster.leader_name:
-            raise click.ClickException("You did not specify the current leader of the cluster")
-    with session.dcs_errors():
-        if not dcs.client.delete_cluster():
-            raise click.ClickException(f"The DCS refused to delete the keys of cluster {name}")

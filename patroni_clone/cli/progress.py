@@ -26,17 +26,18 @@ def notice_on_interrupt(what: str) -> Iterator[None]:
 class Progress:
     """Reports at intervals what is in progress, and how long it has taken."""
 
-    def __init__(self, say: Callable[[str], None] = click.echo) -> None:
+    def __init__(self, echo: Callable[[str], None] = click.echo) -> None:
         self._began = self._last_printed = time.monotonic()
-        self._say, self._last_text = say, ""
+        self._echo, self._last_text = echo, ""
 
     def report(self, text: str, *, interval: float = 5.0, repeat_after: float = inf) -> None:
-        """Print with `say`, even without a terminal. The first line appears at once, a different line after
-        `interval` seconds, and the same line after `repeat_after` seconds."""
+        """Print a line, even without a terminal.
+
+        The first appears at once, a different one after `interval`, and the same one after `repeat_after` seconds."""
         now = time.monotonic()
         if not self._last_text or now - self._last_printed >= (repeat_after if text == self._last_text else interval):
             self._last_text, self._last_printed = text, now
-            self._say(text)
+            self._echo(text)
 
     def show(self, text: str) -> None:
         """Print a line if standard error is a terminal and the previous line is at least `EVERY_SECONDS` old."""

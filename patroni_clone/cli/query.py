@@ -15,7 +15,7 @@ from ..config import ConfigError
 from ..config.secret_sources import resolved
 from ..domain.cluster import Member
 from ..domain.values import mapping_at
-from .listing import repeat, watch_interval
+from .listing import repeat
 from .member_table import timestamp
 from .selection import reachable_members
 from .session import ClusterConnection, Session
@@ -36,6 +36,10 @@ class Target(Struct, frozen=True):
     username: str | None = None
     password: str | None = None
     dbname: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.role and self.member:
+            raise click.ClickException("--role and --member are mutually exclusive options")
 
     @property
     def unavailable(self) -> str:
@@ -62,22 +66,12 @@ class _QueryFailed(Exception):
     """The query has failed. The message is printed instead of the result."""
 
 
-def run(
-    session: Session,
-    name: str | None,
-    group: int | None,
-    target: Target,
-    *,
-    command: str | None,
-    file: BinaryIO | None,
-    output: str,
-    delimiter: str,
-    watch: bool,
-    every: float | None,
-) -> None:
-    """Run the statements and print the rows of the last one. In watch mode, repeat that."""
-    if target.role and target.member:
-        raise click.ClickException("--role and --member are mutually exclusive options")
+class _WrongRole(Exception):
+    """The server does not have the requested role."""
+
+
+def sql_from(command: str | None, file: BinaryIO | None) -> str:
+    """Return the SQL that `--command` or `--file` gives. Raises ClickException."""
     if file and command:
         raise click.ClickException("--file and --command are mutually exclusive options")
     if not file and not command:
@@ -85,6 +79,21 @@ def run(
     sql = _read_sql(file) if file else str(command)
     if "\0" in sql:  # libpq would run the text before the NUL, which may lack its WHERE clause.
         raise click.ClickException("The SQL contains a NUL character. Save the file in UTF-8")
+    return sql
+
+
+def run(
+    session: Session,
+    name: str | None,
+    group: int | None,
+    target: Target,
+    sql: str,
+    *,
+    output: str,
+    delimiter: str,
+    interval: float | None,
+) -> None:
+    """Run the statements and print the rows of the last one. With an `interval`, repeat that."""
     if "\0" in (target.password or ""):
         raise click.ClickException("The password contains a NUL character. Type it again")
     dcs = session.connect(name, group)
@@ -97,7 +106,7 @@ def run(
         if shown:
             click.echo(shown)
 
-    repeat(show, watch_interval(watch, every), clear=False)
+    repeat(show, interval, clear=False)
 
 
 def _report_failure(row: tuple[str, str], output: str, delimiter: str) -> str:
@@ -131,10 +140,6 @@ def _run_query(dcs: ClusterConnection, target: Target, sql: str) -> Rows:
         except ConnectionError as error:
             failure = str(error)
     raise _QueryFailed(failure)
-
-
-class _WrongRole(Exception):
-    """The server does not have the requested role."""
 
 
 def _own_login(dcs: ClusterConnection, target: Target) -> dict[str, Any]:

@@ -35,22 +35,22 @@ def warn_if_unsupported(dcs: ClusterConnection, cluster: Cluster) -> None:
 @contextmanager
 def showing_wait(dcs: ClusterConnection, seen: threading.Event) -> Iterator[None]:
     """Print the leader's wait for replay during the block, and set `seen` as soon as the leader has published one."""
-    over = threading.Event()
+    finished = threading.Event()
 
     def show() -> None:
         progress, waiting = Progress(lambda line: click.echo(line, err=True)), ""
-        while not over.wait(_POLL_SECONDS):
+        while not finished.wait(_POLL_SECONDS):
             with suppress(click.ClickException):
                 leader = dcs.read().leader_member
-                if waiting and leader and leader.name != waiting and not over.wait(_LINE_SECONDS):
+                if waiting and leader and leader.name != waiting and not finished.wait(_LINE_SECONDS):
                     text = f"{leader.name} is the leader now, and {waiting} has not responded. Press Ctrl-C, and run"
-                    click.echo(with_group(f"{text}: patronictl status {shlex.quote(dcs.name)}", dcs.group), err=True)
+                    dcs.advise(f"{text}: patronictl status {shlex.quote(dcs.name)}")
                     return
                 if leader is None or (wait := published_wait(leader.data)) is None:
                     continue
                 seen.set()
                 waiting = leader.name
-                if wait.member and not over.is_set():
+                if wait.member and not finished.is_set():
                     text = f"Waiting for {wait.member} to replay {format_size(wait.backlog)} of WAL"
                     progress.report(f"{text}. {leader.name} is still the primary", repeat_after=_LINE_SECONDS)
 
@@ -61,7 +61,7 @@ def showing_wait(dcs: ClusterConnection, seen: threading.Event) -> Iterator[None
         with notice_on_interrupt(with_group(advice, dcs.group)):
             yield
     finally:
-        over.set()
+        finished.set()
 
 
 def warn_if_replaying(dcs: ClusterConnection, former_leader: str | None) -> None:

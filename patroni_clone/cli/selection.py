@@ -1,4 +1,4 @@
-"""Selects members, and asks the user for confirmation. The messages are Patroni's, because programs search for them."""
+"""Selects members, asks the user for confirmation, and checks the answers."""
 
 from __future__ import annotations
 
@@ -34,6 +34,11 @@ def with_role(cluster: Cluster, role: str) -> list[Member]:
     return [m for m in cluster.members if m.name == leader and m.role not in excluded]
 
 
+def leader_first(cluster: Cluster) -> list[Member]:
+    """Return the members that have a REST API, the leader first."""
+    return sorted((m for m in cluster.members if m.api_url), key=lambda m: m.name != cluster.leader_name)
+
+
 def connection_candidates(cluster: Cluster, role: str) -> list[Member]:
     """Return the members that have the role in the order in which to try them, which puts the leader first."""
     return sorted(with_role(cluster, role), key=lambda member: member.name != cluster.leader_name)
@@ -64,16 +69,15 @@ def choose_targets(
             click.echo("Warning: no member was named, so nothing is reinitialized", err=True)
             return []
         shown = ", ".join(m.name for m in candidates)
-        answer = click.prompt(f"Which member do you want to reinitialize [{shown}]?", default="")
-        names = [answer]
-        if answer not in {m.name for m in candidates}:
-            raise click.ClickException(f"{answer} is not a member of cluster")
+        names = [click.prompt(f"Which member do you want to reinitialize [{shown}]?", default="")]
+        if names[0] not in {m.name for m in candidates}:
+            raise click.ClickException(f"{names[0]} is not a member of cluster")
     chosen = [m for m in candidates if m.name in names]
-    left = [_why_excluded(dcs, groups, name, role) for name in names if name not in {m.name for m in chosen}]
+    excluded = [_why_excluded(dcs, groups, name, role) for name in names if name not in {m.name for m in chosen}]
     if not chosen:
         shown = role if ask else f"'{role}'"
-        raise click.ClickException(f"No {shown} among provided members: {'; '.join(left)}")
-    for text in left:
+        raise click.ClickException(f"No {shown} among provided members: {'; '.join(excluded)}")
+    for text in excluded:
         click.echo(f"Warning: {text}, so it is skipped", err=True)
     return chosen
 
@@ -153,5 +157,4 @@ def check_group(group: int | None, citus_group: int | None, force: bool) -> int 
         return group
     if force:
         raise click.ClickException("For Citus clusters the --group must me specified")
-    chosen: int = click.prompt("Citus group", type=int)
-    return chosen
+    return int(click.prompt("Citus group", type=int))

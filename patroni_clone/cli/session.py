@@ -28,7 +28,7 @@ from ..domain.timing import Timing
 from .dcs_description import unreachable_message
 from .feature import CliFeature
 from .member_table import dynamic, remarks, render, render_groups
-from .settings import Found, load
+from .settings import FoundConfig, load
 from .wrapping import fitted, terminal_width
 
 if TYPE_CHECKING:  # The HTTP client takes several megabytes, and commands that only read the DCS do not need it.
@@ -144,7 +144,7 @@ class Session:
         return other
 
     @cached_property
-    def found(self) -> Found:
+    def found(self) -> FoundConfig:
         return load(self.config_file, self.dcs_url, self.insecure)
 
     @property
@@ -171,12 +171,9 @@ class Session:
                 "No cluster name was provided: give it as an argument, or set `scope` in the configuration file"
                 + self.where_looked()
             )
-        known = self._connections.get((name, group))
-        if known is None:
-            known = self._connections[name, group] = ClusterConnection(
-                name, group, self._start_client(name, group), self
-            )
-        return known
+        if (name, group) not in self._connections:
+            self._connections[name, group] = ClusterConnection(name, group, self._start_client(name, group), self)
+        return self._connections[name, group]
 
     def connect_to_own_group(self, name: str | None, group: int | None) -> ClusterConnection:
         """Like `connect`, but default to the configured Citus group, because the other groups are separate clusters.
@@ -268,7 +265,7 @@ class Session:
 
         if not member.api_url:
             raise ApiError(f"member {member.name} has not published the URL of its REST API")
-        headers = None if method == "GET" else {**(self._recipient_headers(member) or {}), **(extra_headers or {})}
+        headers = None if method == "GET" else {**self._recipient_headers(member), **(extra_headers or {})}
         url = endpoint_url(member.api_url, path)
         client = self._anonymous_api if anonymous else self._api
         sent = ""
@@ -304,15 +301,14 @@ class Session:
 
 @dataclass(frozen=True)
 class ClusterConnection:
-    """The connection to one cluster in the DCS."""
+    """The connection to one cluster in the DCS. It reads the cluster's state, and prints its member table."""
 
     name: str
     group: int | None
     client: Dcs
     session: Session
-    _told: set[str] = field(default_factory=set, compare=False)
-    _seen: threading.Event = field(default_factory=threading.Event, compare=False, repr=False)
-    """Set once a read has found keys."""
+    _warned: set[str] = field(default_factory=set, compare=False)
+    _had_keys: threading.Event = field(default_factory=threading.Event, compare=False, repr=False)
 
     def read(self) -> Cluster:
         """Read the cluster's current state. Raises ClickException if the DCS is unreachable."""
@@ -328,8 +324,8 @@ class ClusterConnection:
         """Refuse a cluster without keys, unless it is the configured one, whose keys the DCS may have lost."""
         session = self.session
         if has_keys:
-            self._seen.set()
-        elif session.refuses_unknown and not self._seen.is_set():
+            self._had_keys.set()
+        elif session.refuses_unknown and not self._had_keys.is_set():
             configured = self.name == session.scope and self.group in (None, session.citus_group)
             if not configured:
                 raise UnknownCluster(self._unknown_message())
@@ -371,8 +367,8 @@ class ClusterConnection:
             self._warn_once(f"{prefix}config: {refusal}. The members ignore this configuration. {remedy}")
 
     def _warn_once(self, problem: str) -> None:
-        if problem not in self._told:
-            self._told.add(problem)
+        if problem not in self._warned:
+            self._warned.add(problem)
             logger.warning("%s%s", self.client.base, problem)
 
     def read_groups(self) -> dict[int, Cluster]:
@@ -401,6 +397,10 @@ class ClusterConnection:
             click.echo(self.table(self.read()))
         except DcsUnreachable as error:
             logger.warning("Could not read the member table: %s", error.message)
+
+    def advise(self, text: str) -> None:
+        """Print advice on standard error, with this Citus group in the commands that it names."""
+        click.echo(with_group(text, self.group), err=True)
 
     def table(self, cluster: Cluster) -> str:
         """Return the human-readable member table."""

@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ..config import Config, ConfigError
 from ..domain.values import mapping_at
@@ -31,7 +32,7 @@ _DCS_VARIABLES = tuple(f"PATRONI_{name.upper()}_" for name in SECTIONS)
 _DENIED = "permission denied"
 
 
-class Found(Struct, frozen=True):
+class FoundConfig(Struct, frozen=True):
     """A configuration. If no file was found, `tried` lists the locations that were searched."""
 
     config: Mapping[str, Any]
@@ -75,7 +76,7 @@ def find(
     environ: MutableMapping[str, str],
     system_files: Sequence[str] = SYSTEM_FILES,
     daemons_files: Callable[[], Sequence[tuple[str, Sequence[str]]]] = _daemons_files,
-) -> Found:
+) -> FoundConfig:
     """Find the configuration, ignoring -d and -k. `PATRONI_*` variables override a file and are removed from `environ`.
 
     A daemon's file is used only if there is exactly one, because patronictl must not guess which cluster is meant.
@@ -86,12 +87,12 @@ def find(
             raise click.ClickException(
                 f"Provided config file {path} not existing or no read rights. Check the -c/--config-file parameter"
             )
-        return Found(_load(path, environ), path=path)
+        return FoundConfig(_load(path, environ), path=path)
     suffices = _environment_suffices(environ)
     paths = [user_file(), *(() if suffices else system_files)]
     for location in paths:
         if os.access(location, os.R_OK):
-            return Found(_load(location, environ), path=location)
+            return FoundConfig(_load(location, environ), path=location)
     tried = [
         "-c/--config-file, PATRONICTL_CONFIG_FILE: not given",
         *map(_why_unreadable, paths),
@@ -100,11 +101,11 @@ def find(
     for whose, files in () if suffices else daemons_files():
         readable = [file for file in files if os.access(file, os.R_OK)]
         if len(readable) == 1:
-            return Found(_load(readable[0], environ), path=readable[0])
+            return FoundConfig(_load(readable[0], environ), path=readable[0])
         several = f"several exist, so choose one with -c: {', '.join(readable)}" if readable else ""
         tried.append(f"{whose}: {several or ', '.join(map(_why_unreadable, files)) or 'none'}")
     denied = any(f": {_DENIED}" in line for line in tried if not line.startswith(user_file()))
-    return Found(_load(None, environ), tuple(tried), denied=denied)
+    return FoundConfig(_load(None, environ), tuple(tried), denied=denied)
 
 
 def _load(path: str | None, environ: MutableMapping[str, str]) -> Mapping[str, Any]:
@@ -117,7 +118,7 @@ def _load(path: str | None, environ: MutableMapping[str, str]) -> Mapping[str, A
     return content
 
 
-def load(path: str | None, dcs_url: str | None, insecure: bool) -> Found:
+def load(path: str | None, dcs_url: str | None, insecure: bool) -> FoundConfig:
     """Return the configuration that the global options select."""
     found = find(path, os.environ) if dcs_url is None else find(path, os.environ, daemons_files=lambda: ())
     config = dict(found.config)
@@ -125,4 +126,4 @@ def load(path: str | None, dcs_url: str | None, insecure: bool) -> Found:
         config = with_dcs_url(config, dcs_url)
     if insecure:
         config["ctl"] = {**mapping_at(config, "ctl"), "insecure": True}
-    return Found(config, found.tried, found.path, found.denied)
+    return replace(found, config=config)

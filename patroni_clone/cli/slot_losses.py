@@ -54,7 +54,9 @@ def _defined(settings: Dynamic) -> dict[str, SlotInfo | None]:
 
 
 def _permanent(old: Dynamic, new: Dynamic, exempt: set[str]) -> Iterator[str]:
-    """The texts are conditional, because a slot may differ from its old entry, which the change then corrects."""
+    """Yield the losses among the permanent slots.
+
+    The sentences are conditional, because an existing slot may differ from its old entry and match the new one."""
     wanted = _defined(new)
     for name, was in _defined(old).items():
         if name in exempt:

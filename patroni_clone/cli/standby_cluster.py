@@ -1,7 +1,4 @@
-"""`demote-cluster` turns a cluster into a standby cluster, and `promote-cluster` reverses that.
-
-The messages are Patroni's, because programs search for them.
-"""
+"""`demote-cluster` turns a cluster into a standby cluster, and `promote-cluster` reverses that."""
 
 from __future__ import annotations
 
@@ -57,8 +54,7 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     refuse_unsafe_change(dcs, cluster, {}, {"standby_cluster": section})
     click.echo("Current cluster topology")
     click.echo(dcs.table(cluster))
-    missing = _missing_wal_warning(session, cluster, leader, action)
-    if missing:
+    if missing := _missing_wal_warning(session, cluster, leader, action):
         click.echo(f"Warning: {missing}", err=True)
     settings = dynamic(cluster).data
     for loss in slot_losses(cluster, settings, {**settings, "standby_cluster": section}, {}):
@@ -109,7 +105,7 @@ def _confirm_despite_swap(dcs: ClusterConnection, cluster: Cluster, force: bool)
 
 
 def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, action: Action) -> str:
-    """Return a warning if the future primary cluster may lack commits or have a rival, or else an empty string."""
+    """Return a warning if the future primary cluster may lack commits or may not be the only primary, or else ''."""
     source = (dynamic(cluster).standby_cluster or {}).get("host")
     if action == "promote" and not source:
         return ""

@@ -44,12 +44,13 @@ _COLOURS = ("green", "yellow", "red", None)
 _MAX_LINES = 27  # Each member adds one.
 _MAX_UNCHECKED = 2
 _QUOTE = re.compile(r"[^(]*?(: .{50,}?| \(.{50,}\)| \(.*?\); .{50,}?)(?:, and .* the same problem)?")
+"""Matches a finding that quotes a long error after a colon or in parentheses. The group is the quotation."""
 _OBSERVER = "patronictl"
 _DCS_LATE_SECONDS = 1.0
 _PROBE_SECONDS = 12.0  # A probe that hangs fails after two attempts of five seconds.
 _FAULT_SECONDS = 5.0  # This suffices for two attempts to connect.
 _REPEAT_SECONDS = 0.3
-_FIRST_TRY = Timing(retry_timeout=3)
+_FIRST_ATTEMPT = Timing(retry_timeout=3)
 
 
 @contextmanager
@@ -84,15 +85,15 @@ def _overview(session: Session, name: str | None, group: int | None) -> Overview
     """Read the DCS and ask the members. Raises ClickException if neither the DCS nor any member responds.
 
     The result covers all groups of a Citus cluster, unless `group` selects one or the DCS is unreachable.
-    The first try waits only briefly for the DCS. A second one follows unless the members confirm that the DCS is down.
+    The first attempt waits only briefly for the DCS. A second follows unless the members confirm that the DCS is down.
     """
-    with closing(session.with_timing(_FIRST_TRY)) as hasty, suppress(DcsUnreachable):
-        return _try(hasty, name, group, final=False)
-    return _try(session, name, group, final=True)
+    with closing(session.with_timing(_FIRST_ATTEMPT)) as impatient, suppress(DcsUnreachable):
+        return _attempt(impatient, name, group, final=False)
+    return _attempt(session, name, group, final=True)
 
 
-def _try(session: Session, name: str | None, group: int | None, *, final: bool) -> Overview:
-    """Return the overview. Raises DcsUnreachable if this try is not `final` and the DCS may only be slow."""
+def _attempt(session: Session, name: str | None, group: int | None, *, final: bool) -> Overview:
+    """Return the overview. Raises DcsUnreachable if this attempt is not `final` and the DCS may only be slow."""
     scope = name or session.scope or ""
     default = session.citus_group if group is None else group
     members = _MembersWithoutDcs(session, evidence_of(session, scope, default, Cluster()))
@@ -112,16 +113,16 @@ def _try(session: Session, name: str | None, group: int | None, *, final: bool) 
         return overview(_without_dcs(asked, error))
     finally:
         members.cancel()
-    return combined([overview(each) for each in settled(session, found, read)])
+    return combined([overview(each) for each in ask_members(session, found, read)])
 
 
-def settled(session: Session, groups: list[Evidence], read: Callable[[], list[Evidence]]) -> list[Evidence]:
+def ask_members(session: Session, groups: list[Evidence], read: Callable[[], list[Evidence]]) -> list[Evidence]:
     """Add the members' responses, and ask again for a limited time while newer results may change the report.
 
     `read` returns the groups from the DCS again, because the roles may change meanwhile."""
     began = time.monotonic()
     while True:
-        found = map_in_parallel(partial(with_facts, session, waited=time.monotonic() - began), groups)
+        found = map_in_parallel(partial(_with_responses, session, waited=time.monotonic() - began), groups)
         if time.monotonic() >= began + _seconds_to_wait(found):
             return found
         time.sleep(_REPEAT_SECONDS)
@@ -147,10 +148,10 @@ def evidence_of(session: Session, scope: str, group: int | None, cluster: Cluste
     own = (scope, group) == (session.scope, session.citus_group)
     addresses = remembered_addresses(session.config) if own else {}
     findings = tuple(configuration(cluster, citus=group is not None)) if cluster.initialized else ()
-    wall = datetime.now(UTC)
-    added = [feature.overview(cluster, wall.timestamp()) for feature in session.features]
+    now = datetime.now(UTC)
+    added = [feature.overview(cluster, now.timestamp()) for feature in session.features]
     return Evidence(
-        scope, _OBSERVER, cluster, wall, (), "", addresses, findings, group, added, "kubernetes" in session.config
+        scope, _OBSERVER, cluster, now, (), "", addresses, findings, group, added, "kubernetes" in session.config
     )
 
 
@@ -160,7 +161,7 @@ def _confirm_outage(facts: Sequence[MemberFacts]) -> bool:
     return any(each.waiting or each.reported.dcs_error for each in responding) or 0 < 2 * len(responding) <= len(facts)
 
 
-def with_facts(session: Session, evidence: Evidence, waited: float = 0.0) -> Evidence:
+def _with_responses(session: Session, evidence: Evidence, waited: float = 0.0) -> Evidence:
     """Ask the members, and add their responses. `waited` is the time since they were first asked."""
     with closing(Survey(session.config, evidence.scope)) as survey:
         return replace(evidence, facts=survey.ask(members_to_ask(evidence.cluster, evidence.addresses), waited=waited))
@@ -192,7 +193,7 @@ class _MembersWithoutDcs:
 
     def _ask(self) -> Evidence:
         members = _members_without_dcs(self._session, self._evidence.scope, self._evidence.addresses)
-        return with_facts(self._session, replace(self._evidence, cluster=Cluster(members=members)))
+        return _with_responses(self._session, replace(self._evidence, cluster=Cluster(members=members)))
 
 
 def _without_dcs(evidence: Evidence, error: click.ClickException) -> Evidence:
@@ -283,7 +284,7 @@ def _footer(result: Overview, omitted: int, accepted: int) -> str:
 
 
 def _line(text: str, indent: int = 0) -> str:
-    """Return one statement, in which a name cannot begin a line of its own."""
+    """Wrap one sentence. Its line breaks are escaped, so that a member's name cannot forge a line of the report."""
     return wrapped(escaped(text), indent)
 
 

@@ -1,7 +1,4 @@
-"""`switchover` and `failover`: prompt for the details, and send the request to a member or, as a last resort, the DCS.
-
-The messages are Patroni's, because programs search for them.
-"""
+"""`switchover` and `failover`, which prompt for the details, and send the request to a member or else to the DCS."""
 
 from __future__ import annotations
 
@@ -25,12 +22,12 @@ from ..domain.server import Role
 from ..domain.values import format_time, lookup
 from ..rules.failover import handover_readiness
 from ..rules.replication import slot_copies
+from ..system.polling import polls_before
 from . import replay_progress, sites
 from .explain import show_dry_run, warn_of_faults
 from .member_table import dynamic, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule, warn_of_clones
-from .session import REQUEST_SECONDS, ApiError, ClusterConnection, Session, explain_denial, with_group
-from .settling import wait_until_settled
+from .session import REQUEST_SECONDS, ApiError, ClusterConnection, DcsUnreachable, Session, explain_denial
 from .wrapping import escaped
 
 logger = logging.getLogger(__name__)
@@ -40,12 +37,15 @@ Action = Literal["switchover", "failover"]
 _NOT_SUPPORTED = "Server does not support this operation"
 _STATUS_SECONDS = 1.0  # A leader that does not respond must not hold up a failover.
 _UNKNOWN = "status unknown"
+_SETTLE_SECONDS, _POLL_SECONDS = 5.0, 0.2
 
 
-class _Plan(Struct, frozen=True):
+class Request(Struct, frozen=True):
+    """A switchover or a failover, as the options describe it or as it is sent after the prompts."""
+
     action: Action
-    leader: str | None
-    candidate: str | None
+    leader: str | None = None
+    candidate: str | None = None
     scheduled_at: datetime | None = None
     site: str | None = None
     """The target of a switchover that names no candidate."""
@@ -70,41 +70,25 @@ class _Plan(Struct, frozen=True):
 
 def run(
     session: Session,
-    action: Action,
     name: str | None,
     group: int | None,
+    request: Request,
+    scheduled: str | None = None,
     *,
     force: bool,
-    leader: str | None = None,
-    candidate: str | None = None,
-    scheduled: str | None = None,
-    dry_run: bool = False,
-    site: str | None = None,
-    hold: str | None = None,
-    replay_wait: int | None = None,
-    without_archive: bool = False,
+    dry_run: bool,
 ) -> None:
     """Perform a switchover or a failover. Unless `force` is set, the user is asked for every missing value.
 
     `dry_run` only shows the expected outcome, and exits with 1 if the leader would not change.
     """
-    if candidate and site:
+    if request.candidate and request.site:
         raise click.ClickException("--candidate and --site are mutually exclusive options")
-    if dry_run and without_archive:
+    if dry_run and request.without_archive:
         raise click.ClickException("--dry-run and --without-archive are mutually exclusive options")
-    dcs = session.connect_to_own_group(name, group) if dry_run else session.connect(name, group)
     if dry_run:
-        cluster = dcs.read()
-        _check_site(dcs, cluster, site)
-        when = _choose_time(cluster, scheduled, force=True)
-        if when:
-            click.echo(f"The switchover would be scheduled for {format_time(when)}. If it ran now:")
-        if action == "failover":
-            _warn_if_unhealthy(cluster, candidate)
-        possible = show_dry_run(dcs, action, leader, candidate, site, replay_wait)
-        _warn_of_lost_slots(session, cluster, candidate, site, err=False)
-        warn_of_clones(cluster, cluster.leader_name, err=False)
-        sys.exit(0 if possible else 1)
+        sys.exit(0 if _dry_run(session.connect_to_own_group(name, group), request, scheduled) else 1)
+    dcs = session.connect(name, group)
     click.echo("Current cluster topology")
     groups = dcs.read_all()
     click.echo(dcs.table_of(groups))
@@ -112,45 +96,71 @@ def run(
         dcs = session.connect(name, check_group(group, session.citus_group, force))
         groups = dcs.read_all()
     cluster = groups[dcs.group]
-    if action == "switchover":
-        leader = _choose_leader(dcs, cluster, leader, force)
-    elif without_archive:
-        _give_up_archive(dcs, cluster, candidate, force)
+    if request.without_archive:
+        _give_up_archive(dcs, cluster, request, force)
         return
-    _check_site(dcs, cluster, site)
-    plan = _Plan(action, leader, _choose_candidate(dcs, cluster, action, candidate, force, site))
-    if action == "switchover":
-        if site and not plan.candidate:
-            plan = _aim_at_site(cluster, plan, site)
-        plan = replace(plan, scheduled_at=_choose_time(cluster, scheduled, force), hold=hold, replay_wait=replay_wait)
-        if replay_wait:
-            replay_progress.warn_if_unsupported(dcs, cluster)
-        if leader and not force:
-            warn_of_faults(dcs, cluster, leader, plan.candidate, plan.site)
+    if request.action == "switchover":
+        request = _prepare_switchover(dcs, cluster, request, scheduled, force)
     else:
-        _warn_if_unhealthy(cluster, plan.candidate)
-        if not force:
-            _confirm_asynchronous(cluster, plan)
-    _warn_of_lost_slots(session, cluster, plan.candidate, plan.site, err=True)
-    warn_of_clones(cluster, cluster.leader_name)
-    _confirm(dcs, cluster, plan, force)
-    if _send_request(dcs, cluster, plan):
-        settled = plan.scheduled_at or wait_until_settled(dcs, cluster)
+        request = _prepare_failover(dcs, cluster, request, force)
+    _warn_of_side_effects(session, cluster, request, err=True)
+    _confirm(dcs, cluster, request, force)
+    if _send_request(dcs, cluster, request):
+        settled = request.scheduled_at or _wait_until_settled(dcs, cluster)
         dcs.show_outcome()
         if not settled:
-            click.echo(
-                with_group(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}", dcs.group), err=True
-            )
+            dcs.advise(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}")
 
 
-def _give_up_archive(dcs: ClusterConnection, cluster: Cluster, candidate: str | None, force: bool) -> None:
+def _dry_run(dcs: ClusterConnection, request: Request, scheduled: str | None) -> bool:
+    """Print the expected outcome, and return True if there would be a new leader."""
+    cluster = dcs.read()
+    _check_site(dcs, cluster, request.site)
+    if when := _choose_time(cluster, scheduled, force=True):
+        click.echo(f"The switchover would be scheduled for {format_time(when)}. If it ran now:")
+    if request.action == "failover":
+        _warn_if_unhealthy(cluster, request.candidate)
+    possible = show_dry_run(dcs, request.action, request.leader, request.candidate, request.site, request.replay_wait)
+    _warn_of_side_effects(dcs.session, cluster, request, err=False)
+    return possible
+
+
+def _prepare_switchover(
+    dcs: ClusterConnection, cluster: Cluster, given: Request, scheduled: str | None, force: bool
+) -> Request:
+    """Return the request with its leader, its candidate or site, and its time."""
+    leader = _choose_leader(dcs, cluster, given.leader, force)
+    candidate = _choose_candidate(dcs, cluster, given, force)
+    site = None if candidate else given.site
+    if site and not all(member.site for member in cluster.members):
+        # A member without a site may run a version that ignores the site in a request.
+        candidate, site = sites.best_member(cluster, site).name, None
+    when = _choose_time(cluster, scheduled, force)
+    if given.replay_wait:
+        replay_progress.warn_if_unsupported(dcs, cluster)
+    if leader and not force:
+        warn_of_faults(dcs, cluster, leader, candidate, site)
+    return replace(given, leader=leader, candidate=candidate, site=site, scheduled_at=when)
+
+
+def _prepare_failover(dcs: ClusterConnection, cluster: Cluster, given: Request, force: bool) -> Request:
+    """Return the request with its candidate. The user must confirm a candidate that is not a synchronous standby."""
+    candidate = _choose_candidate(dcs, cluster, given, force)
+    _warn_if_unhealthy(cluster, candidate)
+    synchronous = dynamic(cluster).synchronous_mode != "off" and cluster.sync.active
+    if synchronous and not cluster.sync.lists(candidate, with_leader=True):
+        confirm(f"Are you sure you want to failover to the asynchronous node {candidate}?", "Aborting failover", force)
+    return Request("failover", candidate=candidate)
+
+
+def _give_up_archive(dcs: ClusterConnection, cluster: Cluster, request: Request, force: bool) -> None:
     """Ask a member whose promotion has begun to stop waiting for the WAL archive."""
-    leader = cluster.leader_member
+    leader, candidate = cluster.leader_member, request.candidate
     if candidate != cluster.leader_name or leader is None or leader.role != Role.PROMOTED:
         raise click.ClickException("--without-archive requires a --candidate whose promotion has begun")
     question = f"Are you sure you want to promote {candidate} without the commits that only the WAL archive has?"
     confirm(question, "Aborting failover", force)
-    if _send_request(dcs, cluster, _Plan("failover", None, candidate, without_archive=True)):
+    if _send_request(dcs, cluster, request):
         dcs.show_outcome()
 
 
@@ -171,17 +181,9 @@ def _check_site(dcs: ClusterConnection, cluster: Cluster, site: str | None) -> N
         raise click.ClickException(sites.unknown_site_message(dcs.name, cluster, site))
 
 
-def _aim_at_site(cluster: Cluster, plan: _Plan, site: str) -> _Plan:
-    """Request the site, or its best member if a member without a site may run a version that ignores sites."""
-    if all(member.site for member in cluster.members):
-        return replace(plan, site=site)
-    return replace(plan, candidate=sites.best_member(cluster, site).name)
-
-
-def _choose_candidate(
-    dcs: ClusterConnection, cluster: Cluster, action: Action, given: str | None, force: bool, site: str | None
-) -> str | None:
-    current = cluster.leader_name
+def _choose_candidate(dcs: ClusterConnection, cluster: Cluster, request: Request, force: bool) -> str | None:
+    action, given, site, current = request.action, request.candidate, request.site, cluster.leader_name
+    _check_site(dcs, cluster, site)
     members = cluster.members if site is None else cluster.sites[site]
     names = sorted(m.name for m in members if m.name != current and not m.tags.nofailover)
     if not names:
@@ -220,66 +222,59 @@ def _warn_if_unhealthy(cluster: Cluster, candidate: str | None) -> None:
         )
 
 
-def _warn_of_lost_slots(
-    session: Session, cluster: Cluster, candidate: str | None, site: str | None, *, err: bool
-) -> None:
+def _warn_of_side_effects(session: Session, cluster: Cluster, request: Request, *, err: bool) -> None:
+    """Warn of the logical slots that the new primary would lack, and of the base backups that would be aborted."""
     logical = lookup(dynamic(cluster).data, "postgresql.parameters.wal_level") == "logical"
     if cluster.leader_member is not None and (logical or slot_copies.names_on(cluster.leader_member)):
         with suppress(ApiError):
             cluster = slot_copies.with_leader_status(cluster, session.status_of(cluster.leader_member, _STATUS_SECONDS))
-    for text in slot_copies.before_promotion(cluster, dynamic(cluster), candidate, site):
+    for text in slot_copies.before_promotion(cluster, dynamic(cluster), request.candidate, request.site):
         click.echo(f"Warning: {without_commands(text)}", err=err)
+    warn_of_clones(cluster, cluster.leader_name, err=err)
 
 
-def _confirm_asynchronous(cluster: Cluster, plan: _Plan) -> None:
-    synchronous = dynamic(cluster).synchronous_mode != "off" and cluster.sync.active
-    if synchronous and not cluster.sync.lists(plan.candidate, with_leader=True):
-        question = f"Are you sure you want to failover to the asynchronous node {plan.candidate}?"
-        confirm(question, "Aborting failover", False)
-
-
-def _confirm(dcs: ClusterConnection, cluster: Cluster, plan: _Plan, force: bool) -> None:
+def _confirm(dcs: ClusterConnection, cluster: Cluster, request: Request, force: bool) -> None:
     demoting = f", demoting current leader {cluster.leader_name}" if cluster.leader_name else ""
-    candidate, home = cluster.member(plan.candidate), cluster.status.current_site
-    target = candidate.site if candidate else plan.site
-    if target and home and target != home:
-        demoting += f" in site {home} and switching to site {target}" if demoting else f", switching to site {target}"
-    if plan.scheduled_at:
-        when = f"schedule switchover of cluster {dcs.name} at {plan.scheduled_at.isoformat()}"
+    candidate, current_site = cluster.member(request.candidate), cluster.status.current_site
+    target = candidate.site if candidate else request.site
+    if target and current_site and target != current_site:
+        demoting += (
+            f" in site {current_site} and switching to site {target}" if demoting else f", switching to site {target}"
+        )
+    if request.scheduled_at:
+        when = f"schedule switchover of cluster {dcs.name} at {request.scheduled_at.isoformat()}"
         confirm(f"Are you sure you want to {when}{demoting}?", "Aborting scheduled switchover", force)
     else:
-        question = f"Are you sure you want to {plan.action} cluster {dcs.name}{demoting}?"
-        confirm(question, f"Aborting {plan.action}", force)
+        question = f"Are you sure you want to {request.action} cluster {dcs.name}{demoting}?"
+        confirm(question, f"Aborting {request.action}", force)
 
 
-def _send_request(dcs: ClusterConnection, cluster: Cluster, plan: _Plan) -> bool:
+def _send_request(dcs: ClusterConnection, cluster: Cluster, request: Request) -> bool:
     """Send the request to the leader, or to the candidate if there is no leader. Return True if it was accepted.
 
     If that member does not respond, the request is written to the DCS.
     """
-    member = cluster.leader_member or cluster.member(plan.candidate)
-    immediate = plan.action == "switchover" and plan.scheduled_at is None
-    wait = handover_readiness.wait_seconds(dynamic(cluster), plan.replay_wait) if immediate else 0
+    member = cluster.leader_member or cluster.member(request.candidate)
+    immediate = request.action == "switchover" and request.scheduled_at is None
+    wait = handover_readiness.wait_seconds(dynamic(cluster), request.replay_wait) if immediate else 0
     accepted = threading.Event()
     try:
         if member is None:
             raise ApiError("the cluster has no leader or candidate to send the request to")
         seconds = _request_timeout(cluster) + wait
         with replay_progress.showing_wait(dcs, accepted) if wait else nullcontext():
-            answer = dcs.session.request(member, "POST", f"/{plan.action}", plan.body, seconds)
-        if answer.status == 501 and plan.action == "switchover" and _NOT_SUPPORTED in answer.text:
-            answer = dcs.session.request(member, "POST", "/failover", plan.body, seconds)
+            answer = dcs.session.request(member, "POST", f"/{request.action}", request.body, seconds)
+        if answer.status == 501 and request.action == "switchover" and _NOT_SUPPORTED in answer.text:
+            answer = dcs.session.request(member, "POST", "/failover", request.body, seconds)
     except ApiError as error:
         if accepted.is_set():  # A second request could cause a switchover long after this one has ended.
             click.echo(f"Switchover result unknown, because the leader stopped responding during the wait: {error}")
-            click.echo(
-                with_group(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}", dcs.group), err=True
-            )
+            dcs.advise(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}")
             return False
         logger.warning("%s", error)
         logger.warning("Failing over to DCS")
-        click.echo(f"{timestamp()} Could not {plan.action} using Patroni api, falling back to DCS")
-        _write_to_dcs(dcs, plan)
+        click.echo(f"{timestamp()} Could not {request.action} using Patroni api, falling back to DCS")
+        _write_to_dcs(dcs, request)
         return True
     if answer.status in (200, 202):
         click.echo(f"{timestamp()} {answer.text}")
@@ -287,18 +282,16 @@ def _send_request(dcs: ClusterConnection, cluster: Cluster, plan: _Plan) -> bool
             replay_progress.warn_if_replaying(dcs, cluster.leader_name)
         return True
     outcome = "result unknown" if _UNKNOWN in answer.text else "failed"
-    click.echo(f"{plan.action.title()} {outcome}, details: {answer.status}, {answer.text}")
+    click.echo(f"{request.action.title()} {outcome}, details: {answer.status}, {answer.text}")
     explain_denial(member, answer)
     for remark in _remarks(answer.headers):
         click.echo(escaped(remark), err=True)
     if answer.status == 412:
         command = f"patronictl explain {shlex.quote(dcs.name)}"
-        advice = f"To see which members can be promoted, and why others cannot, run: {command}"
-        click.echo(with_group(advice, dcs.group), err=True)
+        dcs.advise(f"To see which members can be promoted, and why others cannot, run: {command}")
     elif answer.status >= 500:
         command = f"patronictl list {shlex.quote(dcs.name)}"
-        advice = f"Before you try again, check the roles with {command}, and the log of {member.name}"
-        click.echo(with_group(advice, dcs.group), err=True)
+        dcs.advise(f"Before you try again, check the roles with {command}, and the log of {member.name}")
     return False
 
 
@@ -315,12 +308,41 @@ def _request_timeout(cluster: Cluster) -> float:
     return 2.0 * max(10, timing.loop_wait) * (1 + timing.retry_timeout) + REQUEST_SECONDS
 
 
-def _write_to_dcs(dcs: ClusterConnection, plan: _Plan) -> None:
-    leader = plan.leader if plan.action == "switchover" else None
-    request = Failover(
-        leader, plan.candidate or None, plan.scheduled_at, None, plan.site, plan.hold or "", plan.replay_wait
+def _write_to_dcs(dcs: ClusterConnection, request: Request) -> None:
+    key = Failover(
+        request.leader,
+        request.candidate or None,
+        request.scheduled_at,
+        None,
+        request.site,
+        request.hold or "",
+        request.replay_wait,
     )
-    if not dcs.client.write_failover(request):
+    if not dcs.client.write_failover(key):
         raise click.ClickException(
-            f"{plan.action.title()} failed: no member responded, and the request could not be written to the DCS"
+            f"{request.action.title()} failed: no member responded, and the request could not be written to the DCS"
         )
+
+
+def _wait_until_settled(dcs: ClusterConnection, before: Cluster) -> bool:
+    """Return True as soon as the former leader and its streaming standbys follow a new leader.
+
+    Return False after a few seconds, or at once if the leader has not changed."""
+    expected = {member.name for member in before.members if member.replication_state == "streaming"}
+    if before.leader_name:
+        expected.add(before.leader_name)
+    with suppress(DcsUnreachable):
+        for _ in polls_before(_SETTLE_SECONDS, _POLL_SECONDS):
+            if (cluster := dcs.read()).leader_name == before.leader_name:
+                break
+            if _all_follow(cluster, expected):
+                return True
+    return False
+
+
+def _all_follow(cluster: Cluster, names: set[str]) -> bool:
+    leader = cluster.leader_member
+    if leader is None or leader.role in (Role.REPLICA, Role.PROMOTED):
+        return False
+    standbys = [member for member in cluster.members if member.name in names - {leader.name}]
+    return all((member.replication_state, member.timeline) == ("streaming", leader.timeline) for member in standbys)

@@ -1,4 +1,4 @@
-"""Makes the members' own checks from outside, for a cluster whose members run Patroni. It changes nothing."""
+"""Runs the checks that a daemon would make of itself, for a cluster that still runs Patroni. It changes nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checks that use the cluster's keys in the DCS: the leader, the failover candidates and the configuration."""
+"""The checks of `doctor` that use the DCS: its speed and its servers, and the members' states that it shows."""
 
 from __future__ import annotations
 

@@ -26,7 +26,6 @@ from ..table import dump_document
 from ..wrapping import escaped, wrapped
 from . import cluster as cluster_checks
 from . import members
-from .cluster import down_on_purpose
 from .facts import collect, logins
 
 DOCUMENT_VERSION = 1
@@ -86,7 +85,7 @@ def _examine_cluster(
     def read() -> list[Evidence]:
         return [status.evidence_of(session, dcs.name, dcs.group, dcs.read())]
 
-    [evidence] = status.settled(session, read(), read)
+    [evidence] = status.ask_members(session, read(), read)
     cluster = evidence.cluster
     report, shared = overview_and_results(evidence)
     if any(f.name == session.config.get("name") and f.status and not f.reported.release for f in evidence.facts):
@@ -122,6 +121,7 @@ def _without_guardian(result: CheckResult) -> CheckResult:
 
 
 def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> Iterator[CheckResult]:
+    """Run the checks that `doctor` adds to those of `status`."""
     yield from cluster_checks.check_dcs(dcs)
     settings, (known, complaints) = dynamic(cluster), logins(session.config)
     for sentence in complaints:
@@ -143,7 +143,9 @@ def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> I
     yield from machine.sizes(session.config, facts, capacity.memory())
     yield from disk_space(facts, cluster.leader_name)
     yield from members.clocks({f.name: f.clock for f in facts if f.clock})
-    stopped = {f.name for f in facts if down_on_purpose(cluster, cluster.member(f.name), session.features)}
+    stopped = {
+        f.name for f in facts if cluster_checks.down_on_purpose(cluster, cluster.member(f.name), session.features)
+    }
     up = [f for f in facts if f.name not in stopped]
     kept = frozenset(cluster.status.retain_slots or ())
     yield from servers.examine(up, cluster.leader_name, known, session.config, settings, kept, stopped)
@@ -152,7 +154,7 @@ def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> I
 
 
 def _condensed(found: Sequence[CheckResult]) -> list[CheckResult]:
-    """Hide the effects, and merge the results about several connections, slots or roles."""
+    """Hide the results that only follow from others, and merge those about several connections, slots or roles."""
     causes = root_causes.causes(found)
     several = [result for result in causes if result.peer or result.subject]
     return [*root_causes.merged(several), *(result for result in causes if result not in several)]

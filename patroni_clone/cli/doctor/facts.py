@@ -1,5 +1,4 @@
-"""Collects facts from the REST API of each member and, if the superuser's login is known, from its PostgreSQL
-server."""
+"""Collects facts from each member's REST API and, if the superuser's login is known, from its server."""
 
 from __future__ import annotations
 
@@ -19,11 +18,9 @@ from ...domain.reporting.inspection import read_inspection
 from ...domain.timing import Deadline
 from ...domain.values import lookup
 from ...postgresql.server.settings import Credentials
-from ...reports.probes.queries import SQL_SECONDS, measure_clock, query_server
+from ...reports.probes.queries import measure_clock, query_server
 from ...system.worker_pool import map_in_parallel
 from ..session import ApiError, Session
-
-__all__ = ["SQL_SECONDS", "collect", "logins"]
 
 REST_SECONDS = 3.0
 _HEALTH_SECONDS = 1.0

@@ -18,15 +18,11 @@ from ...reports.probes import tls
 from ...reports.probes.machine import certificate
 from ...system.worker_pool import map_in_parallel
 
-_OPEN = (
-    "accepts changes from every OS user of this machine without a password. In a pod, or with "
-    "restapi.commands_without_authentication, it accepts them from any client, unless restapi.allowlist is set"
-)
-
 _OPEN_REST_API = Topic("REST API").warning(
     "open_rest_api",
     Effect.NONE,
-    _OPEN,
+    "accepts changes from every OS user of this machine without a password. In a pod, or with "
+    "restapi.commands_without_authentication, it accepts them from any client, unless restapi.allowlist is set",
     "Set a username and a password in restapi.authentication on all members, and run: patronictl reload CLUSTER",
     "rest_api",
 )

@@ -8,10 +8,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from ....cli.doctor.facts import SQL_SECONDS
 from ....domain.cluster import Cluster
 from ....postgresql.server.connection import Connection, QueryError
 from ....postgresql.server.settings import Credentials
+from ....reports.probes.queries import SQL_SECONDS
 from ....system.worker_pool import map_in_parallel
 from ..rules import Address, Row, address_of
 from ..server import FACTS, LOGINS, password_differs
