@@ -92,7 +92,10 @@ def test_switchover_dialogue(batman: Cluster3) -> None:
         child.expect_exact('Successfully switched over to "n1"')
         child.expect_exact("+ Cluster: ")
         assert ended(child) == 0
-    assert batman.asked("n0") == [("POST /switchover", {"candidate": "n1", "leader": "n0"})]
+    assert batman.asked("n0") == [
+        ("GET /explain?action=switchover&leader=n0&candidate=n1", None),
+        ("POST /switchover", {"candidate": "n1", "leader": "n0"}),
+    ]
 
 
 def test_ctrl_c_at_a_prompt_changes_nothing(batman: Cluster3) -> None:
