@@ -83,12 +83,12 @@ class RestApi:
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
         self._node, self._services, self._features = node, services, features
-        self._settings = _read_settings(config)
-        self._access = Access(self._settings)
+        self.settings = _read_settings(config)
+        self._access = Access(self.settings)
         self._waiter = operations.Waiter(node, citus=bool(config.get("citus")))
         self._forwarder = Forwarder(node, config)
         self._handlers = Handlers(node, self._waiter, services, features, self._forwarder.client_for)
-        dcs_threads = self._settings.threads - STATUS_THREADS - 1
+        dcs_threads = self.settings.threads - STATUS_THREADS - 1
         self._pools = {
             STATUS: WorkerPool("api-status", STATUS_THREADS),
             STORE: WorkerPool("api-store", dcs_threads),
@@ -107,16 +107,12 @@ class RestApi:
         """The numeric address to which the host in `restapi.listen` was resolved."""
         self.on_operation = on_operation
 
-    @property
-    def settings(self) -> Settings:
-        return self._settings
-
     def start(self) -> None:
         """Wait until the listen address is available, and start serving.
 
         Raises RestConfigError if the address is in use or a TLS file cannot be used.
         """
-        settings = self._settings
+        settings = self.settings
         tls_files = TlsFiles(settings.tls)
         wait_for_name_server(settings)
         listener = bind(settings)
@@ -143,9 +139,9 @@ class RestApi:
         except RestConfigError as error:
             return log_failure(logger, f"The REST API keeps its previous configuration: {error}")
         failures: list[str] = []
-        if (settings.host, settings.port) != (self._settings.host, self._settings.port):
+        if (settings.host, settings.port) != (self.settings.host, self.settings.port):
             settings, failures = self._rebind(server, settings)
-        was_open, self._settings = self._settings.open, settings
+        was_open, self.settings = self.settings.open, settings
         if not was_open:
             self._warn_if_open()
         self._access = Access(settings)
@@ -161,7 +157,7 @@ class RestApi:
         tls_files.watch(self._config, partial(setattr, server, "context"))
 
     def _warn_if_open(self) -> None:
-        settings = self._settings
+        settings = self.settings
         if not settings.open:
             return
         anybody = settings.in_pod or settings.commands_without_authentication
@@ -179,7 +175,7 @@ class RestApi:
 
     def _rebind(self, server: HttpServer, settings: Settings) -> tuple[Settings, list[str]]:
         """Move the listener to a new address. Return the settings that are in use afterwards, and the failures."""
-        old = self._settings
+        old = self.settings
         same_port = settings.port == old.port
         released, failures = False, []
         try:

@@ -23,7 +23,7 @@ from . import RELEASE
 from .features.backup.restore import attachments as restore
 from .features.upgrade import attachments as upgrade
 from .loop.recording_codec import RecordingError, decode, encode
-from .reports.events.decision_log import account
+from .reports.events.decision_log import additional_reasons
 from .reports.recording.recorder import ROUTINE
 from .rules import cycle
 from .rules.observation import Observation
@@ -161,7 +161,7 @@ class _Printer:
         obs, decision = found.obs, found.decision
         steps = ", ".join(type(step).__name__ for step in decision.steps)
         print(f"{obs.wall.isoformat()}  {obs.name}  {decision.message or '...'}{f'  [{steps}]' if steps else ''}")
-        for reason in (*decision.reasons, *account(obs, decision)):
+        for reason in (*decision.reasons, *additional_reasons(obs, decision)):
             print(f"    {reason.test}: {reason.text}")
         if not found.same:
             print(f"    DIFFERS at {found.place}; recorded:\n    {json.dumps(found.recorded)}\n    now:")

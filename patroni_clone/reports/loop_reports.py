@@ -25,7 +25,7 @@ class LoopReports:
 
     def __init__(self, watch: LeaderWatch | None = None) -> None:
         self._watch = watch
-        self._story = failover_summary.Story()
+        self._summary = failover_summary.SummaryState()
         self._incidents = incident_reports.Tracker()
         self._schedules = missed.Watch()
         self._vetoes: dict[str, str] = {}
@@ -33,18 +33,15 @@ class LoopReports:
 
     def decided(self, obs: Observation, decision: Decision) -> Iterator[Decision]:
         """Log and yield what the decision adds to the report of a failover or switchover, and yield the incidents."""
-        before, self._story = (
-            self._story,
-            failover_summary.Story(),
-        )  # a story that raises an exception is dropped, not retried
-        self._story, sentences = failover_summary.advance(
-            before, obs, decision, self._watch.contact if self._watch else None
-        )
+        # Each state is reset before it is advanced, so a state that causes an exception is dropped, not retried.
+        before, self._summary = self._summary, failover_summary.SummaryState()
+        contact = self._watch.contact if self._watch else None
+        self._summary, sentences = failover_summary.advance(before, obs, decision, contact)
         for sentence in sentences:
             (logger.warning if sentence.warning else logger.info)("%s", sentence.text)
             yield Decision(message=sentence.text, kind=sentence.kind)
         tracker, self._incidents = self._incidents, incident_reports.Tracker()
-        self._incidents, incidents = incident_reports.advance(tracker, obs, decision, before, self._story)
+        self._incidents, incidents = incident_reports.advance(tracker, obs, decision, before, self._summary)
         self._schedules, not_run = missed.advance(self._schedules, obs, decision)
         for incident in (*not_run, *incidents):
             yield Decision(message=incident.what or incident.outage, kind=incident.kind, incident=incident)
@@ -58,9 +55,9 @@ class LoopReports:
     def annotate(self, status: NodeStatus) -> NodeStatus:
         return replace(
             status,
-            promotion_reason=self._story.history_reason,
-            failover_from=self._story.failover_from,
-            promotion_lossless=self._story.lossless,
+            promotion_reason=self._summary.history_reason,
+            failover_from=self._summary.failover_from,
+            promotion_lossless=self._summary.lossless,
             vetoes=self._vetoes,
             timers=timers.advance(status),
             name_conflicts=self._name_conflicts,

@@ -1,4 +1,7 @@
-"""The access checks for endpoints that change something: allowlist, client certificate and password, in that order."""
+"""The access checks for endpoints that change something: allowlist, client certificate and password, in that order.
+
+An API that has none of these is called open. It accepts most changes only from its own machine and from the members.
+"""
 
 from __future__ import annotations
 
@@ -133,25 +136,23 @@ class Access:
 
     @staticmethod
     def _refuse_untrusted(request: HttpRequest, view: Cluster | None, peers: Peers, danger: str) -> Response | None:
-        stranger = _stranger(request, view, peers)
-        if stranger is None and not _may_be_rebinding(request, view):
+        untrusted = _untrusted_address(request, view, peers)
+        if untrusted is None and not _may_be_rebinding(request, view):
             return None
-        whom = stranger or "a browser that uses an unknown host name"
+        whom = untrusted or "a browser that uses an unknown host name"
         return text(
             403,
             f"{danger}{'. ' if danger else ''}The REST API has no password, so it accepts this request only from its "
             f"own machine and the members, and not from {whom}. Set restapi.authentication on all members, or list "
-            f"{stranger or request.client} in restapi.allowlist, together with 127.0.0.1 and all members",
+            f"{untrusted or request.client} in restapi.allowlist, together with 127.0.0.1 and all members",
         )
 
     def _allowed(self, request: HttpRequest, view: Cluster | None) -> bool:
-        origin = request.headers.get(ORIGIN, request.client)
-        return all(self._on_list(_address(client), view) for client in {request.client, origin})
-
-    def _on_list(self, client: Address | None, view: Cluster | None) -> bool:
-        if client is None:
-            return False
-        return any(client in network for network in self._networks) or client in _member_addresses(view)
+        """Return True if the allowlist or `view` has the client and, for a forwarded request, the original client."""
+        return all(
+            client is not None and (any(client in each for each in self._networks) or client in _member_addresses(view))
+            for client in map(_address, {request.client, request.headers.get(ORIGIN, request.client)})
+        )
 
     @staticmethod
     def _authenticate(request: HttpRequest, credentials: bytes) -> Response | None:
@@ -165,7 +166,7 @@ class Access:
         return None
 
 
-def _stranger(request: HttpRequest, view: Cluster | None, peers: Peers) -> str | None:
+def _untrusted_address(request: HttpRequest, view: Cluster | None, peers: Peers) -> str | None:
     """Return the address of the client or of the forwarding member, unless both are this machine or members."""
     for client in dict.fromkeys((request.headers.get(ORIGIN, request.client), request.client)):
         address = _address(client)
@@ -185,7 +186,7 @@ def _member_addresses(view: Cluster | None) -> frozenset[Address]:
 
 
 def _resolve_member(host: str) -> frozenset[Address]:
-    """Like `_resolve`, but use the last known addresses if DNS is slow, because an election waits for this check."""
+    """Return a member's addresses. If DNS is slow, use the last known ones, because an election waits for this."""
     try:
         return frozenset(filter(None, map(_address, MEMBER_NAMES.lookup(host, RESOLVE_SECONDS))))
     except UnknownAddress as error:
@@ -246,8 +247,7 @@ def _resolve(host: str) -> frozenset[Address]:
     if literal is not None:
         return frozenset((literal,))
     try:
-        found: Iterable[str] = (str(item[4][0]) for item in resolve(host))
-        return frozenset(a for a in map(_address, found) if a is not None)
+        return frozenset(filter(None, (_address(str(item[4][0])) for item in resolve(host))))
     except (OSError, UnicodeError) as error:
         logger.error("Failed to resolve %s: %s", host, error)
         return frozenset()

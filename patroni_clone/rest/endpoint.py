@@ -1,4 +1,4 @@
-"""The types that make up the table in `routes`."""
+"""The types that describe an endpoint in the table in `routes`, and the names of the worker pools."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Endpoint(Struct, frozen=True):
     guarded: bool = False
     """If True, a request must pass the access checks."""
     commands: bool = False
-    """If True, the body may contain commands that the members would run (see `commands`)."""
+    """If True, the body may contain commands that the members would run (see `privileged_settings`)."""
     members_allowed: bool = True
     """If True, `allowlist_include_members` applies to this endpoint."""
     forwarded: bool = False

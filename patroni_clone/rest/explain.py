@@ -29,8 +29,6 @@ from ..rules.step_down.unable_primary import describe_faults
 from .http import Reply, error_page, refuse
 from .overview import Ask, leader_confirms_view
 
-ACTIONS = ("switchover", "failover")
-
 
 class ExplainSources(Struct, frozen=True):
     """The optional inputs of an explanation, which come from the features and from the members' inspections."""
@@ -47,8 +45,8 @@ def _request(query: Mapping[str, str]) -> Failover | None:
     if action is None:
         return None
     leader, candidate = query.get("leader") or None, query.get("candidate") or None
-    if action not in ACTIONS:
-        raise Reply(error_page(400, f"action must be one of {', '.join(ACTIONS)}"))
+    if action not in ("switchover", "failover"):
+        raise Reply(error_page(400, "action must be one of switchover, failover"))
     if action == "switchover" and leader is None:
         raise Reply(error_page(400, "a switchover needs the name of the leader"))
     if action == "failover" and candidate is None:
@@ -143,13 +141,12 @@ def explain_view(
         members=members,
     )
     candidate, site = (request.candidate, request.site) if request else (None, None)
-    slots = (
-        () if silent else tuple(map(without_commands, slot_copies.before_promotion(cluster, dynamic, candidate, site)))
-    )
+    slot_warnings = () if silent else slot_copies.before_promotion(cluster, dynamic, candidate, site)
     found = explain(facts, features=sources.awaited)
     # Without a request, a standby that would yield now may have most WAL when the leader fails.
     successors = {each.name for each in found.candidates if each.able or (each.yields_to and request is None)}
     candidates = [each for each in members if each.name in successors]
     added = [line for lines in sources.expectations for each in candidates for line in lines(each)]
     guarantees = replace(found.guarantees, texts=(*found.guarantees.texts, *added))
+    slots = tuple(map(without_commands, slot_warnings))
     return replace(found, guarantees=guarantees, sites=site_losses(facts), slot_warnings=slots)

@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 
 READ_SECONDS, OPERATION_SECONDS = 3.0, 300.0
 
-_CONTENT_TYPES = {JSON: JSON, ERROR_PAGE: ERROR_PAGE}
+_CONTENT_TYPES = {JSON: JSON, ERROR_PAGE: ERROR_PAGE}  # The encoder compares the type by identity.
 
 
 class Forwarder:
@@ -65,13 +65,10 @@ class Forwarder:
         url = endpoint_url(member.api_url, request.segment)
         level = logging.DEBUG if request.method == "GET" else logging.INFO  # An open web page polls every few seconds.
         logger.log(level, "Forwarding %s %s from %s to %s", request.method, request.path, request.client, url)
+        body = request.body.decode("utf-8", "replace") if request.body else None
         try:
-            answer = self.client_for(request).request(request.method, url, _text(request.body), seconds, headers)
+            answer = self.client_for(request).request(request.method, url, body, seconds, headers)
         except ApiUnreachable as error:
             return error_page(504, f"{name} does not respond: {error}. The operation may have started")
         kind = _CONTENT_TYPES.get(answer.headers.get("content-type", ""), TEXT)
         return Response(answer.status, answer.text.encode(), kind, HARMLESS)
-
-
-def _text(body: bytes | None) -> str | None:
-    return body.decode("utf-8", "replace") if body else None

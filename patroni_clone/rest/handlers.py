@@ -1,7 +1,7 @@
 """The handlers of the REST API. `routes` maps the paths to them and defines the access rules.
 
 Health checks and metrics are answered on the I/O thread from the published status, without waiting for the HA loop,
-PostgreSQL or the DCS. They deviate from the usual behaviour in one case. If the holder of the leader lock knows that
+PostgreSQL or the DCS. They differ from Patroni's in one case. If the holder of the leader lock knows that
 PostgreSQL is demoted, stopping, stopped, crashed or failed, it answers the leader checks with 503, because 200 would
 send clients to a server that accepts no writes.
 """
@@ -39,7 +39,7 @@ from .health_checks import bad_query, health, liveness, readiness
 from .http import BARE, JSON, HttpRequest, Response, error_page, json_object, json_response, refuse, text
 from .metrics import MetricSource, metrics
 from .overview import MAX_AGE, Reporter
-from .page import Page
+from .page import read_page_files
 from .status import Facts, LogLoad
 
 logger = logging.getLogger(__name__)
@@ -98,8 +98,8 @@ class Handlers:
         self._services, self._features, self._client_for = services, features, client_for
         self.reporter = services.reporter or Reporter(node)
         self._facts: Facts | None = None
-        self._page = Page()
-        self._parts = WorkerPool("api-inspection-parts", 2, limit=8, rare=True)
+        self._page_files = read_page_files()
+        self._inspection_pool = WorkerPool("api-inspection-parts", 2, limit=8, rare=True)
         self._catalogue: tuple[str | None, Catalogue] = None, {}
         self._changed_at = float("-inf")
         """The time of the last configuration change through this API. Its client must not get an older view."""
@@ -160,7 +160,7 @@ class Handlers:
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
         sources = [feature.metrics for feature in self._features]
-        summary = self._services.reporter and self.reporter.last_summary()
+        summary = self.reporter.last_summary() if self._services.reporter else None
         body = metrics(facts, features=sources, overview=summary, inspection=self.reporter.last_inspection())
         return Response(200, body.encode(), "text/plain")
 
@@ -175,7 +175,7 @@ class Handlers:
         return text(200, "Access is granted")
 
     def page(self, request: HttpRequest) -> Response:
-        return self._page.answer(request.path)
+        return self._page_files.get(request.path) or error_page(404)
 
     # ---------------------------------------------------------------- read from PostgreSQL or the DCS
 
@@ -201,8 +201,7 @@ class Handlers:
         return (None if fresh else status.view(time.monotonic())) or self.node.fresh_cluster()
 
     def cluster(self, request: HttpRequest) -> Response:
-        cluster = self.view(request, fresh=True)
-        scope = self.node.status().scope
+        cluster, scope = self.view(request, fresh=True), self.node.status().scope
         return json_response(200, cluster_document(cluster, operations.dynamic_of(cluster, self.node), scope))
 
     def explain(self, request: HttpRequest) -> Response:
@@ -227,7 +226,7 @@ class Handlers:
             parts["remarks"] = json.loads(self.remarks(request).body)
             ready.set()
 
-        reading = wanted.complete and self._parts.submit(read_parts)
+        reading = wanted.complete and self._inspection_pool.submit(read_parts)
         document = to_builtins(self.reporter.inspect(wanted))
         if reading:
             ready.wait(max(0.0, deadline.remaining()))
@@ -256,7 +255,7 @@ class Handlers:
         return json_response(200, [to_builtins(parameter) for parameter in self.node.parameters().values()])
 
     def remarks(self, request: HttpRequest) -> Response:
-        """Every survey requests this, so the server's list of parameters is read only once after each start."""
+        """Answer GET /remarks. It is requested often, so the server's parameters are read only once for each start."""
         if request.query.get("reload") == "true":
             return json_response(200, list(self._services.reload_losses()))
         started, (read_for, catalogue) = self.node.status().server.postmaster_start_time, self._catalogue
@@ -358,7 +357,7 @@ class Handlers:
     # ---------------------------------------------------------------- accepted only for compatibility
 
     def group_event(self, request: HttpRequest) -> Response:
-        """Accept and ignore an event of a Citus group. Such events concern only a coordinator, which this is not."""
+        """Accept and ignore an event of a Citus group. On a coordinator, the Citus feature replaces this handler."""
         event = json_object(request, required=True)
         logger.debug("An event of another group concerns no coordinator here: %s", event.get("type"))
         return text(200, "OK")

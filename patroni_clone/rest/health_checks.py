@@ -1,4 +1,6 @@
-"""Health checks, liveness and readiness, as pure functions of the published status."""
+"""Decides the status code of the load balancers' health checks, and of /liveness and /readiness.
+
+These are pure functions of the status that the HA loop has published."""
 
 from __future__ import annotations
 
@@ -64,7 +66,7 @@ def _check(path: str, query: Query, facts: Facts) -> tuple[bool, bool]:
         return _any_leader(facts) or _replica(query, facts), True
     if "health" in path:
         return facts.running, True
-    return facts.listing is not None and _by_synchronous_state(path, query, facts), True
+    return facts.sync_view is not None and _by_synchronous_state(path, query, facts), True
 
 
 def _by_synchronous_state(path: str, query: Query, facts: Facts) -> bool:

@@ -1,4 +1,4 @@
-"""/metrics in the Prometheus text format."""
+"""Renders the response of GET /metrics in the Prometheus text format."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def metrics(
         lines.append(f"# TYPE patroni_{name} {kind}")
         lines.append(f"patroni_{name}{labels} {int(value) if isinstance(value, bool) else value}")
     overall = _overall(overview) if overview else ()
-    inspected = _inspected(inspection, facts)
+    inspected = _inspected(inspection, facts) if inspection is not None else ()
     for name, kind, help_text, label, values in (*overall, *_health(facts), *inspected):
         lines += [f"# HELP patroni_{name} {help_text}", f"# TYPE patroni_{name} {kind}"]
         for key, number in values.items():
@@ -58,7 +58,7 @@ def metrics(
     return "\n".join(lines) + "\n"
 
 
-def _number(version: str) -> str:
+def _version_number(version: str) -> str:
     return "".join(part.zfill(2) for part in version.split("."))
 
 
@@ -68,8 +68,8 @@ def _server(facts: Facts) -> Iterator[Metric]:
     standby = known and role is not Role.PRIMARY
     started = _epoch(server.postmaster_start_time) if known else 0
     replayed = _epoch(server.replayed_timestamp) if standby else 0
-    yield "version", "gauge", "Patroni version as a number, two digits per part.", _number(__version__)
-    yield "clone_version", "gauge", "patroni_clone version as a number, two digits per part.", _number(RELEASE)
+    yield "version", "gauge", "Patroni version as a number, two digits per part.", _version_number(__version__)
+    yield "clone_version", "gauge", "patroni_clone version as a number, two digits per part.", _version_number(RELEASE)
     yield "postgres_running", "gauge", "1 if PostgreSQL is running, else 0.", facts.running
     yield "postmaster_start_time", "gauge", "Unix time at which PostgreSQL was started.", started
     yield "primary", "gauge", "1 if PostgreSQL is a primary, else 0.", role is Role.PRIMARY
@@ -129,7 +129,7 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
 
 
 def _overall(found: Overview | Summary) -> Iterator[Labelled]:
-    """Yield the state, and the answers of the verdict that are known."""
+    """Yield the overall state and, if known, whether clients can write now and after the loss of a machine."""
     # A label value has no space, because simple programs split a sample at spaces.
     samples = {each.name.lower(): int(each is found.state) for each in State}
     yield "cluster_state", "gauge", "1 for the cluster's current state, 0 for the other states.", "state", samples
@@ -140,10 +140,8 @@ def _overall(found: Overview | Summary) -> Iterator[Labelled]:
         yield "cluster_survives", "gauge", text, "", {"": int(found.survives)}
 
 
-def _inspected(found: Inspection | None, facts: Facts) -> Iterator[Labelled]:
+def _inspected(found: Inspection, facts: Facts) -> Iterator[Labelled]:
     """Yield the metrics of an inspection. The findings that the operator has accepted raise no alert."""
-    if found is None:
-        return
     own = MemberFacts(Member(facts.status.name), inspection=found)
     accepted = partial(is_accepted, accepted=facts.status.dynamic.accepted_findings)
     if any(map(accepted, fencing_findings(own))):

@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -166,10 +167,8 @@ def _refuse_harmful_change(node: Node, before: Mapping[str, Any], after: Mapping
     refusal = config_changes.own_source(status.cluster, before, after) if status.cluster else ""
     if config_changes.ends_pause(before, after):
         cluster = node.fresh_cluster()
-        leader, suspects = (
-            config_changes.remaining_primary(cluster, after),
-            config_changes.primaries_without_lock(cluster),
-        )
+        leader = config_changes.remaining_primary(cluster, after)
+        suspects = config_changes.primaries_without_lock(cluster)
         asked = [*suspects, *([leader] if leader and leader.name != status.name else [])]
         answers = node.ask_members(asked) if asked else {}
         found = {m.name: answers[m.name].system_identifier for m in suspects if m.name in answers}
@@ -194,7 +193,7 @@ def restart(request: HttpRequest, node: Node, waiter: Waiter) -> Response:
         if key == "schedule":
             scheduled_at = schedule_time(value, "restart")
         else:
-            _check_filter(key, value)
+            _check_restart_field(key, value)
     logger.info("received restart request: %s", content)
     filters = {key: value for key, value in content.items() if key != "schedule"}
     if parse_bool(filters.get("restart_pending")) is False:
@@ -213,7 +212,7 @@ def restart(request: HttpRequest, node: Node, waiter: Waiter) -> Response:
     return translate(answer, {200: "restarted successfully"})
 
 
-def _check_filter(key: str, value: object) -> None:
+def _check_restart_field(key: str, value: object) -> None:
     if key == "role":
         if value not in ("primary", "standby_leader", "replica"):
             refuse(400, "PostgreSQL role should be either primary, standby_leader, or replica")
@@ -297,12 +296,10 @@ class SwitchoverHandler:
         if self.leader and self.leader == self.candidate:
             refuse(400, "Switchover target and source are the same")
         to_itself = self.action == "failover" and self.candidate == cluster.leader_name == self._node.status().name
-        if (
-            to_itself
-            and is_true(self._content.get("without_archive"))
-            and self._waiter.ask(GiveUpArchive()).status == 200
-        ):
-            return self._wait_for_promotion(2 * max(10, dynamic.timing.loop_wait))
+        skips_archive = to_itself and is_true(self._content.get("without_archive"))
+        seconds = 2 * max(10, dynamic.timing.loop_wait)
+        if skips_archive and self._waiter.ask(GiveUpArchive()).status == 200:
+            return self._wait_for_promotion(seconds)
         if self.scheduled_at is None:
             cluster = self._await_sync_standby(cluster, dynamic)
             self._check_feasible(cluster, dynamic)
@@ -310,7 +307,7 @@ class SwitchoverHandler:
         self._write_failover_key()
         if self.scheduled_at is not None:
             return text(202, "Switchover scheduled")
-        return self._wait_for_outcome(cluster, 2 * max(10, dynamic.timing.loop_wait), serial)
+        return self._wait_for_outcome(cluster, seconds, serial)
 
     # ---------------------------------------------------------------- checks, in this order
 
@@ -349,16 +346,14 @@ class SwitchoverHandler:
         return cluster
 
     def _sync_is_due(self, cluster: Cluster, dynamic: Dynamic) -> bool:
-        """Return True if the switchover needs a member in `/sync`, which has a vacancy for one that is running."""
+        """Return True if the switchover needs a synchronous standby, and the leader is about to add one to `/sync`."""
         if dynamic.synchronous_mode == "off" or self.action != "switchover" or self.leader != cluster.leader_name:
             return False
         if dynamic.synchronous_mode == "quorum" and self.candidate:
             return False
         wanted = [m for m in cluster.members if m.name != self.leader and self.candidate in (None, m.name)]
-        if (
-            any(cluster.sync.lists(m.name) for m in wanted)
-            or len(cluster.sync.voters) >= dynamic.synchronous_node_count
-        ):
+        is_full = len(cluster.sync.voters) >= dynamic.synchronous_node_count
+        if is_full or any(cluster.sync.lists(m.name) for m in wanted):
             return False
         answers = self._node.ask_members([m for m in wanted if not m.tags.nosync], quiet=True)
         return any(answer.starting or answer.streaming is not None for answer in answers.values())
@@ -456,12 +451,10 @@ class SwitchoverHandler:
     def _write_failover_key(self) -> None:
         hold = self._content.get("hold") or ""
         request = WriteFailover(self.leader, self.candidate, self.scheduled_at, self.site, hold, self._replay_wait)
-        try:
-            answer = self._waiter.ask(request)
-        except Reply:
-            refuse(503, "failed to write failover key into DCS")
-        if answer.status != 200:
-            refuse(503, "failed to write failover key into DCS")
+        with suppress(Reply):
+            if self._waiter.ask(request).status == 200:
+                return
+        refuse(503, "failed to write failover key into DCS")
 
     def _wait_for_outcome(self, before: Cluster, seconds: float, serial: int) -> Response:
         """Wait for the outcome. Read the DCS after each status update, and at least every `POLL_SECONDS`."""
@@ -481,13 +474,10 @@ class SwitchoverHandler:
                 return self._success(leader, cluster)
             if _leader_field(cluster, PREPARING):
                 seconds = extended
-            stop = None if leader else cluster.status.clean_stop
-            waits = (
-                f". There is no leader yet, because the cluster is waiting for {' or '.join(stop.members)}, which has "
-                "all WAL"
-                if stop
-                else ""
-            )
+            waits = ""
+            if not leader and (stop := cluster.status.clean_stop):
+                awaited = " or ".join(stop.members)
+                waits = f". There is no leader yet, because the cluster is waiting for {awaited}, which has all WAL"
             if cluster.failover is None or cluster.failover.empty:
                 if former and not leader:
                     continue  # The old primary has stopped, and an election will follow.
@@ -505,7 +495,7 @@ class SwitchoverHandler:
         return text(503, unknown + waits + self._objections(cluster))
 
     def _objections(self, cluster: Cluster) -> str:
-        """Return a sentence on why the candidate leaves the free leader lock alone, or an empty string."""
+        """Return a sentence on why the candidate does not take the free leader lock, or an empty string."""
         member = cluster.member(self.candidate)
         answer = self._node.ask_members([member], quiet=True).get(member.name) if member and cluster.unlocked else None
         return f". {self.candidate} reports: {'; '.join(answer.vetoes.values())}" if answer and answer.vetoes else ""

@@ -1,6 +1,7 @@
-"""GET /overview, and its summary for the metrics. Neither calls the DCS or waits for the HA loop.
+"""Computes and caches the overall state for GET /overview, and its summary for /metrics.
 
-The overview is always this member's own. The summary comes from the leader, so that one survey serves all scrapes.
+Neither calls the DCS or waits for the HA loop. For the overview, this member surveys the cluster, which means that it
+asks all members for their status. The summary comes from the leader, so that one survey serves all Prometheus scrapes.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Summary(Struct, frozen=True):
 
 
 class _Basis(NamedTuple):
-    """The facts whose change outdates a result."""
+    """A cached result is valid only while these facts stay the same."""
 
     leader: str | None
     without_dcs: bool
@@ -73,23 +74,23 @@ class Reporter:
         addresses: Callable[[], Mapping[str, str]] = dict,
         group: int | None = None,
         contributors: Sequence[Contributor] = (),
-        inspect: Callable[..., Inspection] = lambda *request: Inspection(),
+        inspect: Callable[[InspectionRequest | None], Inspection] = lambda request: Inspection(),
         ask_for_metrics: Ask | None = None,
         ask_leader: AskLeader = lambda leader, max_age: None,
     ) -> None:
         self._ask_for_metrics, self._ask_leader = ask_for_metrics or ask, ask_leader
-        self._inspect, self._inspected = inspect, (-inf, Inspection())
-        self._contributors = contributors
+        self._inspect, self._contributors = inspect, contributors
         self._node, self._ask, self._addresses, self._group = node, ask, addresses, group
         self.pool = WorkerPool("api-overview", 1, rare=True)
         """The only thread that may call `current` and `summary`."""
+        self._inspected = -inf, Inspection()
         self._last: tuple[float, Overview] | None = None
         self._summarized: tuple[float, _Basis, Summary] | None = None
         self._refreshing, self._scraped_at = False, -inf
 
     def inspect(self, request: InspectionRequest | None = None) -> Inspection:
         """Run this member's own checks. Any worker thread may call this."""
-        found = self._inspect() if request in (None, InspectionRequest()) else self._inspect(request)
+        found = self._inspect(request)
         if not (request and request.successor):
             self._inspected = time.monotonic(), found
         return found
@@ -132,10 +133,10 @@ class Reporter:
         return replace(found, age=round(time.monotonic() - at, 3))
 
     def last_summary(self) -> Summary | None:
-        """Return the last result without waiting, and have it renewed unless it is newer than the previous call.
+        """Return the last summary without waiting. If it is older than the previous call, start to renew it.
 
-        The member keys decide if there is no recent one, or if the leader or the access to the DCS has changed since.
-        They can show a fault, but never a healthy cluster. If the DCS is unreachable then, the result is None.
+        If there is no recent summary, or the leader or the access to the DCS has changed since, the result is derived
+        from the member keys. They can show a fault, but never a healthy cluster. Without the DCS, that result is None.
         """
         now, basis = time.monotonic(), _basis(self._node.status())
         interval, self._scraped_at = now - self._scraped_at, now

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from .http import Response, error_page
+from .http import Response
 
 _MODULES = (
     *("page", "sources", "view", "members"),
@@ -31,14 +31,7 @@ _HEADERS = (
 )
 
 
-class Page:
-    """Serves the paths below /ui from files that it reads once."""
-
-    def __init__(self) -> None:
-        folder = Path(__file__).with_name("ui")
-        self._answers = {
-            path: Response(200, (folder / name).read_bytes(), kind, _HEADERS) for path, (name, kind) in FILES.items()
-        }
-
-    def answer(self, path: str) -> Response:
-        return self._answers.get(path) or error_page(404)
+def read_page_files() -> dict[str, Response]:
+    """Return the response for each path below /ui."""
+    folder = Path(__file__).with_name("ui")
+    return {path: Response(200, (folder / name).read_bytes(), kind, _HEADERS) for path, (name, kind) in FILES.items()}

@@ -48,7 +48,7 @@ def _key(section: schema.Key | None, name: str, value: object) -> schema.Key | N
         return schema.DYNAMIC.get(_OLD_NAMES.get(name, name))
     if section.path == "postgresql" and name in schema.LOCAL_ONLY_POSTGRESQL:
         return None
-    # Keys such as postgresql.bin_dir belong into a member's file, but they also take effect from the DCS.
+    # Keys such as postgresql.bin_dir belong in a member's file, but they also take effect from the DCS.
     exact = schema.DYNAMIC.get(f"{section.path}.{name}") or schema.LOCAL.get(f"{section.path}.{name}")
     return exact or (schema.DYNAMIC.get(f"{section.path}.*") if isinstance(value, Mapping) else None)
 

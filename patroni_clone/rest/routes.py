@@ -48,7 +48,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     *_checks("Is this a quorum standby?", "/quorum", query=_LAG),
     *_checks("Is this an asynchronous standby?", "/async", "/asynchronous", query=_LAG),
     *_checks("Is this member the leader or a synchronous standby?", "/read-only-sync", "/read-only-synchronous",
-    query=_LAG),
+             query=_LAG),
     *_checks("Is this member the leader or a quorum standby?", "/read-only-quorum", query=_LAG),
     Endpoint(
         "GET", "/liveness", Handlers.liveness, "Is the HA loop running?",
@@ -135,9 +135,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
         guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
-        answers={
-            200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write"),
-        },
+        answers={200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write")},
     ),
     Endpoint(
         "POST", "/reload", Handlers.reload, "Reload the local configuration", STATUS,

@@ -13,6 +13,8 @@ from .endpoint import Schema
 TEXT: Schema = {"type": "string"}
 OBJECT: Schema = {"type": "object"}
 INTEGER: Schema = {"type": "integer"}
+TEXTS: Schema = {"type": "array", "items": TEXT}
+_BOOLEAN: Schema = {"type": "boolean"}
 _FLAG: Schema = {"const": True}
 _FLEXIBLE: Schema = {"type": ["boolean", "string", "integer", "null"]}
 _NAME: Schema = {"type": ["string", "null"], "examples": ["n1"]}
@@ -89,7 +91,7 @@ STATUS = object_of(
         "pending_restart": _FLAG,
         "pending_restart_reason": OBJECT,
         "patroni": object_of({"version": TEXT, "scope": TEXT, "name": TEXT, "release": TEXT,
-            "capabilities": {"type": "array", "items": TEXT}}, "version", "scope", "name"),
+            "capabilities": TEXTS}, "version", "scope", "name"),
         "scheduled_restart": OBJECT,
         "watchdog_failed": _FLAG,
         "stored_commit_end": INTEGER,
@@ -138,7 +140,6 @@ CLUSTER = object_of(
     },
     "members", "scope",
 )  # fmt: skip
-_BOOLEAN: Schema = {"type": "boolean"}
 _PROBLEM = {
     "member": _NAME, "severity": {"enum": ["error", "warning"]}, "message": TEXT, "remedy": TEXT, "degrades": _BOOLEAN,
 }  # fmt: skip
@@ -151,30 +152,28 @@ _OVERVIEW = {
     "problems": _PROBLEMS,
     "members": {"type": "array", "items": object_of(_MEMBER_STATE, *_MEMBER_STATE)},
 }
-_OUTAGE = {"resume_seconds": {"type": "integer"}, "commits_wait": {"type": "boolean"}}
-_VERDICT = {
-    "writable": _BOOLEAN,
-    "survives": _BOOLEAN,
-    "unchecked": {"type": "array", "items": TEXT},
-    "causes": _PROBLEMS,
-    "accepted": _PROBLEMS,
-}
-_SENTENCES = {name: {"type": "array", "items": TEXT} for name in ("notes", "scheduled")}
-_KEPT_DIRECTORY: dict[str, Schema] = {
-    "path": TEXT,
-    "size": {"type": "integer"},
-    "reason": TEXT,
-    "expires": {"type": ["integer", "null"]},
-    "expendable": {"type": "boolean"},
-}
-_KEPT = {"type": "object", "additionalProperties": {"type": "array", "items": object_of(_KEPT_DIRECTORY)}}
+_KEPT_DIRECTORY = object_of(
+    {"path": TEXT, "size": INTEGER, "reason": TEXT, "expires": {"type": ["integer", "null"]}, "expendable": _BOOLEAN}
+)
 OVERVIEW = object_of(
-    {**_OVERVIEW, **_OUTAGE, **_VERDICT, **_SENTENCES, "advice": TEXT, "kept": _KEPT},
+    {
+        **_OVERVIEW,
+        "resume_seconds": INTEGER,
+        "commits_wait": _BOOLEAN,
+        "writable": _BOOLEAN,
+        "survives": _BOOLEAN,
+        "unchecked": TEXTS,
+        "causes": _PROBLEMS,
+        "accepted": _PROBLEMS,
+        "notes": TEXTS,
+        "scheduled": TEXTS,
+        "advice": TEXT,
+        "kept": {"type": "object", "additionalProperties": {"type": "array", "items": _KEPT_DIRECTORY}},
+    },
     *_OVERVIEW,
 )
 HISTORY: Schema = {"type": "array", "items": {"type": "array", "minItems": 3, "maxItems": 5}}
 
-TEXTS: Schema = {"type": "array", "items": {"type": "string"}}
 _EVENT_FIELDS = ("time", "member", "kind", "message")
 _INCIDENT = {**dict.fromkeys(("kind", "began", "what", "why", "outage", "loss"), TEXT), "status": {"enum": [*STATUSES]}}
 EVENTS = object_of(
@@ -197,7 +196,6 @@ _ADDRESSEE = {
     "member": described(TEXT, "the member that the request is meant for"),
     "scope": described(TEXT, "the cluster that the request is meant for"),
 }
-_CLOSED: Schema = {"additionalProperties": False}
 _SITE: Schema = {"type": ["string", "null"], "minLength": 1, "examples": ["dc2"]}
 SWITCHOVER = object_of(
     {
@@ -246,7 +244,7 @@ RESTART: Schema = {
             "hold": _HOLD,
         }
     ),
-    **_CLOSED,
+    "additionalProperties": False,
 }
 REINITIALIZE = object_of(
     {
@@ -268,11 +266,7 @@ FAILSAFE = object_of(
     "name",
 )
 VOTE = object_of(
-    {
-        "candidate": {"type": "string", "minLength": 1, "description": "the holder of the leader lock"},
-        **_ADDRESSEE,
-    },
-    "candidate",
+    {"candidate": described({**TEXT, "minLength": 1}, "the holder of the leader lock"), **_ADDRESSEE}, "candidate"
 )
 WAL_PIECE = object_of(
     {

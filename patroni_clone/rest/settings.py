@@ -17,11 +17,6 @@ from .server import Timeouts
 
 logger = logging.getLogger(__name__)
 
-BACKLOG: int = default_of("restapi.request_queue_size")
-MIN_THREADS: int = default_of("restapi.thread_pool_size")
-SERVER = "BaseHTTP/0.6"
-"""The name by which http.server announces itself. This server uses it for compatibility."""
-
 
 class RestConfigError(Exception):
     """The REST API cannot be started as configured. The message is meant for the operator."""
@@ -55,8 +50,8 @@ class Settings:
     server: str = ""
     """The value of the `Server` header."""
     commands_without_authentication: bool = False
-    backlog: int = BACKLOG
-    threads: int = MIN_THREADS
+    backlog: int = default_of("restapi.request_queue_size")
+    threads: int = default_of("restapi.thread_pool_size")
     timeouts: Timeouts = field(default_factory=Timeouts)
     allowlist_is_string: bool = False
     in_pod: bool = False
@@ -135,7 +130,7 @@ def _address(restapi: Mapping[str, Any], key: str) -> tuple[str, int]:
 
 
 def _tls(restapi: Mapping[str, Any]) -> TlsSettings | None:
-    """Return the TLS settings, or None without `certfile`. Here a value such as `certfile: false` is not set."""
+    """Return the TLS settings, or None without `certfile`. A value such as `certfile: false` counts as unset."""
     values = Section("restapi", {name: value for name, value in restapi.items() if value}, _report_invalid)
     if not restapi.get("certfile"):
         return None
@@ -163,4 +158,4 @@ def _server_header(tokens: str) -> str:
         return "Patroni"
     if tokens == "minimal":
         return f"Patroni/{__version__}"
-    return f"{SERVER} Python/{platform.python_version()}"
+    return f"BaseHTTP/0.6 Python/{platform.python_version()}"  # Patroni sends this header of Python's http.server.

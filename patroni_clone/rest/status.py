@@ -1,4 +1,4 @@
-"""The published status at one instant, as input for the health checks and as a JSON document."""
+"""Interprets the status that the HA loop has published, for the health checks, the metrics and GET /patroni."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Facts:
         self.paused = status.dynamic.pause
         self.standby_cluster = status.dynamic.standby_cluster is not None
         self.lease = status.is_leader(now)
-        self.unheard = self.paused and self._lock_uninformative()
+        self.ignores_lock = self.paused and self._lock_uninformative()
         """True if the cluster is paused and the leader lock cannot be used to determine this member's role.
 
         That is the case if the DCS has been unreachable for a while or has only just come back, and no other member
@@ -70,10 +70,10 @@ class Facts:
             self.state = "unknown"
         self.running = self.state == PgState.RUNNING
         self.role = self._role(server)
-        self.listing = self.view or (status.cluster if status.failsafe_active else None)
+        self.sync_view = self.view or (status.cluster if status.failsafe_active else None)
         """The view that names the synchronous standbys. In failsafe mode they cannot change, so an old view is used."""
-        synchronous = status.dynamic.synchronous_mode if self.role is Role.REPLICA and self.listing else "off"
-        listed = synchronous != "off" and self.listing is not None and self.listing.sync.lists(status.name)
+        synchronous = status.dynamic.synchronous_mode if self.role is Role.REPLICA and self.sync_view else "off"
+        listed = synchronous != "off" and self.sync_view is not None and self.sync_view.sync.lists(status.name)
         self.sync_standby = listed and synchronous == "on"
         self.quorum_standby = listed and synchronous == "quorum"
 
@@ -90,16 +90,15 @@ class Facts:
             return server.role
         if not server.in_recovery:
             return Role.PRIMARY
-        keeps_role = self.lease or self.unheard
+        keeps_role = self.lease or self.ignores_lock
         if self.standby_cluster and server.role is Role.STANDBY_LEADER and keeps_role:
             return Role.STANDBY_LEADER
         return Role.REPLICA
 
-    def is_current(self, since: NodeStatus, now: float) -> bool:
-        """Return True if these facts are still correct for the status `since` at the time `now`."""
-        status = self.status
+    def is_current(self, status: NodeStatus, now: float) -> bool:
+        """Return True if these facts are still correct for the published `status` at the time `now`."""
         return (
-            since is status
+            status is self.status
             and (now < status.lease_until) == self.lease
             and (status.view(now) is None) == (self.view is None)
             and (self.paused or self.silent == (now > status.published_at + status.dynamic.timing.ttl))
@@ -114,9 +113,9 @@ class Facts:
     def acts_as_leader(self, *roles: Role) -> bool:
         """Return True if load balancers should treat this member as the leader.
 
-        If the leader lock is uninformative (see `unheard`), PostgreSQL's own role must be one of `roles`.
+        If the leader lock is uninformative (see `ignores_lock`), PostgreSQL's own role must be one of `roles`.
         """
-        if self.unheard:
+        if self.ignores_lock:
             alive = self.known or (self.status.server.postmaster_alive and self.state == "unknown")
             return alive and not self.down and self.role in roles
         return self.lease and not self.down and (self.standby_cluster or self.writable)
@@ -220,10 +219,10 @@ class Facts:
             result["pending_restart_reason"] = {
                 name: {"old_value": change.old_value, "new_value": change.new_value} for name, change in pending.items()
             }
-        names = {"scope": status.scope, "name": status.name}
         result["patroni"] = {
             "version": __version__,
-            **names,
+            "scope": status.scope,
+            "name": status.name,
             "release": RELEASE,
             "capabilities": [FAULT_TIMERS, REPLAY_WAIT],
         }

@@ -22,16 +22,16 @@ from .settings import read_settings
 class WaitingApi:
     """Serves from its creation until `close`.
 
-    `promise` returns None if this member follows the leader that has sent the request, and otherwise the reason why
-    not. `peers` are the saved URLs of the other members.
+    `accept` returns None if this member follows the leader that has sent a failsafe request, and otherwise the reason
+    for the refusal. `peers` are the saved URLs of the other members.
     """
 
     def __init__(
-        self, config: Mapping[str, Any], promise: Callable[[FailsafePing], str | None], peers: Collection[str] = ()
+        self, config: Mapping[str, Any], accept: Callable[[FailsafePing], str | None], peers: Collection[str] = ()
     ) -> None:
         """`config` is the effective configuration. Raises RestConfigError, or RuntimeError if no thread can start."""
         settings = read_settings(config["restapi"])
-        self._name, self._scope, self._promise = str(config["name"]), str(config["scope"]), promise
+        self._name, self._scope, self._accept = str(config["name"]), str(config["scope"]), accept
         self._access, self._peers = Access(settings), peers
         encoder = Encoder(settings.server, settings.extra_headers)
         context = tls_context(settings.tls)
@@ -65,5 +65,5 @@ class WaitingApi:
         ping = failsafe_ping(content, ttl)
         if refusal := misdirected(content, self._name, self._scope):
             return refusal
-        error = self._promise(ping)
+        error = self._accept(ping)
         return text(200, "Accepted") if error is None else text(500, error)

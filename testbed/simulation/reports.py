@@ -57,7 +57,7 @@ class Auditor:
         self._promised_by: float | None = None
         self._witnesses: object = None
         self._failed_renewals = 0
-        self._stories: dict[object, tuple[failover_summary.Story, incident_reports.Tracker]] = {}
+        self._stories: dict[object, tuple[failover_summary.SummaryState, incident_reports.Tracker]] = {}
         self._ledger = [0.0]
         self._hung_at: list[float] = []
         self._written_at: dict[int, float | None] = {}
@@ -247,7 +247,7 @@ class Auditor:
         if obs.server.primary:
             self._try_commit()
         world, obs = self._world, self._with_replay_time(node, obs)
-        before, tracker = self._stories.get(node.loop) or (failover_summary.Story(), incident_reports.Tracker())
+        before, tracker = self._stories.get(node.loop) or (failover_summary.SummaryState(), incident_reports.Tracker())
         after = failover_summary.advance(before, obs, decision, self._contact(node, obs))[0]
         tracker, incidents = incident_reports.advance(tracker, obs, decision, before, after)
         self._stories[node.loop] = after, tracker

@@ -50,7 +50,7 @@ class Severity(IntEnum):
 
 
 class Effect(StrEnum):
-    """What a finding means for the clients. The verdict follows from these values, which appear in the REST API."""
+    """What a finding means for the clients. `reports.state.verdict` uses these values, and the REST API shows them."""
 
     WRITES_STOP = "writes stop"
     """Clients cannot write now. If the finding is about a standby, they could not write after its promotion."""
@@ -80,11 +80,11 @@ class Definition(Struct, frozen=True):
     text: str
     remedy: str
     group: str = ""
-    """The ID that release 1.4.0 has printed for this finding, and that still accepts it."""
+    """A broader ID that also accepts this finding. Users may have it in `accepted_findings`, so it must not change."""
     alike: bool = False
     """The occurrences are merged in a report even if their texts differ."""
     uncertain: bool = False
-    """The effect is only possible, so the finding makes the verdict's answer unknown instead of no."""
+    """The effect is only possible, so whether clients can write is reported as unknown instead of as no."""
     degrades: bool | None = None
     """Whether a warning makes the cluster degraded. By default, it does if its effect concerns writes."""
     login_effect: bool = False
@@ -98,7 +98,7 @@ class Definition(Struct, frozen=True):
 
     @property
     def acceptable(self) -> bool:
-        """False for an error that interrupts something, unless an earlier release could accept it."""
+        """True if `accepted_findings` may list it. An error that interrupts something needs a `group` for that."""
         return self.severity is not Severity.ERROR or self.latent or bool(self.group)
 
     @property
@@ -175,7 +175,6 @@ class CheckResult(Struct, frozen=True):
 
     @property
     def effect(self) -> Effect:
-        """What the finding means for the clients."""
         return self.definition.effect if self.definition else Effect.NONE
 
     @property
@@ -191,7 +190,7 @@ class CheckResult(Struct, frozen=True):
         return self.symptom or self.transient
 
     def in_group(self, group: str) -> CheckResult:
-        """Return the result with the ID that accepted it in release 1.4.0, where `doctor` had its own definition."""
+        """Return the result with another `Definition.group`, by which users accept it in `patronictl doctor`."""
         return replace(self, definition=self.definition and replace(self.definition, group=group))
 
     def remedy_for(self, cluster: str) -> str:
@@ -271,7 +270,7 @@ class ServerFacts(Struct, frozen=True):
     """Why the server could not be queried. If the login has worked, `unchecked` has that error too."""
     settings: Mapping[str, str] = field(default_factory=dict)
     rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
-    """The rows of each statement in `_STATEMENTS` that the server's version supports, and of `extensions`."""
+    """The rows of each statement in `reports.probes.queries` that the server supports, and of `extensions`."""
     rewind_functions: Sequence[str] = ()
     """The functions that pg_rewind needs but its role may not execute."""
     refused: Mapping[str, str] = field(default_factory=dict)

@@ -41,7 +41,7 @@ class Selection(Struct, frozen=True):
     def apply(self, events: Iterable[Event]) -> list[Event]:
         """Return the selected events without duplicates, oldest first."""
         wanted = (e for e in dict.fromkeys(events) if self.covers(e.time) and (not self.kinds or e.kind in self.kinds))
-        # A sentence of a story has the time of its cycle, and introduces that cycle's entry.
+        # A sentence of a failover summary has the time of its cycle, and introduces that cycle's entry.
         return sorted(wanted, key=lambda e: (e.time, e.kind not in ("failover", "switchover")))[-self.limit :]
 
     def incidents(self, incidents: Iterable[Incident]) -> list[Incident]:

@@ -11,7 +11,7 @@ SETTINGS = "server settings"
 
 class Parameter(Struct, frozen=True, omit_defaults=True):
     digest: str = ""
-    """It is empty for PostgreSQL's default value."""
+    """The digest of the parameter's value. It is empty for PostgreSQL's default."""
     altered: bool = False
     """The value comes from ALTER SYSTEM."""
 

@@ -1,8 +1,8 @@
-"""Fits a hint to the member that it concerns.
+"""Replaces the general locations in a remedy with the systemd unit, the logs and the files of the member concerned.
 
-A hint is written with `(journalctl -u patroni)`, `(systemctl VERB patroni)` and `access_rules_of`. `fitted` replaces
-them with what the member reports. Otherwise it describes what to look for, because the unit `patroni` may belong to
-another cluster."""
+A remedy is written with `(journalctl -u patroni)`, `(systemctl VERB patroni)` and `access_rules_of`. `fitted` replaces
+them with the locations that the member reports. If it reports none, the remedy describes what to look for, because the
+unit `patroni` may belong to another cluster."""
 
 from __future__ import annotations
 
@@ -61,10 +61,10 @@ def _fit(text: str, member: str | None, known: dict[str, Locations], *, pods: bo
         if found["service"]:  # `setup` names the units of a cluster's other services after the daemon's unit.
             units = [own.unit] if member else [each.unit for each in known.values()]
             unit = next((each for each in units if each.partition("@")[0] == "patroni"), "")
+            if not unit:
+                return f"look for this cluster's {found['service']} unit"
             service = shlex.quote(f"{found['service']}-{unit}")
-            return (
-                f"systemctl {found['action']} {service}" if unit else f"look for this cluster's {found['service']} unit"
-            )
+            return f"systemctl {found['action']} {service}"
         pod = f"kubectl logs {shlex.quote(member or 'POD')}" if pods else ""
         return f"({_logs(text[: found.start()], own, pod)})"
 

@@ -1,6 +1,6 @@
 """Keeps the `hba_file` of each pooler in step with the access rules of the primary.
 
-The same session and schedule serve `pool_limits`.
+The same thread and session also run the periodic adjustment in `pool_limits`.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class AccessFiles:
                         self._adjust_limits(pooler, len(view.members))
 
     def _adjust_limits(self, pooler: Pooler, members: int) -> None:
-        """The console's session stays open, because PgBouncer logs each login."""
+        """Run `PoolLimits.adjust`. The console's session stays open, because PgBouncer logs each login."""
         self._limits = self._limits or PoolLimits(Console(pooler, self._context.settings().passfile))
         try:
             [(used, limit)] = self._connection.query(CONNECTIONS_QUERY, timeout=_QUERY_SECONDS, connect=False)

@@ -1,4 +1,4 @@
-"""What this feature attaches to the daemon."""
+"""Assembles the poolers feature for the daemon: its hooks, member key fields, endpoints, metrics and checks."""
 
 from __future__ import annotations
 
@@ -68,13 +68,8 @@ class Poolers:
             return
         lasts = hold is not None and hold.lasts(self._context.state.parts.runtime.wall().timestamp())
         yield "pooler_hold", "gauge", "1 while this member holds the clients of a pooler, else 0.", lasts
-        seconds = hold.seconds if hold is not None else None
-        yield (
-            "pooler_hold_seconds",
-            "gauge",
-            "Duration of this member's last hold, or 0 if there was none.",
-            seconds or 0,
-        )
+        seconds = (hold.seconds or 0) if hold is not None else 0
+        yield "pooler_hold_seconds", "gauge", "Duration of this member's last hold, or 0 if there was none.", seconds
         yield "pooler_holds_total", "counter", "Holds since the daemon was started.", counts["holds"]
         yield "pooler_holds_expired_total", "counter", "Holds that were ended by their time limit.", counts["expired"]
         yield (

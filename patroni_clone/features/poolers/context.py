@@ -1,4 +1,4 @@
-"""The parts of the daemon that this feature uses."""
+"""Gives the modules of this feature access to the daemon's configuration and to the state of its HA loop."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class Context:
-    """Any thread may use it after `start`."""
+    """The daemon's state. Any thread may use it once the HA loop has called `start`."""
 
     def __init__(self, config: Config, server: Callable[[], PgSettings]) -> None:
         self.config, self.server = config, server

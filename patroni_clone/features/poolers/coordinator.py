@@ -1,4 +1,6 @@
-"""The leader's part in a hold: the hand-over hooks. It decides when to pause, and whether the stop may go ahead."""
+"""The leader's part in a hold, which pauses the poolers during a planned stop of the primary.
+
+The hooks of the hand-over decide when to pause, and whether the stop may go ahead if a pooler cannot be paused."""
 
 from __future__ import annotations
 
@@ -57,7 +59,7 @@ class Coordinator:
         self.hooks = Hooks(prepare=self._prepare, before_stop=self._before_stop, aborted=self._aborted)
 
     def member_fields(self) -> dict[str, Any]:
-        """Return what the member that serves POST /switchover must know."""
+        """Return the fields of the member key that tell POST /switchover of a preparation or a refusal."""
         fields: dict[str, Any] = {PREPARING: True} if self._preparing else {}
         if self._refusal is not None and time.time() < self._refusal[0] + _REFUSAL_SECONDS:
             fields[REFUSED] = {"at": self._refusal[0], "reason": self._refusal[1]}
@@ -91,7 +93,7 @@ class Coordinator:
 
     @contextmanager
     def _phase(self, plan: Plan, *, must: bool) -> Iterator[None]:
-        """Record a refusal. With `must`, an unexpected exception is one too, because the clients may not be held."""
+        """Record a refusal. In the mode `must`, any exception becomes one, because the clients may not be held."""
         try:
             yield
         except Refusal as refusal:

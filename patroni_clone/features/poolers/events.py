@@ -1,4 +1,4 @@
-"""Runs the `command` of a pooler that is not PgBouncer."""
+"""Runs the `command` of a pooler that is not PgBouncer, for the events check, hold, release and failover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Follows the leader: keeps the `target` files current, and frees the pools after an unplanned failover.
+"""Points the poolers at the current leader, and closes their connections to a primary that has failed.
 
 All of it runs on threads of its own and after the promotion, so a pooler cannot delay a failover.
 """

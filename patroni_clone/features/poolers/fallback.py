@@ -1,4 +1,4 @@
-"""Resumes the poolers of a hold whose end was never reported, because its holder or that machine has died."""
+"""Resumes paused poolers when their hold has expired, in case the holder process or its machine has died."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The holder: the only process that sends PAUSE. It outlives its daemon, so that every pause ends by itself.
+"""The holder, a child process that pauses and resumes the poolers. It outlives its daemon, so that every pause ends.
 
 It reads an `Order` and then `Step`s from standard input, one per line, and answers each step with a `Result`. Its last
-line is an `Outcome`. It never touches the DCS or the leader lock.
+line is an `Outcome`. No other process sends PAUSE. The holder never touches the DCS or the leader lock.
 
 A running daemon starts this module by its name, even after a package upgrade, so keep the name and the messages.
 """
@@ -25,7 +25,7 @@ from ...system.polling import wait_until
 from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .events import Occasion
-from .inspection import inspect_all
+from .inspection import inspect
 from .messages import Outcome, PoolerProblem, Result, Step
 from .pause import Pause, Unit
 from .pgbouncer import WHOLE
@@ -107,7 +107,9 @@ class Holder:
     def _prepare(self, step: Step) -> Result:
         order = self._order
         problems: list[PoolerProblem] = []
-        inspections = inspect_all(order.poolers, order.passfile, order.occasion, step.seconds)
+        inspections = map_in_parallel(
+            lambda pooler: inspect(pooler, order.passfile, order.occasion, step.seconds), order.poolers, threads=64
+        )
         for pooler, found in zip(order.poolers, inspections, strict=True):
             problems += found.problems
             self._resets_clients |= found.resets_clients

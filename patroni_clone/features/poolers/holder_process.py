@@ -1,4 +1,4 @@
-"""Starts a holder, and exchanges messages with it."""
+"""Starts the child process in `holder`, which pauses the poolers, and exchanges messages with it."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any
 
@@ -27,12 +27,8 @@ _STANDBY_LEADER = "the standby leader"
 _ONLY_THERE = "an address that is valid only on the pooler's machine"
 
 
-def inspect_all(poolers: Sequence[Pooler], passfile: str, occasion: Occasion, seconds: float) -> list[Inspection]:
-    """Inspect the poolers in parallel, for a hold of at most `seconds`."""
-    return map_in_parallel(lambda pooler: inspect(pooler, passfile, occasion, seconds), poolers, threads=64)
-
-
 def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -> Inspection:
+    """Inspect one pooler for a hold of at most `seconds`."""
     found = Inspection(pooler.name, pooler.shared)
     if pooler.mistake:
         return replace(found, problems=(PoolerProblem(pooler.name, f"the entry is not usable: {pooler.mistake}"),))
@@ -47,9 +43,8 @@ def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -
                 f"Check that PgBouncer runs, that the user in conn is one of its admin_users, and that {passfile} has "
                 "that user's password and mode 0600"
             )
-            return replace(
-                found, problems=(PoolerProblem(pooler.name, f"cannot use the admin console: {error}", remedy),)
-            )
+            problem = PoolerProblem(pooler.name, f"cannot use the admin console: {error}", remedy)
+            return replace(found, problems=(problem,))
 
 
 class _Inspector:
@@ -60,7 +55,7 @@ class _Inspector:
         self._moves_primary = occasion.reason in ("switchover", "shutdown")
         self._before_hold = occasion.reason != "failover"
         self._version = ".".join(map(str, console.version()))
-        self._config = {row.key: row.value for row in console.show("CONFIG")}
+        self._config = console.config()
         self._problems: list[PoolerProblem] = []
 
     def run(self, seconds: float) -> Inspection:
@@ -76,7 +71,7 @@ class _Inspector:
         databases = self._classify(rows)
         self._check_databases(databases)
         dedicated = {database.routing for database in databases} == {"target"} and named is None
-        self._problems += self._warnings(seconds, dedicated=dedicated)
+        self._check_settings(seconds, dedicated=dedicated)
         several = self._before_hold and not self._console.uses_socket and self._console.reaches_several_processes()
         if several:
             self._report(
@@ -86,7 +81,7 @@ class _Inspector:
         if resets := self._resets_clients():
             text = f"the connections to the virtual IP address {self._servers.virtual_ip} are reset when it moves"
             remedy = "Let these clients connect to the members' own addresses, which patronictl list shows"
-            self._problems.append(PoolerProblem(self._pooler.name, text, remedy, blocks=False))
+            self._report(text, remedy, blocks=False)
         found = Inspection(self._pooler.name, self._pooler.shared, self._version, databases, tuple(self._problems))
         return replace(found, several_processes=several, dedicated=dedicated and not several, resets_clients=resets)
 
@@ -95,8 +90,8 @@ class _Inspector:
         clients = self._console.show("CLIENTS") if address and self._moves_primary else ()
         return any(client.local_addr == address and client.database != "pgbouncer" for client in clients)
 
-    def _report(self, text: str, remedy: str) -> None:
-        self._problems.append(PoolerProblem(self._pooler.name, text, remedy))
+    def _report(self, text: str, remedy: str, *, blocks: bool = True) -> None:
+        self._problems.append(PoolerProblem(self._pooler.name, text, remedy, blocks))
 
     def _classify(self, rows: Mapping[str, Any]) -> tuple[Database, ...]:
         generated = self._generated_databases()
@@ -155,7 +150,7 @@ class _Inspector:
         if paths is None:
             return set()
         try:
-            names = {name for name, value in target.definitions(paths.template).items() if "{host}" in value}
+            names = target.routed_databases(paths.template)
         except OSError as error:
             self._report(f"cannot read {paths.template}: {error.strerror}", "Correct target.template")
             return set()
@@ -179,38 +174,43 @@ class _Inspector:
                 self._report(f"database {database.name} routes to {database.leads_to} at {address}", _remedy(database))
             elif not database.routing and database.unknown:
                 text = f"database {database.name} is not paused, because it routes to {database.leads_to} at {address}"
-                self._problems.append(PoolerProblem(self._pooler.name, text, _remedy(database), blocks=False))
+                self._report(text, _remedy(database), blocks=False)
             elif database.routing == "probe" and self._is_fixed(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
                 remedy = "Route it through HAProxy, or define it in target.template"
-                self._problems.append(PoolerProblem(self._pooler.name, text, remedy, blocks=self._moves_primary))
+                self._report(text, remedy, blocks=self._moves_primary)
 
     def _is_fixed(self, address: Address) -> bool:
         return len(self._servers.members) > 1 and address in self._servers.members.values()
 
-    def _warnings(self, seconds: float, *, dedicated: bool) -> Iterator[PoolerProblem]:
-        def warning(text: str, remedy: str) -> PoolerProblem:
-            return PoolerProblem(self._pooler.name, text, remedy, blocks=False)
+    def _check_settings(self, seconds: float, *, dedicated: bool) -> None:
+        """Report the settings that impair a hold, but do not prevent it."""
 
         retry, wait = (parse_real(self._config.get(key)) or 0 for key in ("server_login_retry", "query_wait_timeout"))
         if retry > _LONGEST_LOGIN_RETRY:
             text = f"server_login_retry is {retry:g}, so clients may wait that long after a change of the primary"
-            yield warning(text, "Set server_login_retry = 0.5")
+            self._report(text, "Set server_login_retry = 0.5", blocks=False)
         remedy = f"Set query_wait_timeout to {seconds + _WAIT_MARGIN:g} or more"
         if not wait:
-            yield warning("query_wait_timeout is 0, so clients wait forever if no member can resume them", remedy)
+            self._report(
+                "query_wait_timeout is 0, so clients wait forever if no member can resume them", remedy, blocks=False
+            )
         elif wait < seconds + _WAIT_MARGIN:
             text = f"query_wait_timeout is {wait:g}, which is too short for a hold of {seconds:g} s"
-            yield warning(text, remedy)
+            self._report(text, remedy, blocks=False)
         if has_password(self._pooler.conn):
-            yield warning("conn contains a password", PASSWORD_REMEDY)
+            self._report("conn contains a password", PASSWORD_REMEDY, blocks=False)
         if not dedicated and self._has_wildcard():
             text = "a * entry creates databases on demand, and those that are not in use yet are not paused"
-            yield warning(text, "Define each database by name in pgbouncer.ini")
+            self._report(text, "Define each database by name in pgbouncer.ini", blocks=False)
         hosts = {address.host for address in self._servers.members.values() if not is_local(address.host)}
         if self._pooler.shared and is_local(self._console.host) and len(hosts) > 1:
             text = "conn is a local address, so only the pooler on the leader's machine is paused"
-            yield warning(text, "Move the entry of poolers.list from the dynamic configuration to each member's file")
+            self._report(
+                text,
+                "Move the entry of poolers.list from the dynamic configuration to each member's file",
+                blocks=False,
+            )
 
     def _has_wildcard(self) -> bool:
         """The console does not show a `*` entry, so it is found only in files on this machine."""

@@ -21,7 +21,7 @@ _CONNECTED = ("sv_active", "sv_idle", "sv_used", "sv_tested")
 
 
 def check_logins(pooler: Pooler, passfile: str, servers: Servers, found: Inspection) -> Inspection:
-    """Return the inspection of a pooler with what its clients and its console user will meet."""
+    """Return the inspection of a pooler with the login problems of its clients and of its console user added."""
     if pooler.command or not found.version:
         return found
     with closing(Console(pooler, passfile)) as console:
@@ -37,7 +37,7 @@ class _Checker:
 
     def __init__(self, pooler: Pooler, console: Console, servers: Servers, found: Inspection) -> None:
         self._pooler, self._console, self._servers, self._found = pooler, console, servers, found
-        self._config = {row.key: row.value for row in console.show("CONFIG")}
+        self._config = console.config()
         self._rows, self._pools = console.databases(), console.show("POOLS")
         self._has_served = {row.database for row in console.show("STATS") if row.total_query_count}
         self._has_users = bool(self._config.get("auth_user")) or any(
@@ -118,19 +118,18 @@ class _Checker:
         return failure_of(lambda: identify(address, login))
 
     def _template_warnings(self) -> Iterator[PoolerProblem]:
-        """Older versions of PgBouncer confirm a RELOAD that has failed."""
+        """Report the databases that are not loaded. Older versions of PgBouncer confirm even a RELOAD that fails."""
         if (paths := self._pooler.target) is None:
             return
         with suppress(OSError):  # The inspection has reported that.
-            names = {name for name, value in target.definitions(paths.template).items() if "{host}" in value}
-            if missing := sorted(names - {"*", *self._rows}):
+            if missing := sorted(target.routed_databases(paths.template) - {"*", *self._rows}):
                 yield self._warning(
                     f"PgBouncer has not loaded the databases {', '.join(missing)} of {paths.template}",
                     f"Check that its configuration includes {paths.file}, and look for errors in its `logfile`",
                 )
 
     def _console_warnings(self) -> Iterator[PoolerProblem]:
-        """The console does not show where a user comes from, but `auth_query` normally finds only roles."""
+        """Report a console user that `auth_query` may look up. The console does not show that, so any role counts."""
         user, name = self._console.user, self._config.get("auth_dbname")
         source = next((db for db in self._found.databases if db.name == name and db.started), None)
         if source is None or not self._config.get("auth_user") or (user == "pgbouncer" and self._console.uses_socket):

@@ -1,4 +1,4 @@
-"""One member's part in a hold: it runs the holder for its poolers, and records the outcome."""
+"""One member's part in a hold. It runs the holder process, which pauses its poolers, and records the outcome."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ class Unit:
 def _lift_client_limit(console: Console) -> None:
     """Undo the `max_client_conn` of `pool_limits`, because the logins that pile up take no server connection."""
     with suppress(OSError, QueryError):
-        current = {row.key: row.value for row in console.show("CONFIG")}
+        current = console.config()
         configured = target.definitions(current["conffile"]).get("max_client_conn", "").strip()
         if configured not in ("", current["max_client_conn"]):
             console.set("max_client_conn", configured)
@@ -96,10 +96,9 @@ class Pause:
     # ---------------------------------------------------------------- finding the new primary
 
     def _is_new_primary(self, server: Identity) -> bool:
-        """A major upgrade changes the system identifier. The addresses were verified before it."""
-        ours = (
-            self._occasion.reason == "upgrade" or server.system_identifier == self._occasion.servers.system_identifier
-        )
+        # A major upgrade changes the system identifier, but the addresses were verified before it.
+        occasion = self._occasion
+        ours = occasion.reason == "upgrade" or server.system_identifier == occasion.servers.system_identifier
         new = server.started != self._started or time.monotonic() >= self.accept_old_primary_from
         return ours and new and not server.in_recovery
 

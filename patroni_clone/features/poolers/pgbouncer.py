@@ -77,6 +77,10 @@ class Console:
         """Return the rows of `SHOW what`. The columns are attributes, because their order depends on the version."""
         return self._connection.query(f"SHOW {what}", timeout=TIMEOUT)
 
+    def config(self) -> dict[str, Any]:
+        """Return PgBouncer's current settings by name."""
+        return {row.key: row.value for row in self.show("CONFIG")}
+
     def version(self) -> tuple[int, ...]:
         rows = self.show("VERSION")
         return tuple(int(number) for number in re.findall(r"\d+", str(rows[0][0]))[:3]) if rows else ()

@@ -44,7 +44,7 @@ class PoolLimits:
 
     def adjust(self, used: int, limit: int, members: int) -> None:
         """Apply the limits. The primary has `used` of its `limit` of connections. Raises OSError or QueryError."""
-        current = {row.key: row.value for row in self.console.show("CONFIG")}
+        current = self.console.config()
         configured = {key: value.strip() for key, value in target.definitions(current["conffile"]).items()}
         if not configured.get("default_pool_size", "").isdecimal():
             return  # The operator has replaced the file.

@@ -1,4 +1,4 @@
-"""Finds out which server is behind an address."""
+"""Logs in at an address, which may be a load balancer's, to find out which PostgreSQL server it leads to."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from .access_file import AccessFiles
 from .context import Context
 from .fallback import Fallback
 from .pgbouncer import Console
-from .probe import Address, accepts_connections, identify
+from .probe import Address, accepts_connections, identify, member_addresses
 from .settings import Pooler
 
 _INTERVALS = Intervals(requested=5.0, monitored=60.0, periodic=60.0)
@@ -54,8 +54,8 @@ class PoolerProbe:
     def _address(self, pooler: Pooler) -> Address:
         """Return the address at which clients reach the pooler. Raises QueryError."""
         with closing(Console(pooler, self._context.settings().passfile)) as console:
-            port = next(int(row.value) for row in console.show("CONFIG") if row.key == "listen_port")
-        own = self._context.occasion("probe", "switchover").servers.members.get(self._context.name)
+            port = int(console.config()["listen_port"])
+        own = member_addresses(self._context.state.view).get(self._context.name)
         return Address(own.host if own else "localhost", port)
 
     def _log_in(self, pooler: Pooler, address: Address) -> str:

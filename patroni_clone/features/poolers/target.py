@@ -1,4 +1,4 @@
-"""The file through which PgBouncer learns the primary's address."""
+"""Reads and writes the `target` file, which PgBouncer includes. It is a template with the primary's address."""
 
 from __future__ import annotations
 
@@ -21,6 +21,11 @@ def definitions(path: str) -> dict[str, str]:
     """Return the settings in a file of PgBouncer by name. Raises OSError."""
     text = Path(path).read_text(encoding="utf-8", errors="replace")
     return {quoted or plain: value for quoted, plain, value in _DATABASE.findall(text)}
+
+
+def routed_databases(template: str) -> set[str]:
+    """Return the databases of a template that get the primary's address. Raises OSError."""
+    return {name for name, value in definitions(template).items() if "{host}" in value}
 
 
 def _content(target: Target, primary: Address) -> bytes:

@@ -1,1 +1,1 @@
-"""The pure functions that describe the past, for the log and `events`."""
+"""The pure functions that describe failovers and other incidents, for the log and `events`."""

@@ -16,7 +16,7 @@ from ...rules.observation import Observation
 from ...rules.reason_codes import Code
 
 
-def account(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
+def additional_reasons(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
     """Return additional reasons for the decision log: what the steps change, and what hinders this member."""
     found = [_lost_race(obs)] if decision.message is not None else []
     found += [_SENTENCES[type(step)](step, obs) for step in decision.steps if type(step) in _SENTENCES]
@@ -34,7 +34,7 @@ def _lost_race(obs: Observation) -> s.Reason | None:
 
 
 def _fault_reason(obs: Observation) -> s.Reason | None:
-    """Return what keeps this member from doing its work, if anything does."""
+    """Return the DCS error or the state of a server that is down, or None if there is no such fault."""
     if obs.dcs_error is not None:
         return s.Reason(Code.STORE, f"the DCS is unreachable: {obs.dcs_error}")
     return None if obs.server.running or obs.action is not None else _server(obs)
@@ -57,7 +57,7 @@ def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
 
 
 def _begun(step: s.Begin, obs: Observation) -> s.Reason | None:
-    """Describe the finding that calls for a long action."""
+    """Describe why a long action, such as a start or a switchover, is begun."""
     if isinstance(step.procedure, s.StepDown):
         return None  # The decision has its own reasons.
     return _requested(step, obs) if isinstance(step.procedure, s.GracefulDemote) else _server(obs)
@@ -74,9 +74,8 @@ def _announced(step: s.AnnouncePromotion, _: Observation) -> s.Reason:
 
 def _followed(step: s.FollowInPlace, obs: Observation) -> s.Reason:
     name, leader = step.upstream.name if step.upstream else "no member", obs.cluster.leader_name
-    return s.Reason(
-        Code.UPSTREAM, f"this member will stream from {name}{', the leader' if name == leader else ''}", name
-    )
+    role = ", the leader" if name == leader else ""
+    return s.Reason(Code.UPSTREAM, f"this member will stream from {name}{role}", name)
 
 
 def _published(step: s.WriteSync, obs: Observation) -> s.Reason:

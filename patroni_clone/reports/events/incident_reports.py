@@ -27,7 +27,7 @@ from ...rules.observation import Observation
 from ...rules.remote_cluster import remote
 from ..state import timers
 from . import failover_summary, outcome, stalls
-from .failover_summary import FAILOVER, PROMOTION, SWITCHOVER, Story
+from .failover_summary import FAILOVER, PROMOTION, SWITCHOVER, SummaryState
 
 CRASH, RESTART, DEMOTION, REJOIN, CLONE = "crash", "restart", "demotion", "rejoin", "clone"
 
@@ -87,10 +87,11 @@ class Tracker(Struct, frozen=True):
 
 
 def advance(
-    tracker: Tracker, obs: Observation, decision: s.Decision, before: Story, after: Story
+    tracker: Tracker, obs: Observation, decision: s.Decision, before: SummaryState, after: SummaryState
 ) -> tuple[Tracker, list[Incident]]:
-    """Return the tracker after this decision, and the reports to record. The decision has turned `before` into
-    `after`."""
+    """Return the tracker after this decision, and the reports to record.
+
+    `before` and `after` are the states of `failover_summary` before and after the decision."""
     begun = next((step.procedure for step in decision.steps if isinstance(step, s.Begin)), None)
     interruption, absence = (_reclassified(one, tracker, obs) for one in (tracker.interruption, tracker.absence))
     former = tracker.former
@@ -126,10 +127,15 @@ def advance(
         reports = [replace(one, status=IN_PROGRESS, ended=None) if one is interruption else one for one in reports]
     stall, stalled = _stall(tracker, obs, interrupted=interruption is not None or blocked is not None)
     following = Tracker(
-        interruption=_if_open(interruption), former=former, absence=_if_open(absence), restore_seen=restore_seen
+        interruption=_if_open(interruption),
+        former=former,
+        absence=_if_open(absence),
+        restore_seen=restore_seen,
+        writes=_writes(tracker, interruption, obs),
+        blocked=blocked,
+        stall=stall,
+        acted=(begun or obs.action) is not None and interruption is None,
     )
-    following = replace(following, blocked=blocked, writes=_writes(tracker, interruption, obs), stall=stall)
-    following = replace(following, acted=(begun or obs.action) is not None and interruption is None)
     return _with_server(following, tracker, obs), resumed + stalled + cancelled + reports + restored
 
 
@@ -271,9 +277,8 @@ def _primary_stops(
     elif isinstance(begun, s.StepDown):
         found = _new(FAILOVER, obs, f"The primary {name} could not write ({begun.why}).")
     elif isinstance(begun, s.GracefulDemote) and request is not None:
-        found = _new(
-            SWITCHOVER if request.leader else FAILOVER, obs, _sentence(failover_summary.describe_request(request))
-        )
+        why = _sentence(failover_summary.describe_request(request))
+        found = _new(SWITCHOVER if request.leader else FAILOVER, obs, why)
     elif (demotes or obs.server.role in (Role.DEMOTED, Role.REPLICA)) and (expired or obs.dcs_error is not None):
         found = _demotion(obs)
     else:
@@ -300,18 +305,18 @@ def _without_election(obs: Observation) -> Incident:
     return replace(_new(PROMOTION, obs, why), of_primary=True)
 
 
-def _lock_is_free(incident: Incident | None, obs: Observation, told: Story) -> Incident:
-    assert told.incident is not None
+def _lock_is_free(incident: Incident | None, obs: Observation, summary: SummaryState) -> Incident:
+    assert summary.incident is not None
     if incident is None:
-        incident = _new(told.incident.kind, obs, _sentence(failover_summary.cause(told, obs)))
-    elif told.incident.kind not in (incident.kind, PROMOTION):
-        incident = replace(incident, kind=told.incident.kind)
+        incident = _new(summary.incident.kind, obs, _sentence(failover_summary.cause(summary, obs)))
+    elif summary.incident.kind not in (incident.kind, PROMOTION):
+        incident = replace(incident, kind=summary.incident.kind)
     outage = "" if remote.configured(obs) else _WRITES_DOWN
     return replace(incident, what="The standbys are electing a new leader.", outage=outage, of_primary=True)
 
 
 def _with_leader(
-    incident: Incident, former: str, obs: Observation, begun: s.Procedure | None, told: Story, writes: _Writes
+    incident: Incident, former: str, obs: Observation, begun: s.Procedure | None, summary: SummaryState, writes: _Writes
 ) -> Incident:
     """Return the interruption while a member holds the leader lock. It ends when that member serves."""
     server, leader = obs.server, obs.cluster.leader_member
@@ -324,7 +329,7 @@ def _with_leader(
         return replace(incident, what=f"{obs.name} is being promoted.")
     if not server.running or server.in_recovery is not False:
         return incident
-    facts = failover_summary.outcome_facts(told, obs)
+    facts = failover_summary.outcome_facts(summary, obs)
     if facts is not None:
         return _promoted(_replaced(incident, former, obs, obs.name, server.timeline), facts)
     if incident.kind == PROMOTION:
@@ -353,10 +358,10 @@ def _promoted(incident: Incident, facts: outcome.Facts) -> Incident:
     """Add what only the promoted member knows."""
     name = facts.primary.name
     (outage, seconds), (loss, lossless) = outcome.writes(facts), outcome.loss(facts)
-    merit = "" if facts.former == name else f" It was chosen because {failover_summary.merit(facts.won)}."
+    chosen = "" if facts.former == name else f" It was chosen because {failover_summary.why_elected(facts.won)}."
     return replace(
         incident,
-        what=incident.what + merit,
+        what=incident.what + chosen,
         outage=f"{outage}.{_earlier_outage(incident, seconds, facts.primary)}",
         outage_seconds=None if seconds is None else round(seconds, 1),
         loss=f"{_sentence(loss, name)} {_UNLOGGED}",
@@ -378,7 +383,7 @@ def _caveat(writes: _Writes, obs: Observation, facts: outcome.Facts | None) -> s
 
 
 def _first_commit(
-    tracker: Tracker, interruption: Incident | None, obs: Observation, told: Story
+    tracker: Tracker, interruption: Incident | None, obs: Observation, summary: SummaryState
 ) -> tuple[_Blocked | None, list[Incident]]:
     """Return the new `Tracker.blocked`, and the last report of an interruption whose commits no longer wait."""
     blocked = tracker.blocked
@@ -386,7 +391,7 @@ def _first_commit(
         superseded = [replace(blocked.incident, ended=obs.wall)] if blocked else []
         if interruption is None or interruption.primary != obs.name or not outcome.commits_wait(obs):
             return None, superseded
-        facts = failover_summary.outcome_facts(told, obs)
+        facts = failover_summary.outcome_facts(summary, obs)
         earlier = _earlier_outage(interruption, interruption.outage_seconds, obs) if facts else ""
         basis = f" This is counted from {outcome.outage_length(facts)[1]}." if facts else ""
         return _Blocked(interruption, obs.now, basis + (_caveat(tracker.writes, obs, facts) or earlier)), superseded

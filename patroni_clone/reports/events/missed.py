@@ -1,7 +1,6 @@
 """Report each scheduled switchover or restart that does not run as an incident.
 
-The member that discards the operation reports it. The incidents have the kinds `switchover` and `restart`, which
-earlier releases know.
+The member that discards the operation reports it, with the kind `switchover` or `restart`.
 """
 
 from __future__ import annotations

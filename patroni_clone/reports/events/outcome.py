@@ -1,6 +1,6 @@
-"""What a promotion has cost: how long writes stopped, and which commits may be lost.
+"""Describes the cost of a promotion: how long writes stopped, and which commits may be lost.
 
-The new primary cannot ask the former one, so each sentence says what it is based on.
+The new primary cannot ask the former one, so each sentence states its evidence.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class Facts(Struct, frozen=True, kw_only=True):
     former: str
     """The name of the former primary."""
     won: Observation
-    """When it decided to acquire the lock. The DCS keys still describe the former primary."""
+    """The observation with which it decided to acquire the lock. The DCS keys still describe the former primary."""
     promoted: Observation
-    """When it began the promotion."""
+    """The observation with which it began the promotion."""
     primary: Observation
-    """When it first saw its server as a primary."""
+    """The first observation in which its server was a primary."""
     free_since: float
     requested_at: float | None = None
     """When it saw the request for a switchover."""
@@ -81,7 +81,9 @@ def outage_length(facts: Facts) -> tuple[float | None, str]:
 
 
 def is_bounded(facts: Facts) -> bool:
-    """Return False if only a daemon dates the failure. Its server may have hung before, or may have outlived it."""
+    """Return True if the length of the outage is an upper bound.
+
+    It is not if it is counted from the last response of a daemon, whose server may have failed earlier or later."""
     return facts.requested_at is not None or _last_sign_of_life(facts)[0] != facts.signs.served_at
 
 
@@ -136,7 +138,7 @@ def _last_sign_of_life(facts: Facts) -> tuple[float | None, str]:
 
 
 def _may_have_failed_unnoticed(facts: Facts, served: float) -> bool:
-    """Return False if the former primary has stopped cleanly, or has fallen silent when its renewals ended."""
+    """Return False if the former primary has stopped cleanly, or was last seen when it last renewed its lock."""
     timing = facts.won.dynamic.timing
     silent = facts.free_since - served >= timing.ttl - timing.loop_wait - _EXPIRY_SECONDS
     return _reported_fault(facts) or not (silent or clean_stop.last(facts.won))

@@ -33,6 +33,7 @@ class Signs(Struct, frozen=True):
 
 
 def advance(signs: Signs, obs: Observation, contact: LeaderContact | None) -> Signs:
+    """Return the signs of life after an observation. A primary records its own, and a standby uses `contact`."""
     if obs.server.running and obs.server.in_recovery is False:
         return Signs(obs.name, obs.now) if obs.memory.faults.health.since is None else signs
     if contact is not None and contact.name:

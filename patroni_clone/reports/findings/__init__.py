@@ -1,1 +1,1 @@
-"""The pure functions that find the warnings and errors, in the order of the data."""
+"""The pure functions that find the warnings and errors in the DCS keys and the members' responses."""

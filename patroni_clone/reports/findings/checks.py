@@ -21,7 +21,7 @@ from ...domain.member_status import MemberStatus
 from ...domain.reporting.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok, transient
 from ...domain.values import format_size, format_version, mapping_at, parse_int
 from ...rules.replication import slot_limit
-from . import local_commits, updates
+from . import local_commits
 
 CLOCK_SECONDS = 2.0
 """A larger clock difference is reported, because scheduled operations follow the leader's clock."""
@@ -175,6 +175,13 @@ _MINOR_VERSION = _MEMBERS.warning(
     "At a convenient time, run: patronictl upgrade CLUSTER",
     alike=True,
 )
+_UNLOADABLE = _MEMBERS.warning(
+    "update_needs_restart",
+    Effect.NONE,
+    "runs PostgreSQL {running}, but {installed} is installed, and the server can no longer load {libraries}",
+    "The restart is urgent. Install the same version on all members, and run: patronictl upgrade CLUSTER",
+    degrades=True,
+)
 _DETACHED = _MEMBERS.error(
     "not_streaming",
     Effect.NONE,
@@ -225,20 +232,22 @@ def server_state(
     running, installed = (parse_int(member.data.get(key)) for key in ("server_version", "installed_version"))
     if running and installed:
         old, new = format_version(running), format_version(installed)
-        yield updates.urgent_restart(member, old, new) or _MINOR_VERSION(name, running=old, installed=new)
+        libraries = member.data.get("unloadable_libraries")
+        if libraries and isinstance(libraries, list):
+            yield _UNLOADABLE(name, running=old, installed=new, libraries=" and ".join(map(str, libraries)))
+        else:
+            yield _MINOR_VERSION(name, running=old, installed=new)
 
 
 def _pending_changes(reasons: Mapping[str, object]) -> str:
     """Name the parameters that need a restart, and the libraries that the server would no longer load."""
     preload = "shared_preload_libraries"
-    old, new = (
-        {
-            word.strip(' "').removeprefix("$libdir/")
-            for word in str(mapping_at(reasons, preload).get(key, "")).split(",")
-        }
-        for key in ("old_value", "new_value")
-    )
-    lost = ", ".join(sorted(old - new - {""}))
+
+    def libraries(key: str) -> set[str]:
+        words = str(mapping_at(reasons, preload).get(key, "")).split(",")
+        return {word.strip(' "').removeprefix("$libdir/") for word in words}
+
+    lost = ", ".join(sorted(libraries("old_value") - libraries("new_value") - {""}))
     return ", ".join(
         f"{name} (which no longer has {lost})" if lost and name == preload else name for name in sorted(reasons)
     )

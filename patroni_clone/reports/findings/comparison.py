@@ -1,4 +1,6 @@
-"""Compare the fingerprint of a possible successor with the primary's. `probes.fingerprint` omits what may differ."""
+"""Report the access rules and parameters of a standby that differ from the primary's, and so change in a failover.
+
+The members publish only fingerprints, which are digests of these values. `probes.fingerprint` omits what may differ."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Word the probes that have failed, and the logins that a member reports as refused."""
+"""Turn failed readiness probes, expiring passwords and refused logins into findings, each with its remedy."""
 
 from __future__ import annotations
 
@@ -211,7 +211,7 @@ FAILURES = {
 
 
 def is_about_connection(result: CheckResult) -> bool:
-    """Return True if a member cannot reach another server. That has its effect only if the others cannot either."""
+    """Return True if a member cannot reach another server. That affects writes only if the others cannot either."""
     return bool(result.peer) or result.definition in (FAILURES[Need.VIRTUAL_ADDRESS], *_WRONG_PASSWORD.values())
 
 
@@ -231,7 +231,7 @@ def _probes(now: Situation, name: str) -> list[ProbeResult]:
 
 
 def passed(now: Situation, name: str, need: Need, target: str | None = None) -> bool:
-    """Return True if a member has tried this successfully."""
+    """Return True if this probe of a member has passed."""
     return any(p.passed and p.need == need and target in (None, p.target) for p in _probes(now, name))
 
 
@@ -239,12 +239,8 @@ def failures(
     now: Situation, name: str, needs: Collection[Need] | None = None, target: str | None = None
 ) -> list[CheckResult]:
     """Return an error for each failed probe of a member. `needs` and `target` select the probes."""
-    return [
-        _failure(now, name, probe)
-        for probe in _probes(now, name)
-        if probe.failed and (needs is None or probe.need in needs) and target in (None, probe.target)
-        if _applies(now, name, probe)
-    ]
+    selected = (p for p in _probes(now, name) if (needs is None or p.need in needs) and target in (None, p.target))
+    return [_failure(now, name, probe) for probe in selected if probe.failed and _applies(now, name, probe)]
 
 
 def _applies(now: Situation, name: str, probe: ProbeResult) -> bool:
@@ -271,10 +267,9 @@ def _definition(probe: ProbeResult) -> Definition:
         return (_REFUSED if probe.cause == Cause.REFUSED else _WRONG_PASSWORD)[login]
     if login and probe.target:
         return replace(_NO_SESSION, check=str(probe.need))  # The fault is the server's, so it affects all roles.
-    of_later_release = _define(
-        probe.need, Effect.NONE, "fails the check of {need}", "Read its log (journalctl -u patroni)"
-    )
-    return FAILURES.get(probe.need, of_later_release)
+    # A member that runs a later release may report further needs.
+    unknown = _define(probe.need, Effect.NONE, "fails the check of {need}", "Read its log (journalctl -u patroni)")
+    return FAILURES.get(probe.need, unknown)
 
 
 def _failure(now: Situation, name: str, probe: ProbeResult) -> CheckResult:
@@ -336,7 +331,7 @@ _EXPIRED = Topic(_PASSWORDS).error(
 
 def expiring_passwords(now: Situation) -> Iterator[CheckResult]:
     """Report the daemons' roles whose passwords expire within 14 days. A standby's catalog may be outdated."""
-    for role, end in now.inspection(now.cluster.leader_name or "").passwords.items():
+    for role, end in now.leader_inspection.passwords.items():
         if now.unix_time and end < now.unix_time + _PASSWORD_SECONDS:
             when = format_time(datetime.fromtimestamp(max(0, end), UTC))
             yield (_EXPIRED if end < now.unix_time else _EXPIRES)(subject=role, role=identifier(role), time=when)
@@ -385,7 +380,7 @@ _STREAMING_REFUSED = Topic("members").error(
 )
 
 
-def refused_logins(member: Member, facts: MemberFacts, now: Situation | None = None) -> Iterator[CheckResult]:
+def refused_logins(member: Member, facts: MemberFacts, now: Situation) -> Iterator[CheckResult]:
     """Yield an error for each login that a server refuses. `member` has the current state.
 
     A probe of the same login knows the cause, so it supplies the remedy."""
@@ -399,8 +394,8 @@ def refused_logins(member: Member, facts: MemberFacts, now: Situation | None = N
         gist = f"cannot log in to {refused.server} for replication" if refused.server else ""
         advice = _likely_remedy(refused, refused.server or member.name)
         result = finding(member.name, server=refused.server, error=refused.error, advice=advice)
-        probers = [member.name, *(now.facts if now and refused.cause == Cause.PASSWORD else ())]
-        probes = (found for name in probers for found in failures(now, name, [need])) if now else ()
+        probers = [member.name, *(now.facts if refused.cause == Cause.PASSWORD else ())]
+        probes = (found for name in probers for found in failures(now, name, [need]))
         if cause := next((found for found in probes if found.check == _PASSWORDS), None):
             expiry = f", as {cause.text}" if cause.subject else ""
             result = replace(result, text=result.text + expiry, remedy=cause.remedy)

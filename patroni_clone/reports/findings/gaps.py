@@ -1,4 +1,6 @@
-"""Find what a report could not check, and tell a missing result from one that can never be had."""
+"""Find what a report could not check.
+
+A result that is merely late or lost makes the overall state `unknown`. A check that can never run is only listed."""
 
 from __future__ import annotations
 
@@ -9,7 +11,6 @@ from msgspec import Struct
 from ...domain.cluster import Member
 from ...domain.reporting.inspection import Need, Outcome
 from . import failed_probes
-from .checks import settings_of
 from .situation import Situation, listed
 
 _ALL, _NO_RESULT = "the probes", "no recent result"
@@ -27,7 +28,7 @@ class Gap(Struct, frozen=True):
 
 def _find(now: Situation) -> list[Gap]:
     """Return all gaps, beginning with the missing results."""
-    found = (gap for member in (*now.cluster.members, *now.missing) for gap in _of_member(now, member))
+    found = (gap for member in now.all_members for gap in _of_member(now, member))
     return sorted(found, key=lambda gap: gap.permanent)
 
 
@@ -78,7 +79,7 @@ def _of_member(now: Situation, member: Member) -> Iterator[Gap]:
     for probe in failed_probes.current(now, name):
         if probe.outcome not in (Outcome.PASSED, Outcome.FAILED):
             yield Gap(name, probe.need, probe.detail, bool(probe.permanent), probe.target)
-    if found.probes and settings_of(now.cluster).unable_mode == "off":
+    if found.probes and now.settings.unable_mode == "off":
         yield Gap(name, "the disks", "unable_primary.mode is off", permanent=True)
     if not found.probes and not found.unchecked:
         yield Gap(name, _ALL, f"no results from {now.status(name).program.partition(',')[0]}", permanent=True)

@@ -26,7 +26,7 @@ _LOCAL_COMMITS = Topic("cluster").warning(
 
 
 def findings(cluster: Cluster) -> Iterator[CheckResult]:
-    """Yield a warning for each one, with the statement that makes it wait."""
+    """Yield a warning for each subscription, role or database, with the statement that makes its commits wait."""
     return map(_warning, _published(cluster))
 
 
@@ -47,11 +47,10 @@ def risks(cluster: Cluster) -> tuple[str, ...]:
 
 
 def names(cluster: Cluster) -> str:
-    """Return a phrase that names them, or an empty string if there are none."""
+    """Return a phrase that names the unprotected subscriptions, roles and databases, or an empty string."""
     committers = _published(cluster)
-    return ", ".join(map(_describe, committers)) + (
-        " and perhaps others" if len(committers) >= MOST_LOCAL_COMMITTERS else ""
-    )
+    more = " and perhaps others" if len(committers) >= MOST_LOCAL_COMMITTERS else ""
+    return ", ".join(map(_describe, committers)) + more
 
 
 def _published(cluster: Cluster) -> list[LocalCommitter]:

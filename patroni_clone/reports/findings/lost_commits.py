@@ -1,4 +1,6 @@
-"""Tell whether an absent member may have commits that a failover has lost. Only the member itself knows for certain."""
+"""Decide whether a member that is down may have the only copy of commits that a failover has lost.
+
+The reports then warn the operator before they advise starting it. Only the member's own WAL would give certainty."""
 
 from __future__ import annotations
 

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime
 
 from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Member
-from ...domain.python310 import UTC
 from ...domain.reporting.diagnosis import UNLESS_SETUP_IS_PENDING, CheckResult, Effect, MemberFacts, Severity, Topic
 from ...domain.values import format_size, slot_name
 from ...rules.replication import slot_copies, slot_limit
 from . import checks, comparison, failed_probes, lost_commits, quotes, root_causes, threats
-from .situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of
+from .situation import UNREACHABLE, UNSEEN, Situation, hosts_of
 
 _REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
 RESTORE_SECONDS = 10
@@ -32,31 +30,31 @@ _CLUSTER, _MEMBERS, _DCS, _REST_API = map(Topic, ("cluster", "members", "store",
 
 def all_findings(now: Situation) -> list[CheckResult]:
     """Return every warning and error. Both the reports and the verdict begin with this list."""
-    if "findings" not in (known := vars(now)):  # One report asks several times.
-        found = (*find_problems(now), *now.added, *find_threats(now, datetime.fromtimestamp(now.unix_time, UTC)))
+    if "findings" not in (known := vars(now)):  # The result is cached on `now`, because a report asks often.
+        found = (*find_problems(now), *now.added, *find_threats(now))
         known["findings"] = [result for result in dict.fromkeys(found) if result.severity >= Severity.WARNING]
     return list(known["findings"])
 
 
 def find_problems(now: Situation) -> Iterator[CheckResult]:
     """Yield the results of all checks. Causes come before their effects."""
-    yield from _dcs(now)
+    if now.dcs_error:
+        yield _dcs_outage(now)
     if len(now.primaries) > 1:
         yield _SPLIT_BRAIN(members=" and ".join(now.primaries))
     yield from quotes.missing_data(now)
     yield from threats.waiting_commits(now)
     yield from checks.disk_space(list(now.facts.values()), now.cluster.leader_name)
-    members = (*now.cluster.members, *now.missing)
-    for member in sorted(members, key=lambda m: (m.name != now.cluster.leader_name, m.name)):
+    for member in sorted(now.all_members, key=lambda m: (m.name != now.cluster.leader_name, m.name)):
         yield from _member(now, member)
     if not now.dcs_error:
-        yield from slot_copies.problems(now.cluster, checks.settings_of(now.cluster))
+        yield from slot_copies.problems(now.cluster, now.settings)
         yield from (result for result in checks.leadership(now.cluster) if result != checks.STRICT_WITHOUT_STANDBY)
         yield from _synchronous_standbys(now)
         yield from _slots(now)
 
 
-def find_threats(now: Situation, wall: datetime) -> Iterator[CheckResult]:
+def find_threats(now: Situation) -> Iterator[CheckResult]:
     """Yield what the members' inspections show about the next failure."""
     if now.leader_serves:
         yield from threats.stalled_standbys(list(now.facts.values()))
@@ -66,7 +64,7 @@ def find_threats(now: Situation, wall: datetime) -> Iterator[CheckResult]:
     yield from failed_probes.expiring_passwords(now)
     for facts in now.facts.values():
         yield from failed_probes.failures(now, facts.name)
-        yield from threats.certificate_findings(facts, wall.timestamp())
+        yield from threats.certificate_findings(facts, now.unix_time)
         yield from threats.fencing_findings(facts)
         if facts.name not in now.out_of_service and not failed_probes.reported(facts):
             yield from root_causes.not_among(threats.server_findings(facts), _slots(now))
@@ -83,12 +81,11 @@ _SPLIT_BRAIN = _CLUSTER.error(
 )
 
 
-def _dcs(now: Situation) -> Iterator[CheckResult]:
-    if now.dcs_error:
-        silent = [name for name, facts in now.facts.items() if facts.status is None and not facts.waiting]
-        lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
-        remedy = checks.DCS_REMEDY + (_RECOVERY if lost else "")
-        yield _DCS_OUTAGE(outage=now.dcs_outage, error=now.dcs_error, remedy=remedy)
+def _dcs_outage(now: Situation) -> CheckResult:
+    silent = [name for name, facts in now.facts.items() if facts.status is None and not facts.waiting]
+    lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
+    remedy = checks.DCS_REMEDY + (_RECOVERY if lost else "")
+    return _DCS_OUTAGE(outage=now.dcs_outage, error=now.dcs_error, remedy=remedy)
 
 
 _LOOP_STOPPED = _MEMBERS.error(
@@ -131,13 +128,13 @@ _RESTORE_WAITS = _MEMBERS.error(
 def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
     name, facts = member.name, now.facts.get(member.name) or MemberFacts(member)
     cause = None
-    if now.dcs_error:  # `_dcs` has named this member.
+    if now.dcs_error:  # `_dcs_outage` has named this member.
         facts = replace(facts, status=facts.status and {**facts.status, "dcs_error": None})
-    yield from checks.daemon_state(facts, checks.settings_of(now.cluster))
+    yield from checks.daemon_state(facts, now.settings)
     if now.status(name).stale:  # In Kubernetes and ZooKeeper, its member key outlives the loop.
-        yield _LOOP_STOPPED(name, ttl=checks.settings_of(now.cluster).timing.ttl)
+        yield _LOOP_STOPPED(name, ttl=now.settings.timing.ttl)
     upgrade = now.cluster.upgrade
-    if member.state in (UNREACHABLE, MISSING, WAITING):
+    if member.state in UNSEEN:
         yield _absence(now, member, facts)
         return
     if upgrade is not None and upgrade.kept_by == name and not member.running:
@@ -159,10 +156,8 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
         use = "Use" if now.pods else f"{UNLESS_SETUP_IS_PENDING} use"
         reload = "delete their pods, one at a time" if now.pods else "systemctl reload patroni"
         yield _API_PASSWORD(name, observer=now.observer, use=use, reload=reload)
-    quoted = [
-        *(login.remark for login in failed_probes.reported(facts)),
-        *(facts.inspection.attempt_errors if cause else ()),
-    ]
+    quoted = [login.remark for login in failed_probes.reported(facts)]
+    quoted += facts.inspection.attempt_errors if cause else ()
     if name not in now.out_of_service and not failed_probes.reported(facts):
         quoted += [found.text for found in facts.inspection.findings]
     yield from (remark for remark in checks.remarks(facts) if remark.text not in quoted)
@@ -240,7 +235,7 @@ _OTHER_SCOPE = _MEMBERS.error(
 def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
     """Report a member whose state is unknown."""
     name, check = member.name, _POD_REMEDY if now.pods else _DAEMON_REMEDY
-    if facts.status is None and name in now.inspection(now.cluster.leader_name or "").other_primaries:
+    if facts.status is None and name in now.leader_inspection.other_primaries:
         return _PRIMARY_IN_OTHER_SCOPE(name, scope=facts.other_scope) if facts.other_scope else _UNMANAGED_PRIMARY(name)
     if facts.waiting:
         return _AWAITS_DCS(name)
@@ -289,7 +284,7 @@ _REPLAY_LAG = _MEMBERS.warning(
 
 def _source(now: Situation, leader: Member) -> Iterator[CheckResult]:
     """Check that a standby leader streams, unless it is configured to use only the WAL archive."""
-    source = checks.settings_of(now.cluster).standby_cluster or {}
+    source = now.settings.standby_cluster or {}
     if source.get("host") and leader.running and leader.replication_state != "streaming":
         yield _NO_SOURCE(leader.name, host=source["host"])
 
@@ -297,7 +292,7 @@ def _source(now: Situation, leader: Member) -> Iterator[CheckResult]:
 def _replay(now: Situation, member: Member) -> Iterator[CheckResult]:
     """Check that a standby replays the WAL that it has received."""
     lag = replay_lag(now.cluster, member) or 0
-    limit = max(_REPLAY_BYTES, checks.settings_of(now.cluster).maximum_lag_on_failover)
+    limit = max(_REPLAY_BYTES, now.settings.maximum_lag_on_failover)
     delayed = member.tags.nofailover and member.tags.noloadbalance  # A delayed replica has these tags.
     remedy = checks.replay_remedy(now.status(member.name))
     if now.status(member.name).replay_paused:
@@ -349,8 +344,8 @@ RETAINED_WAL = Topic("slots").warning(
 
 
 def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:
-    settings = checks.settings_of(now.cluster)
-    for name, addresses in now.inspection(now.cluster.leader_name or "").name_conflicts.items():
+    settings = now.settings
+    for name, addresses in now.leader_inspection.name_conflicts.items():
         yield _NAME_CONFLICT(name, addresses=addresses or "an unknown address")
     wanted = settings.synchronous_mode != "off" and not settings.synchronous_mode_strict and not now.standby_cluster
     if wanted and now.leader_serves and not now.cluster.sync.voters:

@@ -1,4 +1,4 @@
-"""Quote a member's own account of why its server is stopped, starting or not streaming."""
+"""Explain why a server is stopped or does not stream, by quoting the errors that its own daemon has reported."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ...domain.cluster import Member
 from ...domain.reporting.diagnosis import CheckResult, Effect, Topic
 from ...domain.reporting.inspection import Inspection
 from ...domain.values import lookup
-from .checks import NOT_STREAMING, settings_of
+from .checks import NOT_STREAMING
 from .situation import Situation
 
 _STOPPED, _DETACHED = ("server_stopped",), ("not_streaming", "source_not_streaming")
@@ -52,7 +52,7 @@ _NO_DATA = Topic("cluster").error(
 
 
 def lasting_cause(now: Situation, member: Member) -> CheckResult | None:
-    """Return the failure that keeps a member from following its upstream, and that waiting is not known to end.
+    """Return the failure that keeps a member from following its upstream and is unlikely to end by itself, or None.
 
     Without a working leader, the member may have the only copy of some commits, so `reinit` is not advised."""
     found = now.inspection(member.name)
@@ -94,7 +94,7 @@ def quoted(now: Situation, result: CheckResult) -> CheckResult:
 
 def missing_data(now: Situation) -> Iterator[CheckResult]:
     """Report that all members wait for a leader to clone. With backups or a remote primary, the data can return."""
-    settings, states = settings_of(now.cluster), {(m.role, m.state) for m in now.cluster.members}
+    settings, states = now.settings, {(m.role, m.state) for m in now.cluster.members}
     waiting = now.cluster.initialized and now.cluster.unlocked and states == {("uninitialized", "stopped")}
     if waiting and "backup" not in settings.data and not now.standby_cluster:
         yield _NO_DATA()

@@ -1,4 +1,7 @@
-"""Reduce the results of the checks to what an operator must read: the causes, each once, except the accepted ones."""
+"""Reduce the results of the checks to what an operator must read.
+
+Symptoms whose cause is reported are omitted, and equal results of several members are merged. The operator can also
+silence a finding by listing its ID in the setting `accepted_findings`."""
 
 from __future__ import annotations
 
@@ -86,6 +89,8 @@ def merged(results: Sequence[CheckResult]) -> list[CheckResult]:
 
 
 def _with_others(first: CheckResult, others: Sequence[CheckResult]) -> CheckResult:
+    if not (first.subject or first.member):
+        return first
     by_subject = not first.member or any(other.subject != first.subject for other in others)
 
     def label(result: CheckResult) -> str:
@@ -93,8 +98,6 @@ def _with_others(first: CheckResult, others: Sequence[CheckResult]) -> CheckResu
             return f"{result.member} to {result.peer}"
         return (by_subject and first.subject and result.subject) or result.member or label(first)
 
-    if not (first.subject or first.member):
-        return first
     others = [other for other in others if bool(other.peer) == bool(first.peer)]  # The rest has the same cause.
     names = list(dict.fromkeys(map(label, (first, *others))))[1:]
     if not names:

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, primary_role
+from ...domain.dynamic import Dynamic
 from ...domain.member_status import MemberStatus
 from ...domain.reporting.diagnosis import CheckResult, MemberFacts
 from ...domain.reporting.inspection import DcsServer, Inspection
@@ -19,11 +20,12 @@ from ...domain.values import computed_once, mapping_at, parse_bool, slot_name
 from .checks import current_member, settings_of
 
 UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
+UNSEEN = (UNREACHABLE, MISSING, WAITING)
 """The states of a member whose server's state is unknown."""
 
 
 class Situation(Struct, frozen=True, dict=True):
-    """The cluster after the members' responses have been merged into their keys.
+    """The cluster after the members' responses have been merged into their keys. The checks call this value `now`.
 
     * `cluster`: the view, with the current member states. It has only members if the DCS is unreachable.
     * `missing`: the members that have no key.
@@ -56,9 +58,21 @@ class Situation(Struct, frozen=True, dict=True):
         facts = self.facts.get(name)
         return facts.inspection if facts else Inspection()
 
+    @property
+    def leader_inspection(self) -> Inspection:
+        return self.inspection(self.cluster.leader_name or "")
+
+    @property
+    def settings(self) -> Dynamic:
+        return settings_of(self.cluster)
+
+    @property
+    def all_members(self) -> tuple[Member, ...]:
+        return *self.cluster.members, *self.missing
+
     def standby_names(self, name: str) -> str:
         """Return the user's synchronous_standby_names on a member. The synchronous modes override that parameter."""
-        settings, reported = settings_of(self.cluster), self.inspection(name).standby_names
+        settings, reported = self.settings, self.inspection(name).standby_names
         if settings.synchronous_mode != "off" or self.standby_cluster:
             return ""
         if reported is not None:
@@ -79,7 +93,7 @@ class Situation(Struct, frozen=True, dict=True):
 
     @property
     def dcs_outage(self) -> str:
-        """A clause that names all who cannot use the DCS. Valid only if the observer is one of them."""
+        """A clause that names the observer and the other members that cannot use the DCS. It requires `dcs_error`."""
         names = dict.fromkeys([self.observer, *(n for n in self.facts if self.status(n).dcs_error)])
         return f"{listed(list(names))} cannot use the DCS"
 
@@ -87,19 +101,19 @@ class Situation(Struct, frozen=True, dict=True):
     def paused(self) -> bool:
         config = self.cluster.config
         if config is not None and config.valid and config.data:
-            return settings_of(self.cluster).pause
+            return self.settings.pause
         return any(member.paused or self.status(member.name).paused for member in self.cluster.members)
 
     @property
     def expected_findings(self) -> frozenset[str]:
         """The findings that are no faults, because the cluster is meant to have no standby, as a staging copy is."""
-        fingerprint = self.inspection(self.cluster.leader_name or "").fingerprint
+        fingerprint = self.leader_inspection.fingerprint
         alone = fingerprint and fingerprint.only_member and len(self.cluster.members) == 1 and not self.missing
         return frozenset(("no_candidate", "no_synchronous_standby") if alone else ())
 
     @property
     def standby_cluster(self) -> bool:
-        return settings_of(self.cluster).standby_cluster is not None
+        return self.settings.standby_cluster is not None
 
     @computed_once
     def primaries(self) -> list[str]:
@@ -110,8 +124,7 @@ class Situation(Struct, frozen=True, dict=True):
     @property
     def leader(self) -> Member | None:
         """The holder of the leader lock."""
-        name = self.cluster.leader_name
-        return next((m for m in (*self.cluster.members, *self.missing) if m.name == name), None)
+        return next((m for m in self.all_members if m.name == self.cluster.leader_name), None)
 
     @computed_once
     def leader_serves(self) -> bool:
@@ -189,7 +202,6 @@ def _member_name(slot: str, cluster: Cluster) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Return True if the host means another machine for each member."""
     with suppress(ValueError):
         return ip_address(host).is_loopback
     return host == "localhost"

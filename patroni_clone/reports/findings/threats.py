@@ -1,4 +1,6 @@
-"""The checks of the members' inspections, which `patronictl doctor`, the overall state and `explain` share."""
+"""Find waiting commits, stalled standbys, weak DCS servers, missing fencing and expiring certificates.
+
+The evidence comes from `GET /inspection`. `patronictl doctor`, the overall state and `explain` share these checks."""
 
 from __future__ import annotations
 
@@ -53,14 +55,16 @@ def _cause_of_wait(cluster: Cluster, wait: CommitWait) -> str:
 
 def waiting_commits(now: Situation) -> list[CheckResult]:
     """Return why the commits on a running primary do not return, if that is so."""
-    unlisted = now.inspection(now.cluster.leader_name or "").name_conflicts  # Such a standby may confirm commits.
+    unlisted = now.leader_inspection.name_conflicts  # Such a standby may confirm commits.
     if now.leader_serves and not unlisted and STRICT_WITHOUT_STANDBY in leadership(now.cluster):
         return [STRICT_WITHOUT_STANDBY]
     return list(commits(now.cluster, list(now.facts.values())))
 
 
 def _wait_by_status(cluster: Cluster, own: MemberFacts, facts: Sequence[MemberFacts]) -> CommitWait | None:
-    """Judge a strict primary whose inspection was lost. Its status passes a network that drops large packets."""
+    """In strict mode, derive the wait from the primary's status if its inspection has not arrived.
+
+    The status is smaller, so it still passes a network that drops large packets."""
     settings, lost = settings_of(cluster), own.inspection.unchecked and not own.inspection.probes
     if not (lost and own.reported.writes_wal and settings.strict):
         return None

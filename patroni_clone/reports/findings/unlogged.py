@@ -10,7 +10,7 @@ from .checks import settings_of
 from .situation import listed
 
 _SHOWN = 5
-PUBLISHED = _SHOWN + 1
+PUBLISHED = _SHOWN + 1  # One more name than is shown reveals that there are others.
 
 
 def risk(cluster: Cluster, facts: Sequence[MemberFacts]) -> str:

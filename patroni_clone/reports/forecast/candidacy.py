@@ -1,4 +1,6 @@
-"""Evaluate the election for each member, and the leader's test of a request, for the verdict and for `explain`."""
+"""Predict which members would win an election, and whether the leader would refuse a switchover or failover.
+
+Each member's observation is reconstructed from its answer, and passed to the rules that the HA loop itself uses."""
 
 from __future__ import annotations
 
@@ -151,7 +153,7 @@ def _with_lag(candidacy: Candidacy, facts: ExplainFacts) -> Candidacy:
 
 
 def _reported_vetoes(facts: ExplainFacts, answer: PeerAnswer) -> tuple[Reason, ...]:
-    """Return the member's own reasons for leaving the free lock alone, except those that the request overrides."""
+    """Return the member's own reasons for not taking the free lock, except those that the request overrides."""
     found = answer.vetoes.items() if facts.cluster.unlocked else ()
     known = {str(code): code for code in Code}  # A later release may report further codes.
     reasons = (Reason(known.get(code, Code.MEMBER), text) for code, text in found)
@@ -187,7 +189,7 @@ def candidacies(facts: ExplainFacts) -> tuple[Candidacy, ...]:
 
 
 def _yielding(candidacy: Candidacy, eligible: Set[str]) -> Candidacy:
-    """Name the eligible member to which this candidate would yield. That it then lacks votes is only an effect."""
+    """Name the eligible member to which this candidate would yield, and omit the lack of votes that follows."""
     for reason in candidacy.reasons:
         if reason.test in _COMPARISONS and reason.about in eligible:
             causes = tuple(other for other in candidacy.reasons if not (other.test == Code.QUORUM and other.limit))

@@ -32,9 +32,8 @@ def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explana
     judged = replace(facts, request=None) if refusal else facts
     candidates = candidacy.candidacies(judged)
     named = facts.request and facts.request.candidate
-    faults += tuple(
-        overview.faults_of(now, [named] if named else [c.name for c in candidates if c.able or c.yields_to])
-    )
+    successors = [named] if named else [c.name for c in candidates if c.able or c.yields_to]
+    faults += tuple(overview.faults_of(now, successors))
     expected = risks.of_request(judged, candidates) or risks.of_failure(judged, candidates)
     unchecked = gaps.unchecked(now, [each.name for each in facts.members])
     if now.leader_serves and not (facts.silent or judged.request):
@@ -42,7 +41,10 @@ def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explana
     awaited = _awaited(facts, features)
     advice = "" if facts.silent or facts.request else overview.failover_advice(now, facts.wall)
     if not facts.silent and (archive := waits.for_archive(now, facts.cluster, shlex.quote(facts.scope))):
-        awaited, advice = (f"the WAL archive, because {archive.cause}", *awaited), "" if facts.request else archive.exit
+        awaited, advice = (
+            (f"the WAL archive, because {archive.cause}", *awaited),
+            "" if facts.request else archive.action,
+        )
     return Explanation(
         facts.scope,
         facts.cluster.leader_name,

@@ -1,4 +1,4 @@
-"""The input and the result of `explain`, and the result's text."""
+"""The input and the result of `patronictl explain` and GET /explain, and the text in which the result is shown."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class ExplainFacts(Struct, frozen=True):
     inspection: Inspection = Inspection()
     """The inspection of `told_by`."""
     members: Sequence[MemberFacts] = ()
-    """The statuses and inspections of all members. Without them, the verdict knows only who has answered."""
+    """The statuses and inspections of all members. Without them, the members are judged by `answers` alone."""
 
     def answer_of(self, name: str) -> PeerAnswer:
         """Return a member's answer, or an error if it was not asked."""

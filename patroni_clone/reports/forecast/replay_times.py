@@ -27,9 +27,9 @@ class _Delay(NamedTuple):
         return "an unknown time" if self.seconds == inf else f"about {ceil(self.seconds)} s"
 
 
-def added_to(found: Guarantees, facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees:
+def added_to(found: Guarantees, facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
     """Return `found` with the replay time of the slowest member that could be promoted."""
-    successors = [m for m in facts.cluster.members if any(c.name == m.name and _may_win(facts, c) for c in field)]
+    successors = [m for m in facts.cluster.members if any(c.name == m.name and _may_win(facts, c) for c in candidacies)]
     if not successors or found.takeover_seconds is None or facts.dynamic.standby_cluster is not None:
         return found
     request = facts.request
@@ -45,7 +45,7 @@ def added_to(found: Guarantees, facts: ExplainFacts, field: tuple[Candidacy, ...
     if delay.seconds < READY_SECONDS:
         return found
     text = f"after the election, writes may wait for {delay.duration}, because {delay.cause}"
-    return replace(found, texts=(*found.texts, text), outages=tuple(_longer(o, delay) for o in found.outages))
+    return replace(found, texts=(*found.texts, text), outages=tuple(_with_delay(o, delay) for o in found.outages))
 
 
 def _with_rewind(found: Guarantees, facts: ExplainFacts, successors: list[Member]) -> Guarantees:
@@ -71,7 +71,7 @@ def _may_win(facts: ExplainFacts, candidacy: Candidacy) -> bool:
     return candidacy.able or bool(rival)
 
 
-def _longer(outage: Outage, delay: _Delay) -> Outage:
+def _with_delay(outage: Outage, delay: _Delay) -> Outage:
     if outage.seconds is None:
         return outage
     if outage.failure == "crash":  # The primary may recover instead.

@@ -1,4 +1,4 @@
-"""State what a failover would lose and how long it would take, on behalf of `explain`."""
+"""State what a failover or switchover would lose and how long it would take. `explain` shows it as "What to expect"."""
 
 from __future__ import annotations
 
@@ -54,18 +54,17 @@ def _role_change(facts: ExplainFacts) -> tuple[str, ...]:
     return (text, repeat) if demoted_by_swap else (text,)
 
 
-def of_failure(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees:
+def of_failure(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader's machine fails now, together with any DCS server on it."""
-    found, servers = _of_election(facts, field), _dcs_servers(facts)
-    found = replace(
-        found, outages=adjust_for_patroni(found.outages, situation(facts).status(facts.cluster.leader_name or ""))
-    )
+    found, servers = _of_election(facts, candidacies), _dcs_servers(facts)
+    primary = situation(facts).status(facts.cluster.leader_name or "")
+    found = replace(found, outages=adjust_for_patroni(found.outages, primary))
     if found.takeover_seconds is None:
         return found
-    if text := _obstacle(facts, field):
+    if text := _obstacle(facts, candidacies):
         timing = (*_failover_time(facts.dynamic, _dcs_election_seconds(facts))[1], _WORST_CASE)
         return Guarantees(found.loss_bytes, None, (text, *(other for other in found.texts if other not in timing)))
-    if all(_is_last_choice(m) for m in facts.cluster.members if any(c.able and c.name == m.name for c in field)):
+    if all(_is_last_choice(m) for m in facts.cluster.members if any(c.able and c.name == m.name for c in candidacies)):
         ttl = facts.dynamic.timing.ttl
         text = f"every candidate has had a fault, so a failover may take {ttl} s longer than stated here"
         longer = tuple(outages.after_wait_for_healthier(outage, ttl) for outage in found.outages)
@@ -86,15 +85,15 @@ def adjust_for_patroni(expected: tuple[outages.Outage, ...], primary: MemberStat
     return *machine, outages.Outage("crash", None, crash), outages.Outage("hang", None, hang)
 
 
-def _obstacle(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> str:
+def _obstacle(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> str:
     """Return why no time can be promised although a standby could be elected, or an empty string."""
-    leader, answer = facts.cluster.leader_name, verdict.after_loss_of_leader(situation(facts), field)
+    leader, answer = facts.cluster.leader_name, verdict.after_loss_of_leader(situation(facts), candidacies)
     if answer.cause:
         return answer.statement
-    eligible, limit = [c for c in field if c.able], facts.dynamic.maximum_lag_on_failover
+    eligible, limit = [c for c in candidacies if c.able], facts.dynamic.maximum_lag_on_failover
     if leader and all(facts.answer_of(c.name).streaming is False and (c.lag_bytes or 0) > limit for c in eligible):
         return "no candidate is streaming, so maximum_lag_on_failover may prevent a failover at any moment"
-    needed = (c for c in field if c.able or facts.dynamic.synchronous_mode != "off")
+    needed = (c for c in candidacies if c.able or facts.dynamic.synchronous_mode != "off")
     stalled = " and ".join(c.name for c in needed if facts.inspection.is_stalled(c.name, c.position))
     return f"the duration of a failover is unknown, because no WAL arrives on {stalled}" if stalled else ""
 
@@ -130,7 +129,7 @@ def situation(facts: ExplainFacts) -> Situation:
     return replace(situation_of(cluster, members), unix_time=facts.wall.timestamp())
 
 
-def _of_election(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees:
+def _of_election(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader fails now, provided that the DCS survives."""
     dynamic = facts.dynamic
     if facts.silent:
@@ -138,7 +137,7 @@ def _of_election(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantee
         return Guarantees(None, None, (text,))
     if unsettled := tuple(filter(None, (only_copy_warning(facts), *_role_change(facts)))):
         return Guarantees(None, None, unsettled)
-    eligible, source = [c for c in field if c.able], upstream(facts)
+    eligible, source = [c for c in candidacies if c.able], upstream(facts)
     if not eligible or dynamic.pause:
         cause = "automatic failover is paused" if dynamic.pause else "no standby can be promoted automatically"
         effect = f"does not follow {source}" if source else "accepts no writes"
@@ -155,13 +154,11 @@ def _of_election(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantee
         timing = timing[:1]  # The second case applies only if the leader's daemon awaits every recovery.
     own = (each.inspection for each in facts.members if each.name == facts.cluster.leader_name)
     script = any(probe.need == Need.PRE_PROMOTE for each in own for probe in each.probes)
-    expected = (
-        outages.expected_outages(
+    expected: tuple[outages.Outage, ...] = ()
+    if leader and running:
+        expected = outages.expected_outages(
             facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds, pre_promote=script
         )
-        if leader and running
-        else ()
-    )
     if expected:
         timing = (timing[0], _WORST_CASE, *timing[1:])
     if dynamic.synchronous_mode != "off" and facts.cluster.sync.active and facts.cluster.sync.voters:
@@ -180,23 +177,23 @@ def _of_election(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantee
     return Guarantees(loss, seconds, (risk, bound, *timing), expected)
 
 
-def of_request(facts: ExplainFacts, field: tuple[Candidacy, ...]) -> Guarantees | None:
+def of_request(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees | None:
     """Return what follows from the requested switchover or failover, or None without a request or a candidate."""
-    eligible = [c for c in field if c.able]
+    eligible = [c for c in candidacies if c.able]
     if facts.request is None or not eligible:
         return None
     found = _loss_on_request(facts, eligible, switchover=bool(facts.request.leader))
-    behind = _catching_up(facts.cluster, facts.request, field)
+    behind = _catching_up(facts.cluster, facts.request, candidacies)
     warning = verdict.promotion_warning(situation(facts), [*(c.name for c in eligible), *behind])
     rivals = f"the new leader may also be {' or '.join(behind)}, because the standbys catch up during a switchover"
     return replace(found, texts=tuple(text for text in (rivals if behind else "", warning, *found.texts) if text))
 
 
-def _catching_up(cluster: Cluster, request: Failover, field: tuple[Candidacy, ...]) -> list[str]:
+def _catching_up(cluster: Cluster, request: Failover, candidacies: tuple[Candidacy, ...]) -> list[str]:
     """Return the standbys that yield only because they are behind. With equal WAL, the primary's site goes first."""
-    names = verdict.requested_successors(cluster, request, field) if request.leader else []
+    names = verdict.requested_successors(cluster, request, candidacies) if request.leader else []
     at_home = [m.name for m in cluster.sites.get(cluster.status.current_site or "", ()) if m.name in names]
-    behind = (c.name for c in field if c.yields_to and any(reason.test == Code.POSITION for reason in c.reasons))
+    behind = (c.name for c in candidacies if c.yields_to and any(reason.test == Code.POSITION for reason in c.reasons))
     return [name for name in behind if name in (at_home or names)]
 
 
@@ -221,9 +218,8 @@ def _loss_on_request(facts: ExplainFacts, eligible: list[Candidacy], *, switchov
 
 def no_loss(facts: ExplainFacts) -> str:
     """Return the promise that the successor has every commit."""
-    return (
-        f"no acknowledged commit {'to a logged table ' if unlogged.risk(facts.cluster, facts.members) else ''}is lost"
-    )
+    only_logged = "to a logged table " if unlogged.risk(facts.cluster, facts.members) else ""
+    return f"no acknowledged commit {only_logged}is lost"
 
 
 def with_unlogged_tables(found: Guarantees, facts: ExplainFacts) -> Guarantees:

@@ -1,4 +1,4 @@
-"""Why this member leaves the free leader lock alone.
+"""Collects this member's vetoes, which are its reasons for not taking the free leader lock.
 
 Several vetoes depend on the member's memory, on its notes, or on members that the DCS does not list. `explain` cannot
 evaluate those for another member, so each member reports its own in `GET /patroni`.
@@ -14,7 +14,7 @@ from ...rules.observation import Observation
 from ...rules.reason_codes import Code
 
 DESPITE_REQUEST = (Code.PRE_PROMOTE, Code.PROMOTION, Code.LOCK)
-"""The vetoes of that kind that also apply to the candidate of a failover."""
+"""The reported vetoes that apply even to the candidate of a manual failover."""
 
 
 def current(obs: Observation) -> dict[str, str]:

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from ...config import Config
 from ...dcs import Dcs
-from ...domain.cluster import Member
+from ...domain.cluster import Cluster, Member
 from ...domain.node import Node, NodeStatus
-from ...domain.reporting.inspection import Inspection, InspectionRequest, merged
+from ...domain.reporting.inspection import UNFINISHED, Inspection, InspectionRequest, merged
 from ...domain.server import PgState, ServerSnapshot
 from ...postgresql.configuration.manager import Configuration
 from ...postgresql.lifecycle.restore_commands import command_seconds
@@ -54,7 +54,7 @@ class Inspector:
         """Each function in `more_checks` returns the checks of a feature that apply to a status, without I/O."""
         self._more_checks, self._leader_silent_seconds = more_checks, leader_silent_seconds
         self._node, self._config, self._dcs, self._runtime, self._watchdog = node, config, dcs, runtime, watchdog
-        fingerprinter = Fingerprinter(runtime)  # It must notice what a reload changes.
+        fingerprinter = Fingerprinter(runtime)  # It outlives the plans, so that it notices what a reload changes.
         self._new_plan: Callable[[], Plan] = lambda: Plan(
             node, config.effective, dcs, runtime, configuration, fingerprinter
         )
@@ -106,7 +106,7 @@ class Inspector:
         if not request.successor:
             return merged([self._from_memory(), *parts])
         oldest = time.monotonic() - began + 1.1  # Not even an earlier failure may decide about a switchover.
-        probes = (p if p.age <= oldest else p.skip("not finished in time") for p in merged(parts).probes)
+        probes = (p if p.age <= oldest else p.skip(UNFINISHED) for p in merged(parts).probes)
         return Inspection(probes=tuple(probes))
 
     def _checks(self, status: NodeStatus) -> list[Check]:
@@ -155,12 +155,8 @@ class Inspector:
         self, checks: Sequence[Check], basis: object, interval: Callable[[Check], float], *, switchover: bool = False
     ) -> list[Schedule]:
         """Start the checks that are due, and return the schedule of each. Members that have stopped are forgotten."""
-        cluster = self._node.status().cluster
-        targets = {
-            "",
-            *(check.target for check in checks),
-            *(m.name for m in (cluster.members if cluster else ()) if m.running),
-        }
+        cluster = self._node.status().cluster or Cluster()
+        targets = {"", *(check.target for check in checks), *(m.name for m in cluster.members if m.running)}
         with self._lock:
             self._schedules = {key: each for key, each in self._schedules.items() if key[1] in targets}
             keys = [(check.topic, check.target, switchover) for check in checks]

@@ -1,4 +1,4 @@
-"""Tries whether the daemon could load its configuration file at its next start."""
+"""Checks whether the daemon could load its configuration file at its next start."""
 
 from __future__ import annotations
 

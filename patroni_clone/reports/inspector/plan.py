@@ -83,13 +83,13 @@ class Plan:
         dcs: Dcs,
         runtime: ServerRuntime,
         files: Configuration | None,
-        fingerprinter: Fingerprinter | None = None,
+        fingerprinter: Fingerprinter,
     ) -> None:
         self._node, self._config, self._dcs, self._runtime, self._files = node, config, dcs, runtime, files
         self._logins = Logins(runtime, lambda: [each.name for each in self._cluster().members])
         self._client = ApiClient(among_members(config), authenticated=False)
         self._log = LogOnce(logger, debug_repeats=False)
-        self._fingerprinter = fingerprinter or Fingerprinter(runtime)
+        self._fingerprinter = fingerprinter
         self._keepalived = addresses.Keepalived()
         self._passed_databases: dict[str, float] = {}
         self._presented: dict[datetime | None, float] = {}
@@ -113,7 +113,7 @@ class Plan:
         if leader is None or not leader.running:
             return  # A failover must not compete with probes.
         if is_true(lookup(self._config, "consul.register_service")):
-            yield _probe((Need.CONSUL_SERVICE,), partial(member.service, self._dcs), _regular())
+            yield _probe((Need.CONSUL_SERVICE,), partial(member.probe_service, self._dcs), _regular())
         if leader.name != own.name:
             yield from self._of_commands(status)
         if leader.name != own.name and not (own.tags.nostream or successors.cascades(cluster, own, leader.name)):
@@ -190,7 +190,7 @@ class Plan:
             yield _probe((Need.VIRTUAL_ADDRESS,), virtual, intervals, leader.name)
 
     def _from_outside(self, leader: Member) -> Iterable[ProbeResult]:
-        """Probe a primary under Patroni, with the only SQL login that members must admit."""
+        """Probe a primary that Patroni manages. Use the login of pg_rewind, the only one that members must admit."""
         if not self._runtime.settings.use_pg_rewind:
             return ()
         _, status = successors.ask(self._client, leader, self._runtime.settings.scope)

@@ -1,4 +1,4 @@
-"""Decides when a check runs, repeats a failure before it counts, and keeps the last result."""
+"""Decides when a check runs, and keeps its last result. A new failure counts only if a second attempt confirms it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Has the members try what a switchover needs, while the primary still serves its clients."""
+"""Before a switchover, asks the members to test whether they could start and stream from the new primary.
+
+The switchover is refused, while the primary still serves its clients, if no standby could confirm commits after it."""
 
 from __future__ import annotations
 

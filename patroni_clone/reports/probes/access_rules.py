@@ -1,4 +1,4 @@
-"""Prepares the rules of pg_hba.conf for a literal comparison between members. Only a server interprets them."""
+"""Helps to compare the rules of pg_hba.conf between members. They are compared literally, and never evaluated."""
 
 from __future__ import annotations
 

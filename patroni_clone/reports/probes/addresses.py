@@ -1,4 +1,4 @@
-"""Tries whether a server can be reached at an address, and whether Keepalived could move the virtual one."""
+"""Checks whether a server can be reached at an address, and whether Keepalived could move the virtual IP address."""
 
 from __future__ import annotations
 

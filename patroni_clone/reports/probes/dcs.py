@@ -1,4 +1,4 @@
-"""The checks of the DCS servers."""
+"""Lists the DCS servers, and turns their alarms, their connections and this member's last write into probe results."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def dcs_servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
 def last_write(dcs: Dcs) -> ProbeResult:
     """Return the result of the HA loop's last write of the member key. The probe itself writes nothing."""
     result, errors = ProbeResult(Need.DCS_WRITE), dcs.member_write_errors
-    if not errors or (errors[-1] and not (len(errors) > 1 and all(errors))):
+    if not errors or (errors[-1] and not (len(errors) > 1 and all(errors))):  # A single failure does not count.
         return result.skip("the member key has yet to be written")
     return result.conclude(errors[-1])
 
@@ -42,11 +42,8 @@ def probe_results(section: str, servers: Sequence[DcsServer]) -> Iterator[ProbeR
     late = UNFINISHED if any(server.late for server in servers) else ""
     if section == "etcd3":
         result, alarms = ProbeResult(Need.DCS_ALARMS), [s.alarm for s in running if s.alarm is not None]
-        yield (
-            result.conclude(max(alarms))
-            if alarms
-            else result.skip(late or "etcd does not report them", permanent=not late)
-        )
+        reason = late or "etcd does not report them"
+        yield result.conclude(max(alarms)) if alarms else result.skip(reason, permanent=not late)
     if len(running) > 2:
         result = ProbeResult(Need.DCS_PEERS)
         # The ports in etcd's addresses are those for clients, which would mislead.
@@ -57,8 +54,5 @@ def probe_results(section: str, servers: Sequence[DcsServer]) -> Iterator[ProbeR
             for other in s.disconnected or ()
         }
         unknown = not pairs and any(server.disconnected is None for server in running)
-        yield (
-            result.skip(late or "the servers do not report them", permanent=not late)
-            if unknown
-            else result.conclude("; ".join(sorted(pairs)))
-        )
+        reason = late or "the servers do not report them"
+        yield result.skip(reason, permanent=not late) if unknown else result.conclude("; ".join(sorted(pairs)))

@@ -1,4 +1,4 @@
-"""Sends the leader a load balancer's health check regularly, so that the reports can date its failure."""
+"""Sends `GET /primary` to the leader regularly, so that the reports know when a failed leader last worked."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tries whether this member's server could start again, be copied, and serve the applications."""
+"""Checks whether this member's server could start again, could be cloned, and has its locales and extensions."""
 
 from __future__ import annotations
 

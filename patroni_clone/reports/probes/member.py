@@ -70,6 +70,7 @@ def examine_certificates(
     """Read the certificate files. The servers are asked too, because they may not have loaded a new file.
 
     `presented` keeps the expiry time that the REST API has presented, and when it did, for the next call."""
+    presented = {} if presented is None else presented
     readers: dict[str, Callable[[], datetime | None]] = {}
     for keys, read in ((machine.CERTIFICATES, tls.file_expiry_time), (_CA_FILES, tls.ca_expiry_time)):
         readers |= {key: partial(read, str(path)) for key in keys if (path := lookup(config, key))}
@@ -78,11 +79,7 @@ def examine_certificates(
             api, server = urlsplit(member.api_url or ""), urlsplit(member.conn_url or "")
             if api.scheme == "https":
                 readers["REST API"] = partial(
-                    _rest_api_expiry_time,
-                    config,
-                    api.hostname or "",
-                    api.port or 443,
-                    {} if presented is None else presented,
+                    _rest_api_expiry_time, config, api.hostname or "", api.port or 443, presented
                 )
             if server.hostname and member.running:
                 ask = own_server.expiry_time if own_server else partial(tls.server_expiry_time, postgresql=True)
@@ -105,7 +102,7 @@ def _rest_api_expiry_time(
 
 
 def dcs_servers(
-    dcs: Dcs, config: Mapping[str, Any], leader: Member | None, own: Member | None = None
+    dcs: Dcs, config: Mapping[str, Any], leader: Member | None, own: Member | None
 ) -> tuple[DcsServer, ...]:
     """Test the DCS servers. One on the machine of the leader or of this member also gets that member's hosts."""
     if section_of(config) == "zookeeper":
@@ -144,7 +141,7 @@ def _is_local(address: str) -> bool:
     return False
 
 
-def service(dcs: Dcs) -> Sequence[ProbeResult]:
+def probe_service(dcs: Dcs) -> Sequence[ProbeResult]:
     """Return whether clients find this member in the service catalog."""
     return dcs.backend.probe_service(_DCS_SECONDS)
 
@@ -171,9 +168,7 @@ def slots_without_member(status: NodeStatus, last_keys: Mapping[str, Member]) ->
 
 
 def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus) -> Inspection:
-    """Return what `doctor` would find on this server, and when its passwords expire.
-
-    Raises QueryError."""
+    """Return what `doctor` would find on this server, and when its passwords expire. Raises QueryError."""
     cluster, settings = status.cluster, logins.runtime.settings
     if cluster is None:
         return Inspection()
@@ -187,7 +182,7 @@ def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus
     findings = tuple(
         encode_finding(result)
         for result in servers.examine(facts, cluster.leader_name, known, config, status.dynamic, kept)
-        if result.severity >= Severity.WARNING and not result.effect.concerns_writes  # The probes try that.
+        if result.severity >= Severity.WARNING and not result.effect.concerns_writes  # The probes cover those.
     )
     with_password = {login.username for login in known.values() if login.password}
     return Inspection(

@@ -1,4 +1,4 @@
-"""Tries whether a client can log in to the primary and write. It only reads, so an idle cluster stays idle."""
+"""Checks whether a client can log in to the primary and write. It only reads, so an idle cluster stays idle."""
 
 from __future__ import annotations
 
@@ -109,9 +109,8 @@ def _writable(session: Connection) -> Inspection:
 
 
 def _connections(used: int, limit: int) -> Inspection:
-    return Inspection(
-        probes=(ProbeResult(Need.CONNECTIONS).conclude(f"all {limit} are in use" if used >= limit else ""),)
-    )
+    error = f"all {limit} are in use" if used >= limit else ""
+    return Inspection(probes=(ProbeResult(Need.CONNECTIONS).conclude(error),))
 
 
 def _transaction_ids(ages: Sequence[int], server_version: int) -> Inspection:

@@ -1,4 +1,4 @@
-"""Tries the user's commands for which a promotion waits, as far as that does no harm."""
+"""Tests `restore_command` and the `pre_promote` script, for which a promotion waits, as far as that does no harm."""
 
 from __future__ import annotations
 

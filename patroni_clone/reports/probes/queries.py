@@ -77,17 +77,13 @@ _ROLES = (
 )
 
 
-def _database_of(member: Member) -> str:
-    """Return the database that the member's daemon connects to (`postgresql.database`)."""
-    return str(member.conn_kwargs.get("dbname") or "postgres")
-
-
 def _address(member: Member, login: Credentials, **more: Any) -> dict[str, Any]:
     conn = {key: member.conn_kwargs[key] for key in ("host", "port") if key in member.conn_kwargs}
-    return {**conn, "dbname": _database_of(member), **login.conn_kwargs(), **more}
+    return {**conn, "dbname": str(member.conn_kwargs.get("dbname") or "postgres"), **login.conn_kwargs(), **more}
 
 
 def measure_clock(member: Member, login: Credentials) -> Offset | None:
+    """Return how far the server's clock is ahead of this machine's, or None if the query fails."""
     with suppress(QueryError), closing(Connection(lambda: _address(member, login), "Patroni ctl")) as connection:
         connection.query("SELECT 1", timeout=SQL_SECONDS)  # Connect first, so that connecting is not measured.
         began = time.time()
@@ -135,9 +131,8 @@ def query_server(member: Member, known: Mapping[str, Credentials]) -> ServerFact
 def read_server(connection: Connection, known: Mapping[str, Credentials]) -> ServerFacts:
     """Run the statements that the server supports. One that fails does not affect the others. Raises QueryError."""
     settings = dict(connection.query(_SETTINGS_QUERY, [list(_SETTINGS)], timeout=SQL_SECONDS))
-    rows = {
-        "roles": connection.query(_ROLES, [[login.username or "" for login in known.values()]], timeout=SQL_SECONDS)
-    }
+    roles = [login.username or "" for login in known.values()]
+    rows = {"roles": connection.query(_ROLES, [roles], timeout=SQL_SECONDS)}
     unchecked, needless = {}, _OF_ARCHIVE if settings.get("archive_mode") == "off" else ()
     for name, sql in _STATEMENTS.items():
         try:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import posixpath
 import shlex
 from collections.abc import Iterator, Mapping, Sequence, Set
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
+from ...domain.cluster import Member
 from ...domain.dynamic import Dynamic
 from ...domain.reporting.diagnosis import (
     UNLESS_SETUP_IS_PENDING,
@@ -85,45 +87,36 @@ _NESTED_TABLESPACE = Topic("tablespaces").warning(
     "Create a tablespace elsewhere, and empty {subject} with ALTER TABLE ... SET TABLESPACE",
     "tablespaces",
 )
-_REWIND_HINTS = Topic("pg_rewind").error(
+_rewind_error = partial(Topic("pg_rewind").error, group="pg_rewind", latent=True)
+_REWIND_HINTS = _rewind_error(
     "rewind_hints",
     Effect.NONE,
     "neither data checksums nor wal_log_hints are on, so pg_rewind would fail",
     "Turn wal_log_hints on with patronictl edit-config and restart, or enable data checksums",
-    "pg_rewind",
-    latent=True,
 )
-_REWIND_FULL_PAGES = Topic("pg_rewind").error(
+_REWIND_FULL_PAGES = _rewind_error(
     "rewind_full_pages",
     Effect.NONE,
     "full_page_writes is off, so pg_rewind would fail",
     "Turn it on with patronictl edit-config",
-    "pg_rewind",
-    latent=True,
 )
-_REWIND_SOCKET = Topic("pg_rewind").error(
+_REWIND_SOCKET = _rewind_error(
     "rewind_socket",
     Effect.NONE,
     "unix_socket_directories is {sockets!r}, and pg_rewind cannot copy a socket",
     "Set unix_socket_directories to an absolute path outside the data directory, and restart",
-    "pg_rewind",
-    latent=True,
 )
-_REWIND_ROLE = Topic("pg_rewind").error(
+_REWIND_ROLE = _rewind_error(
     "rewind_role",
     Effect.NONE,
     "the role {username} does not exist",
     "Create it on the primary, with the password in postgresql.authentication.rewind",
-    "pg_rewind",
-    latent=True,
 )
-_REWIND_PRIVILEGES = Topic("pg_rewind").error(
+_REWIND_PRIVILEGES = _rewind_error(
     "rewind_privileges",
     Effect.NONE,
     "{username} has no EXECUTE privilege on {functions}",
     f"On the primary, run: {WITHOUT_STANDBY} GRANT EXECUTE ON FUNCTION {{functions}} TO {{role}}",
-    "pg_rewind",
-    latent=True,
 )
 _DELAY_WITHOUT_TAGS = Topic("members").warning(
     "delay_without_tags",
@@ -221,44 +214,41 @@ def examine(
         yield hint("servers", "they were not checked, because the configuration has no superuser login", remedy)
         return
     rewinds = any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
-    asked = {m.name: m for m in facts if m.server is not None}
-    versions = (m.server.settings.get("server_version_num") for m in asked.values() if m.server)
+    asked = [(member, member.server) for member in facts if member.server is not None]
+    versions = (server.settings.get("server_version_num") for _, server in asked)
     if any(version and int(version) < pg.REWIND_ROLE for version in versions):
         known = {who: login for who, login in known.items() if who != "rewind"}  # pg_rewind 10 needs the superuser.
-    working = {str(row[0]) for m in asked.values() if m.server for row in m.server.rows.get("streaming", ())}
+    working = {str(row[0]) for _, server in asked for row in server.rows.get("streaming", ())}
     # If the members' own probes report a password, they also know whether it is wrong or has expired.
-    reported = {
-        probe.user for m in facts for probe in m.inspection.probes if probe.failed and probe.cause == Cause.PASSWORD
-    }
+    reported = {p.user for m in facts for p in m.inspection.probes if p.failed and p.cause == Cause.PASSWORD}
     unreported = {who: login for who, login in known.items() if login.username not in reported}
-    for member in asked.values():
-        assert member.server is not None
-        if member.server.problem:
-            yield _unqueried(member.name, member.server, known["superuser"].username)
+    for member, server in asked:
+        name = member.name
+        if server.problem:
+            yield _unqueried(name, server, known["superuser"].username)
             continue
-        yield from _logins(member.name, member.server, unreported, rewinds, working)
-        yield from _invalid_rules(member.name, member.server)
-        for topic, why in member.server.unchecked.items():
-            yield hint("servers", f"the check of {topic} could not run: {why}", "", member.name)
-        yield from _certificate(member.name, member.server)
-        yield from connections(member.name, member.server, primary=member.name == leader)
-        if member.name != leader:
+        yield from _logins(name, server, unreported, rewinds, working)
+        yield from _invalid_rules(name, server)
+        for topic, why in server.unchecked.items():
+            yield hint("servers", f"the check of {topic} could not run: {why}", "", name)
+        yield from _certificate(name, server)
+        yield from connections(name, server, primary=name == leader)
+        if name != leader:
             yield from _delayed_standby_tags(member)
-            yield from _spare_wal(member.name, member.server)
+            yield from _spare_wal(name, server)
             if leader:  # Without a leader, the DCS may have lost the names of members.
-                wanted = _wanted_slots(member.name, facts, settings) | kept
-                yield from _unmanaged_slots(member.name, member.server, wanted)
-    servers = {name: m.server for name, m in asked.items() if m.server and not m.server.problem}
-    yield from extensions.examine({name: server.rows.get("extensions", ()) for name, server in servers.items()})
-    first = asked.get(leader or "")
-    if first is not None and first.server is not None and not first.server.problem:
-        if rewinds:
-            yield from _rewind(first.name, first.server, known)
-        yield from _slots(first.name, first.server, facts, settings, kept, stopped)
-        yield from _awaited_slots(first.name, first.server)
-        if "backup" not in first.member.data:  # Managed backups report the archive, and allow for a short interruption.
-            yield from _archive(first.name, first.server)
-        yield from _tablespaces(first.name, first.server)
+                yield from _unmanaged_slots(name, server, _wanted_slots(name, facts, settings) | kept)
+    queried = [(member, server) for member, server in asked if not server.problem]
+    yield from extensions.examine({member.name: server.rows.get("extensions", ()) for member, server in queried})
+    for member, server in queried:
+        if member.name == leader:
+            if rewinds:
+                yield from _rewind(leader, server, known)
+            yield from _slots(leader, server, facts, settings, kept, stopped)
+            yield from _awaited_slots(leader, server)
+            if "backup" not in member.member.data:  # Managed backups report the archive, and allow for short outages.
+                yield from _archive(leader, server)
+            yield from _tablespaces(leader, server)
 
 
 def connections(name: str, server: ServerFacts, *, primary: bool = True) -> Iterator[CheckResult]:
@@ -283,27 +273,23 @@ def _logins(
     for who in ("replication", "rewind"):
         if who not in known or (who == "rewind" and not rewinds):
             continue
-        reason = server.refused.get(who)
+        reason, user = server.refused.get(who), known[who].username
         if reason is None:
-            yield ok("passwords", f"the {who} login as {known[who].username} works", name)
+            yield ok("passwords", f"the {who} login as {user} works", name)
         elif who in server.not_admitted:
-            yield hint(
-                "passwords", f"the {who} login as {known[who].username} cannot be tested from here: {reason}", "", name
-            )
+            yield hint("passwords", f"the {who} login as {user} cannot be tested from here: {reason}", "", name)
         else:
-            remedy = refusals.remedy(reason, known[who].username)
-            if remedy == refusals.PASSWORD_REMEDY and who == "replication" and known[who].username in working:
+            remedy = refusals.remedy(reason, user)
+            if remedy == refusals.PASSWORD_REMEDY and who == "replication" and user in working:
                 remedy = _OWN_LOGIN_REMEDY
-            yield _REFUSED_LOGIN(name, who=who, username=known[who].username, reason=reason, remedy=remedy)
+            yield _REFUSED_LOGIN(name, who=who, username=user, reason=reason, remedy=remedy)
 
 
 def _invalid_rules(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     """Report the lines that the server cannot parse. It also comments on valid ones, such as hostssl without TLS."""
-    invalid = [
-        (line, problem or "the rule is invalid") for line, kind, *_, problem in server.rows.get("hba", ()) if not kind
-    ]
+    invalid = [(line, problem) for line, kind, *_, problem in server.rows.get("hba", ()) if not kind]
     for line, problem in invalid:
-        yield _INVALID_ACCESS_RULE(name, line=line, problem=problem)
+        yield _INVALID_ACCESS_RULE(name, line=line, problem=problem or "the rule is invalid")
     if "hba" in server.rows and not invalid:
         yield ok("pg_hba", "all lines are valid", name)
 
@@ -324,10 +310,7 @@ def _unqueried(name: str, server: ServerFacts, user: str | None) -> CheckResult:
 
 
 def _is_in_data_dir(server: ServerFacts, path: str) -> bool:
-    """Return True if a path is in the data directory.
-
-    Only names are compared, as the server may be on another machine.
-    """
+    """Return True if a path is in the data directory. Only names are compared, because the server may be remote."""
     data_dir = posixpath.normpath(server.settings.get("data_directory") or "/")
     return posixpath.normpath(posixpath.join(data_dir, path)).startswith(f"{data_dir}/")
 
@@ -353,17 +336,14 @@ def _tablespaces(name: str, server: ServerFacts) -> Iterator[CheckResult]:
 
 
 def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) -> Iterator[CheckResult]:
-    if not {server.settings.get("data_checksums"), server.settings.get("wal_log_hints")} & {"on"}:
+    if "on" not in (server.settings.get("data_checksums"), server.settings.get("wal_log_hints")):
         yield _REWIND_HINTS(name)
     if server.settings.get("full_page_writes") == "off":
         yield _REWIND_FULL_PAGES(name)
     yield from rewind_socket(name, server.settings)
-    login = known.get("rewind")
-    if login is None:
+    if (login := known.get("rewind")) is None:
         yield ok("pg_rewind", "runs as the superuser", name)
-        return
-    roles = {row[0] for row in server.rows.get("roles", ())}
-    if login.username not in roles:
+    elif login.username not in {row[0] for row in server.rows.get("roles", ())}:
         yield _REWIND_ROLE(name, username=login.username)
     elif server.rewind_functions:
         functions = ", ".join(server.rewind_functions)
@@ -438,9 +418,8 @@ def _slots(
             size, remedy = format_size(retained), whose and _MEMBER_REMEDY
             yield RETAINED_WAL(name, subject=slot, size=size, remedy=remedy).in_group("slots")
     if settings.use_slots:
-        direct = [slot for slot, member in members.items() if _streams_from(facts, member, name)]
-        missing = sorted(set(direct) - {row[0] for row in rows})
-        if missing:
+        direct = {slot_name(f.name) for f in facts if f.name != name and _streams_from(f.member, name)}
+        if missing := sorted(direct - {row[0] for row in rows}):
             yield _MISSING_SLOTS(name, missing=", ".join(missing))
     limit = int(server.settings.get("max_replication_slots", "0"))
     if found >= limit > 0:
@@ -460,8 +439,7 @@ def _awaited_slots(name: str, server: ServerFacts) -> Iterator[CheckResult]:
             yield _AWAITED_SLOT(name, subject=slot, whose=whose)
 
 
-def _streams_from(facts: Sequence[MemberFacts], name: str, leader: str) -> bool:
-    member = next(f.member for f in facts if f.name == name)
+def _streams_from(member: Member, leader: str) -> bool:
     return member.running and not member.tags.nostream and member.tags.replicatefrom in (None, "", leader)
 
 

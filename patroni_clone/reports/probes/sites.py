@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from ...dcs import section_of
@@ -16,55 +17,50 @@ from .dcs import dcs_servers
 _SET = "patronictl edit-config CLUSTER -s synchronous_cross_site="
 _BOTH = f"{_SET}balanced -s synchronous_node_count=2"
 
-_NO_SITES = Topic("sites").warning(
+_warning = partial(Topic("sites").warning, group="sites")
+
+_NO_SITES = _warning(
     "no_sites",
     Effect.NONE,
     "synchronous_cross_site is {mode}, but has no effect because no member has a site",
     "Set `site` in the file of each member, and restart its daemon",
-    "sites",
 )
-_SITE_HAS_DCS_MAJORITY = Topic("sites").warning(
+_SITE_HAS_DCS_MAJORITY = _warning(
     "site_has_dcs_majority",
     Effect.NONE,
     "the cluster does not survive the loss of site {subject}. {text}",
     "Place the DCS servers in three sites, so that no site has half of them. To see what the loss of each site would "
     "cause, run: patronictl explain CLUSTER",
-    "sites",
 )
-_NO_STANDBY_IN_SITE = Topic("sites").warning(
+_NO_STANDBY_IN_SITE = _warning(
     "no_standby_in_site",
     Effect.NONE,
     "no running standby qualifies for synchronous_cross_site {mode}, so {effect}",
     f"Start such a standby, or run: {_SET}prefer_{{name}}",
-    "sites",
 )
-_NO_SITE = Topic("sites").warning(
+_NO_SITE = _warning(
     "no_site",
     Effect.NONE,
     "has no site, so it is the last choice in a failover, and may ignore the other members' sites",
     "Set `site` in the file of each member, and restart its daemon. Older versions ignore the setting",
-    "sites",
 )
-_SITE_SPELLING = Topic("sites").warning(
+_SITE_SPELLING = _warning(
     "site_spelling",
     Effect.NONE,
     "{names} differ only in case or spaces, but are different sites",
     "Give `site` one spelling in all files, and restart those daemons",
-    "sites",
 )
-_SITES_WITHOUT_SYNCHRONOUS_MODE = Topic("sites").warning(
+_SITES_WITHOUT_SYNCHRONOUS_MODE = _warning(
     "sites_without_synchronous_mode",
     Effect.NONE,
     "synchronous_cross_site is {mode}, but has no effect without synchronous_mode",
     "Turn synchronous_mode on, or remove the setting",
-    "sites",
 )
-_SITE_LOCAL_COMMITS = Topic("sites").warning(
+_SITE_LOCAL_COMMITS = _warning(
     "site_local_commits",
     Effect.NONE,
     "with synchronous_cross_site {mode}, no failover is automatic if site {home} is lost",
     f"If that is not intended, run: {_BOTH}",
-    "sites",
 )
 
 
@@ -120,7 +116,7 @@ def examine(config: Mapping[str, Any], cluster: Cluster) -> Iterator[CheckResult
 
 
 def faults(cluster: Cluster) -> Iterator[CheckResult]:
-    """Yield the warnings that no layout can intend. The overall state shows them too."""
+    """Yield the warnings that indicate a mistake in any layout of the sites. The overall state shows them too."""
     if not cluster.sites:
         return
     yield from _names(cluster)
@@ -153,9 +149,7 @@ def _synchronous_standbys(cluster: Cluster) -> Iterator[CheckResult]:
         if mode != "any" and settings.standby_cluster is None:
             yield _SITES_WITHOUT_SYNCHRONOUS_MODE(mode=mode)
         return
-    if leader is None or home is None:
-        return
-    if len(cluster.sites) == 1:
+    if home is None or len(cluster.sites) == 1:
         return
     if mode in ("local_only", "prefer_local"):
         yield _SITE_LOCAL_COMMITS(mode=mode, home=home)

@@ -1,4 +1,6 @@
-"""Tries whether this member could follow another one after a failover, with the settings that it would then use."""
+"""Checks whether this member could follow a successor, which is a standby that a failover would probably promote.
+
+The probes use the successor's REST API, and the replication and rewind logins that this member would then use."""
 
 from __future__ import annotations
 

@@ -89,13 +89,11 @@ def read_incidents(recent: Iterable[str], files: Iterable[Path], followed: Colle
     for line in _decoded(chain(stored, recent)):
         if line.incident is not None:
             reports.append(incidents.reported(line.incident, line.member, line.time))
-        elif line.idle is None and (found := incidents.from_message(line.kind, line.member, line.time, _text(line))):
-            reports.append(found)
+        elif line.idle is None:
+            message = clean(line.message or "")[:_LONGEST_MESSAGE]
+            if found := incidents.from_message(line.kind, line.member, line.time, message):
+                reports.append(found)
     return incidents.fold(reports, followed)
-
-
-def _text(line: _Line) -> str:
-    return clean(line.message or "")[:_LONGEST_MESSAGE]
 
 
 def _read(path: Path) -> list[bytes]:

@@ -1,5 +1,8 @@
 """Writes a member's flight recording and decision log. Both are bounded in size and contain no secrets.
 
+The flight recording has whole observations and decisions, so that `replay` can run the rules on them again. The
+decision log has one line for each change, and is the source of `patronictl events`.
+
 The loop passes on every decision without waiting. A separate thread writes those that are worth keeping, so a full or
 hanging disk does not delay the loop.
 """
@@ -37,7 +40,7 @@ from ...system.data_directory_lock import Claim
 from ...system.files import replacing
 from ...system.polling import wait_until
 from ...system.threads import Thread
-from ..events.decision_log import account
+from ..events.decision_log import additional_reasons
 from . import event_reader
 
 logger = logging.getLogger(__name__)
@@ -112,9 +115,8 @@ class _Entry(Struct, frozen=True):
     leader: str | None
     decision: s.Decision
 
-    def document(self) -> dict[str, Any]:
-        """Return the entry as a JSON object."""
-        return {
+    def line(self) -> str:
+        document = {
             "time": self.time.isoformat(),
             "member": self.member,
             "leader": self.leader,
@@ -126,8 +128,7 @@ class _Entry(Struct, frozen=True):
             **({"incident": _incident(self.decision.incident)} if self.decision.incident else {}),
         }
 
-    def line(self) -> str:
-        return json.dumps(self.document(), separators=(",", ":"))
+        return json.dumps(document, separators=(",", ":"))
 
 
 def _incident(incident: Incident) -> dict[str, Any]:
@@ -135,14 +136,12 @@ def _incident(incident: Incident) -> dict[str, Any]:
 
 
 def _reason(reason: s.Reason) -> dict[str, Any]:
-    fields = {"test": reason.test, "text": reason.text, "about": reason.about}
-    figures = {"value": reason.value, "limit": reason.limit, "age": reason.age}
-    return {k: encode(v) for k, v in {**fields, **figures}.items() if v not in (None, "")}
+    fields = {name: getattr(reason, name) for name in ("test", "text", "about", "value", "limit", "age")}
+    return {name: encode(value) for name, value in fields.items() if value not in (None, "")}
 
 
 class Recorder:
-    """Records decisions. Only the loop's thread may call `decided`, and any thread `noted`. Neither blocks or
-    raises."""
+    """Only the loop's thread may call `decided`, and any thread may call `noted`. Neither blocks or raises."""
 
     def __init__(
         self,
@@ -209,7 +208,7 @@ class Recorder:
             self.noted(_PAUSED if obs.pause else _RESUMED)
         if (config := obs.cluster.config) is not None and config.data and config.data is not self._config:
             self._note_changes(config.data)
-        self._reasons += (*decision.reasons, *account(obs, decision))
+        self._reasons += (*decision.reasons, *additional_reasons(obs, decision))
         self._steps += tuple(step for step in decision.steps if not isinstance(step, ROUTINE))
         if decision.message is None:
             return
@@ -257,14 +256,13 @@ class Recorder:
         self._recent.append(last)
 
     def noted(self, decision: s.Decision) -> None:
-        """Record an action or a refusal outside the cycles. It appears only in the decision log, because the rules did
-        not produce it and could not replay it."""
+        """Record an action or a refusal outside the cycles. It cannot be replayed, so only the decision log has it."""
         incident = decision.incident
         if incident is not None and not incident.over:
             self._followed.add(incident.key)
         if decision.kind or self._is_new(decision):
             self._on_entry(decision)
-            # A sentence of a story gets the time of its cycle, so that it sorts before the entry of that cycle.
+            # A sentence of a failover summary gets the time of its cycle, so that it sorts before that cycle's entry.
             at = self._cycle_time if decision.kind not in ("", "daemon") and incident is None else None
             entry = _Entry(at or datetime.now(UTC), self._member, self._leader, decision)
             self._entries.append(entry)
@@ -360,8 +358,7 @@ class Recorder:
         return [text for text in saved if text.endswith("}")][-REMEMBERED:]  # skip lines torn by a power failure
 
     def _save_idle(self, lines: list[str]) -> None:
-        """Append to the idle file. It may grow to twice its size before it is rewritten, because rewriting is
-        expensive."""
+        """Append to the idle file. Rewriting it is expensive, so it may first grow to twice its size."""
         self._lines_left -= len(lines)
         if self._lines_left >= 0 and self._idle.exists():
             _append(self._idle, lines)
@@ -373,8 +370,9 @@ class Recorder:
 
 
 def _without_times(obs: m.Observation) -> m.Observation:
-    """Return the observation without the fields that change in an idle cluster. `vitals` can be dropped, because a
-    fault also appears in the memory."""
+    """Return the observation without the fields that change in an idle cluster.
+
+    `vitals` can be dropped, because a fault also appears in the memory."""
     senders = tuple(replace(sender, reply_age_seconds=None) for sender in obs.server.walsenders)
     return replace(
         obs,

@@ -16,7 +16,7 @@ from ...domain.reporting.diagnosis import CheckResult, Contribution, Effect, Mem
 from ...domain.reporting.hints import fitted
 from ..findings import checks, failed_probes, gaps, root_causes
 from ..findings.problems import all_findings, replay_lag
-from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation, missing_members, situation_of
+from ..findings.situation import MISSING, UNREACHABLE, UNSEEN, WAITING, Situation, missing_members, situation_of
 from ..findings.threats import waiting_commits
 from . import prognosis, scheduled, verdict, waits
 
@@ -138,7 +138,7 @@ def overview_and_results(evidence: Evidence) -> tuple[Overview, list[CheckResult
     arguments = shlex.quote(evidence.scope) + ("" if evidence.group is None else f" --group {evidence.group}")
     if archive := waits.for_archive(now, evidence.cluster, arguments):
         state, reason, seconds = State.NO_PRIMARY, _capitalized(archive.cause, now), None
-        advice = f"{_WRITES_DOWN} {archive.exit}"
+        advice = f"{_WRITES_DOWN} {archive.action}"
     judged = verdict.judge(now, evidence.wall)
     found = (*_results(now, state, judged), *scheduled.warnings(now, evidence.wall))
     everything = [fitted(result, evidence.facts, now.cluster.leader_name, pods=now.pods) for result in found]
@@ -217,6 +217,7 @@ def _situation(evidence: Evidence, states: Mapping[str, str]) -> Situation:
     now = situation_of(evidence.cluster, evidence.facts, evidence.addresses, states)
     view = Cluster(members=now.cluster.members) if evidence.dcs_error else now.cluster
     error = evidence.dcs_error.rstrip(".")
+    contributed = (result for each in evidence.contributions for result in each.problems if not error)
     return replace(
         now,
         cluster=view,
@@ -224,10 +225,7 @@ def _situation(evidence: Evidence, states: Mapping[str, str]) -> Situation:
         dcs_error=error,
         pods=now.pods or evidence.pods,
         unix_time=evidence.wall.timestamp(),
-        added=(
-            *evidence.findings,
-            *(result for each in evidence.contributions for result in each.problems if not error),
-        ),
+        added=(*evidence.findings, *contributed),
     )
 
 
@@ -240,7 +238,7 @@ def _member_states(
     degraded |= set(now.primaries) if blocked else set()
     return tuple(
         MemberState(m.name, _role(now, m), _shown_state(now, m), m.name not in degraded, _lag(now, m), group)
-        for m in sorted((*now.cluster.members, *now.missing), key=lambda m: m.name)
+        for m in sorted(now.all_members, key=lambda m: m.name)
     )
 
 
@@ -255,10 +253,8 @@ def failover_advice(now: Situation, wall: datetime) -> str:
 
 def faults_of(now: Situation, names: Collection[str]) -> list[str]:
     """Return the overview's messages that degrade the cluster and concern these members or connections to them."""
-    accepted = checks.settings_of(now.cluster).accepted_findings
-    found = root_causes.causes(
-        [result for result in all_findings(now) if not root_causes.is_accepted(result, accepted)]
-    )
+    accepted = now.settings.accepted_findings
+    found = root_causes.causes([r for r in all_findings(now) if not root_causes.is_accepted(r, accepted)])
     faults = [result for result in found if result.is_degrading and (result.member in names or result.peer in names)]
     return [_message(result).rstrip(".") for result in root_causes.merged(faults)]
 
@@ -273,9 +269,8 @@ def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, 
     if state is not State.FAILING_OVER:
         return state, reason, _advice(now, state), None
     leader = now.leader
-    expected = prognosis.of_failover(
-        now, (leader.name,) if leader and leader.running else verdict.successors(now, wall)
-    )
+    successors = (leader.name,) if leader and leader.running else verdict.successors(now, wall)
+    expected = prognosis.of_failover(now, successors)
     seconds, obstacle = expected.seconds, expected.obstacle.rstrip(".")
     if not seconds:
         fault = now.status(now.cluster.leader_name or "").fault
@@ -304,12 +299,12 @@ def _wait(
 
 
 def _with_wait(now: Situation, state: State, reason: str, advice: str, wait: waits.Wait) -> tuple[str, str]:
-    """Return the reason with the wait, and the advice with its exit instead of a general runbook."""
+    """Return the reason with the wait, and the advice with its remedy instead of a general runbook."""
     if wait.cause:
         reason = f"{_NO_LEADER if now.cluster.unlocked else reason}, and {wait.cause}"
     if state is State.NO_PRIMARY:
         advice = _writes(now, state)
-    return reason, " ".join(filter(None, (advice, wait.exit.strip(), _DCS_RUNBOOK if now.dcs_error else "")))
+    return reason, " ".join(filter(None, (advice, wait.action.strip(), _DCS_RUNBOOK if now.dcs_error else "")))
 
 
 def _results(now: Situation, state: State, judged: verdict.Verdict) -> list[CheckResult]:
@@ -317,7 +312,7 @@ def _results(now: Situation, state: State, judged: verdict.Verdict) -> list[Chec
     results, behind_verdict = all_findings(now), (*judged.writes.results, *judged.survives.results)
     if now.leader_serves and now.facts and not judged.survives.results:
         results = prognosis.excuse_clones(now, results)
-    accepted = checks.settings_of(now.cluster).accepted_findings
+    accepted = now.settings.accepted_findings
     if not any(result.is_degrading and not root_causes.is_accepted(result, accepted) for result in results):
         kinds = {result.kind for result in results}  # No fault explains the verdict, so the layout is the cause.
         results += [result for result in behind_verdict if result.kind not in kinds]
@@ -339,10 +334,8 @@ def _headline(
     if len(now.primaries) > 1:
         return cause, ""
     if judged.writes.works is False and not judged.writes.is_accepted(accepted):
-        return (
-            judged.writes.statement,
-            _OPEN_SESSIONS if judged.writes.effect == verdict.NO_CONNECTION else _WRITES_BLOCKED,
-        )
+        only_new_sessions = judged.writes.effect == verdict.NO_CONNECTION
+        return judged.writes.statement, _OPEN_SESSIONS if only_new_sessions else _WRITES_BLOCKED
     loss = judged.survives
     if not loss.cause or loss.is_accepted({*accepted, *now.expected_findings}) or now.paused:
         return cause, ""
@@ -355,7 +348,7 @@ def _with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State,
     """Return the state and its reason. `cause` is the message of the most serious problem that degrades the cluster."""
     leader, members = now.leader, now.cluster.members
     if leader is not None and len(members) > 1 and all(member.state == UNREACHABLE for member in members):
-        # The observer is more probably cut off than all machines are down. Otherwise the lock expires soon.
+        # The observer is probably cut off. If all machines are really down, the lock expires soon.
         return State.DEGRADED, f"{leader.name} holds the leader lock, but {now.observer} cannot reach any member"
     if not (now.leader_serves or now.primaries or _primary_without_daemon(now)):
         return _without_primary(now, wall)
@@ -373,7 +366,7 @@ def _with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State,
 
 def _primary_without_daemon(now: Situation) -> bool:
     """Return True if the primary's daemon seems to be stopped for maintenance, because a standby is still streaming."""
-    unknown = now.leader is None or now.leader.state in (UNREACHABLE, MISSING, WAITING)
+    unknown = now.leader is None or now.leader.state in UNSEEN
     direct = (m for m in now.cluster.members if m.running and not m.tags.replicatefrom)
     return now.paused and unknown and any(member.replication_state == "streaming" for member in direct)
 
@@ -382,7 +375,7 @@ def _without_primary(now: Situation, wall: datetime) -> tuple[State, str]:
     cluster, leader = now.cluster, now.leader
     if not cluster.initialized:
         return State.NO_PRIMARY, f"The cluster is {'not' if cluster.initialize is None else 'being'} initialized"
-    gone = leader is None or leader.state in (UNREACHABLE, MISSING, WAITING)
+    gone = leader is None or leader.state in UNSEEN
     if leader is None:
         what = _NO_LEADER
     elif leader.running and not now.paused:
@@ -428,7 +421,7 @@ def _without_dcs(now: Situation) -> tuple[State, str]:
     return State.DEGRADED, what
 
 
-# ---------------------------------------------------------------- words
+# ---------------------------------------------------------------- wording
 
 _STANDBY, _NOT_STREAMING, _WRITES_DOWN = "standby_leader", "not streaming", "Writes are down."
 _WRITES_BLOCKED = "Writes are blocked."
@@ -442,7 +435,7 @@ def _writes(now: Situation, state: State) -> str:
     """Return the sentence that writes are down or blocked, or an empty string."""
     if state not in (State.FAILING_OVER, State.NO_PRIMARY) or now.standby_cluster:
         return _WRITES_BLOCKED if waiting_commits(now) else ""
-    unseen = now.leader is not None and now.leader.state in (UNREACHABLE, MISSING, WAITING)
+    unseen = now.leader is not None and now.leader.state in UNSEEN
     return "Writes are probably down." if unseen else _WRITES_DOWN
 
 
@@ -461,7 +454,7 @@ def _title(now: Situation) -> str:
 
 def _role(now: Situation, member: Member) -> str:
     """Return the role by the names of GET /cluster, except that the leader is the `primary`."""
-    cluster, mode = now.cluster, checks.settings_of(now.cluster).synchronous_mode
+    cluster, mode = now.cluster, now.settings.synchronous_mode
     if member.name in now.primaries:
         return "primary"
     if member.name == cluster.leader_name:
@@ -516,7 +509,7 @@ def _problems(results: Sequence[CheckResult], arguments: str) -> tuple[Problem, 
 def _capitalized(text: str, now: Situation) -> str:
     """Capitalize the first word, unless it is a name or a setting."""
     first = text.partition(" ")[0]
-    names = [member.name for member in (*now.cluster.members, *now.missing)]
+    names = [member.name for member in now.all_members]
     return text[0].upper() + text[1:] if first.isalpha() and first not in names else text
 
 

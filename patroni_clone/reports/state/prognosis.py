@@ -1,4 +1,4 @@
-"""Judge whether an outage or a rejoin will end by itself, on behalf of the overall state."""
+"""Judge whether an outage or a rejoin will end by itself, and if so, within how many seconds."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.reporting.diagnosis import CheckResult, Effect, Severity, Topic
-from ..findings import checks, quotes
+from ..findings import quotes
 from ..findings.problems import cannot_store_wal
-from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation
+from ..findings.situation import UNSEEN, Situation
 from ..forecast import outages, risks
 from . import timers, verdict
 
@@ -38,10 +38,10 @@ class Prognosis(Struct, frozen=True):
 
 def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
     """Return the prospects of a running failover or switchover. `successors` are the possible new leaders."""
-    settings, leader = checks.settings_of(now.cluster), now.leader
+    settings, leader = now.settings, now.leader
     lasted = outage_seconds(now)
     limit = risks.failover_seconds(settings)  # After the lock is free, a candidate may wait `ttl` for another one.
-    if leader is not None and leader.state in (UNREACHABLE, MISSING, WAITING):
+    if leader is not None and leader.state in UNSEEN:
         limit += settings.timing.ttl
     seconds = max(0, ceil(limit - lasted))
     reported = {name: fault for name in successors if (fault := now.status(name).fault)}
@@ -98,26 +98,26 @@ def _vetoes(now: Situation, name: str) -> str:
 
 
 def _reason(now: Situation, name: str) -> str:
-    return _vetoes(now, name) or (now.facts[name].inspection.decision if name in now.facts else "")
+    return _vetoes(now, name) or now.inspection(name).decision
 
 
 def excuse_clones(now: Situation, results: Sequence[CheckResult]) -> list[CheckResult]:
-    """Keep a clone that has not failed from degrading the cluster, which must not need that member for a failover."""
+    """Report a running clone as a mere warning. Call this only if a failover would work without that member."""
     clones = {m.name for m in now.cluster.members if m.state == "creating replica" and not m.remarks}
     return [_CLONING(r.member) if r.transient and r.member in clones else r for r in results]
 
 
 def excuse_transients(now: Situation, results: Sequence[CheckResult], *, failing_over: bool) -> list[CheckResult]:
-    """Turn the errors into warnings that a failover or a rejoin explains, as long as it is within its time."""
-    limit = max(_JOIN_SECONDS, 3 * checks.settings_of(now.cluster).timing.loop_wait)
+    """Turn the errors that a failover or a rejoin explains into warnings, unless that operation is overdue."""
+    limit = max(_JOIN_SECONDS, 3 * now.settings.timing.loop_wait)
     seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
     joining = {name for name, lasted in seconds.items() if lasted is not None and lasted < limit}
     joining -= {m.name for m in now.cluster.members if m.diverged or (now.paused and not m.running)}
     joining -= {m.name for m in now.cluster.members if cannot_store_wal(now, m) or quotes.lasting_cause(now, m)}
     joining -= {now.cluster.leader_name, *now.out_of_service}
 
-    wait = now.inspection(now.cluster.leader_name or "").commit_wait
-    if wait and wait.seconds >= max(timers.COMMIT_SECONDS, checks.settings_of(now.cluster).timing.ttl / 2):
+    wait = now.leader_inspection.commit_wait
+    if wait and wait.seconds >= max(timers.COMMIT_SECONDS, now.settings.timing.ttl / 2):
         return list(results)  # No rejoin should keep the clients waiting for this long.
 
     def expected(result: CheckResult) -> bool:

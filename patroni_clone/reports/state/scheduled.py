@@ -33,7 +33,7 @@ _PAUSED = "the cluster is paused"
 
 
 def sentences(cluster: Cluster) -> Iterator[str]:
-    """Yield one sentence for each."""
+    """Yield one sentence for each scheduled operation."""
     request = cluster.failover
     if request is not None and request.scheduled_at is not None:
         target = f" to {request.target}" if request.target else ""
@@ -67,15 +67,13 @@ def _switchover_obstacle(now: Situation, request: Failover, wall: datetime) -> s
         return ""  # The outage is reported, and its end decides about the request.
     facts = verdict.election_facts(now, wall)
     streaming = {member.name for member in now.cluster.members if member.replication_state == "streaming"}
-    answers = {name: replace(answer, streaming=name in streaming) for name, answer in facts.answers.items()}
-    facts = replace(facts, answers=answers, request=replace(request, scheduled_at=None))
+    peers = {name: replace(answer, streaming=name in streaming) for name, answer in facts.answers.items()}
+    facts = replace(facts, answers=peers, request=replace(request, scheduled_at=None))
     if refusal := candidacy.refusal(facts):
         return "; ".join(reason.text for reason in refusal)
     successors = verdict.requested_successors(now.cluster, request, candidacy.candidacies(facts))
-    causes = (
-        answer.cause for name in successors if (answer := verdict.as_primary(now, name, planned=True)).works is False
-    )
-    return next((f"commits would not return, because {cause}" for cause in causes), "")
+    answers = (verdict.as_primary(now, name, planned=True) for name in successors)
+    return next((f"commits would not return, because {a.cause}" for a in answers if a.works is False), "")
 
 
 def _restart_obstacle(now: Situation, member: Member, conditions: Mapping[str, Any]) -> str:

@@ -26,13 +26,20 @@ from ...domain.tags import Tags
 from ...rules.reason_codes import Code
 from ...rules.replication import cross_site
 from ..findings import failed_probes, gaps, root_causes, threats
-from ..findings.checks import NO_CANDIDATE, settings_of
+from ..findings.checks import NO_CANDIDATE
 from ..findings.problems import all_findings
-from ..findings.situation import MISSING, UNREACHABLE, WAITING, Situation, hosts_of, is_loopback, listed, situation_of
+from ..findings.situation import (
+    MISSING,
+    UNSEEN,
+    Situation,
+    hosts_of,
+    is_loopback,
+    listed,
+    situation_of,
+)
 from ..forecast import candidacy
 from ..forecast.explanation import Candidacy, ExplainFacts
 
-_UNSEEN = (UNREACHABLE, MISSING, WAITING)
 _NO_STANDBY = "no standby would be left to confirm commits"
 _NO_SPARE_STANDBY = Topic("cluster").warning(
     "no_spare_standby",
@@ -153,14 +160,14 @@ def _despite(obstacles: Sequence[CheckResult]) -> Answer:
 
 def writes_now(now: Situation) -> Answer:
     """Return whether clients can write now."""
-    members = (*now.cluster.members, *now.missing)
+    members = now.all_members
     if now.standby_cluster or any(member.role == "standby_leader" for member in members):
         return _UNKNOWN
     primary = now.cluster.leader_name if now.leader_serves else next(iter(now.primaries), None)
     if primary is None:
-        seen = [member for member in members if member.state not in _UNSEEN]
+        seen = [member for member in members if member.state not in UNSEEN]
         hidden = len(seen) < len(members) and (not seen or any(m.replication_state == "streaming" for m in seen))
-        if now.leader is not None and now.leader.state in _UNSEEN:
+        if now.leader is not None and now.leader.state in UNSEEN:
             hidden |= len(members) - len(seen) > 1  # Another unseen member may be streaming from the leader.
         return _UNKNOWN if hidden else Answer(False, "no primary is running")
     stops = [r for r in _obstacles(now) if r.effect is Effect.WRITES_STOP and r.member in (None, primary)]
@@ -177,9 +184,8 @@ def writes_now(now: Situation) -> Answer:
         if all(map(failed_probes.is_about_connection, stops)):
             return replace(answer, effect=NO_CONNECTION)
         return answer if answer.works is False else replace(answer, effect="writes may fail")
-    return (
-        _YES if failed_probes.passed(now, primary, Need.LOGIN) and not gaps.may_hide_outage(now, primary) else _UNKNOWN
-    )
+    is_proven = failed_probes.passed(now, primary, Need.LOGIN) and not gaps.may_hide_outage(now, primary)
+    return _YES if is_proven else _UNKNOWN
 
 
 def _waiting_commits(now: Situation, primary: str, wait: CheckResult) -> Answer:
@@ -243,7 +249,7 @@ def as_primary(now: Situation, name: str, lost: Collection[str] = (), *, planned
 
     A `planned` change is refused if the answer is no, so a standby that may only be late makes the answer unknown. So
     does the user's own synchronous_standby_names, which the user may be about to change."""
-    settings, primary = settings_of(now.cluster), now.cluster.member(name)
+    settings, primary = now.settings, now.cluster.member(name)
     if now.standby_names(name):
         found = _by_standby_names(now, name, lost)
         return _UNKNOWN if planned and found.works is False else found
@@ -252,7 +258,7 @@ def as_primary(now: Situation, name: str, lost: Collection[str] = (), *, planned
     if primary is None:
         return _UNKNOWN
     answers = []
-    for standby in (*now.cluster.members, *now.missing):
+    for standby in now.all_members:
         if standby.name != name and standby.name not in lost:
             answers.append(_confirms(now, standby, primary, planned=planned))
             if answers[-1].works:
@@ -271,7 +277,7 @@ def _by_standby_names(now: Situation, name: str, lost: Collection[str]) -> Answe
     required, what = parse_standby_names(value), f"synchronous_standby_names on {name}"
     if required is None or primary is None:
         return _not_checked(what, "its value cannot be read")
-    members, wanted = (*now.cluster.members, *now.missing), {each.lower() for each in required.names}
+    members, wanted = now.all_members, {each.lower() for each in required.names}
     left = {member.name for member in now.cluster.members if member.name not in (name, *lost)}
     answers = [
         _streams(now, member, primary, planned=False)
@@ -300,7 +306,7 @@ def _confirms(now: Situation, standby: Member, primary: Member, *, planned: bool
         return Answer(False, f"{name} {_why_nosync(now, standby)}")
     if standby.tags.nostream:
         return Answer(False, f"{name} has the tag nostream")
-    permitted = cross_site.permits(settings_of(now.cluster).synchronous_cross_site, primary.site, standby.site)
+    permitted = cross_site.permits(now.settings.synchronous_cross_site, primary.site, standby.site)
     if not (permitted or standby.state == MISSING or standby.diverged):
         return Answer(False, f"synchronous_cross_site excludes {name}")
     return _streams(now, standby, primary, planned=planned)
@@ -321,8 +327,8 @@ def _streams(now: Situation, standby: Member, primary: Member, *, planned: bool)
     if failed:
         return _because_of(failed)
     late = None if planned else False
-    if standby.state in _UNSEEN or (now.leader_serves and not standby.running):
-        return Answer(late, f"{name} is {standby.state if standby.state in _UNSEEN else 'not running'}")
+    if standby.state in UNSEEN or (now.leader_serves and not standby.running):
+        return Answer(late, f"{name} is {standby.state if standby.state in UNSEEN else 'not running'}")
     if standby.trouble or status.able is False:
         return Answer(late, f"{name} cannot write")
     if status.replay_paused or status.replay_delayed:
@@ -342,7 +348,7 @@ def _why_nosync(now: Situation, standby: Member) -> str:
         return "has the tag nosync"
     if standby.running:
         return "is being stopped or restarted"
-    return f"is {standby.state if standby.state in _UNSEEN else 'not running'}"
+    return f"is {standby.state if standby.state in UNSEEN else 'not running'}"
 
 
 # ---------------------------------------------------------------- after the loss of a machine
@@ -365,8 +371,8 @@ def after_loss_of_leader(now: Situation, candidacies: Sequence[Candidacy]) -> An
     obstacles = [result for result in _obstacles(now) if result.member or result.effect is Effect.AFTER_FAILURE]
     answers = {name: _worst(list(_as_successor(now, name, obstacles))) for name in names}
     failing = [name for name, answer in answers.items() if answer.works is False]
-    failed_probes = [result for name in failing for result in answers[name].results if not result.is_symptom]
-    found = _because_of(failed_probes) if failed_probes else _worst(list(answers.values()))
+    faults = [result for name in failing for result in answers[name].results if not result.is_symptom]
+    found = _because_of(faults) if faults else _worst(list(answers.values()))
     dcs = _dcs_without(now, now.leader)
     if dcs.works is False and found.works is False:
         return _after(now, event, Answer(False, f"{dcs.cause} and {found.cause}", dcs.results + found.results))
@@ -380,7 +386,7 @@ def _as_successor(now: Situation, name: str, obstacles: Sequence[CheckResult]) -
     yield as_primary(now, name, [now.cluster.leader_name or ""])
     yield _despite([result for result in obstacles if result.member in (None, name)])
     sync = now.cluster.sync
-    if settings_of(now.cluster).synchronous_mode == "quorum":
+    if now.settings.synchronous_mode == "quorum":
         voters = {
             voter: failed_probes.failures(now, name, [Need.REST_API], voter) for voter in sync.voters if voter != name
         }
@@ -468,4 +474,4 @@ def election_facts(now: Situation, wall: datetime) -> ExplainFacts:
         )
         for member in now.cluster.members
     }
-    return ExplainFacts("", now.cluster, settings_of(now.cluster), answers, wall)
+    return ExplainFacts("", now.cluster, now.settings, answers, wall)

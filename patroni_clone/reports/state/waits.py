@@ -1,6 +1,7 @@
-"""Name the wait that keeps a cluster from accepting writes, and its exit. docs/reference/waits.md lists the waits.
+"""Describe what a cluster that accepts no writes is waiting for, and how an operator can end that wait.
 
-A wait that ends by itself is not named here. The election is not predicted, because the members report their vetoes.
+docs/reference/waits.md lists these waits. A wait that ends by itself is not among them. The election is not predicted
+here, because each member reports its own vetoes, which are its reasons for not taking the leader lock.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from ...domain.server import PgState, Role
 from ...rules import config_changes
 from ...rules.reason_codes import Code
 from ..findings import failed_probes, quotes
-from ..findings.checks import settings_of
 from ..findings.problems import RESTORE_SECONDS
 from ..findings.situation import MISSING, UNREACHABLE, Situation, listed
 from ..findings.threats import waiting_commits
@@ -55,14 +55,14 @@ _VETOES: dict[str, tuple[str, str]] = {
     Code.OUTDATED_DCS: ("the DCS may be outdated and another member may have more commits", _FORCE),
     Code.LOST_WAL: ("a member of /sync has lost WAL and another member may have more commits", _FORCE),
 }
-"""For the code of a veto, the clause after "because", and the exit that needs no other member."""
+"""For the code of a veto, the clause after "because", and the remedy that needs no other member."""
 
 
 class Wait(Struct, frozen=True):
-    """`cause` is a clause. It is empty if the state's reason already names the wait. `exit` has whole sentences."""
+    """`cause` is a clause. It is empty if the state's reason already names the wait. `action` has whole sentences."""
 
     cause: str
-    exit: str
+    action: str
 
 
 def without_primary(now: Situation, wall: datetime, cluster: str) -> Wait | None:
@@ -80,7 +80,7 @@ def without_primary(now: Situation, wall: datetime, cluster: str) -> Wait | None
 
 def with_primary(now: Situation, wall: datetime, cluster: str) -> Wait | None:
     """Return the wait of a cluster whose primary runs, but lacks the leader lock or cannot commit."""
-    settings, name = settings_of(now.cluster), next(iter(now.primaries), "")
+    settings, name = now.settings, next(iter(now.primaries), "")
     if now.dcs_error or len(now.primaries) != 1:
         return None
     if now.paused:
@@ -153,13 +153,13 @@ def _blocked_port(now: Situation, primary: str, cluster: str) -> Wait | None:
     if outlook.endswith("takes over"):  # A failover by hand could lose commits that the step-down keeps.
         return Wait("", f"Make the PostgreSQL port of {primary} reachable, or wait until it steps down ({outlook}).")
     standbys = [m for m in now.cluster.members if m.name != primary and m.running and not m.tags.nofailover]
-    force = _exit(_FORCE, max(standbys, key=lambda member: _rank(now, member)).name, cluster) if standbys else ""
+    force = _fill(_FORCE, max(standbys, key=lambda member: _rank(now, member)).name, cluster) if standbys else ""
     return Wait("", f"Make the PostgreSQL port of {primary} reachable. {force}")
 
 
 def _election(now: Situation, cluster: str) -> Wait | None:
     """Return the wait of the standby whose promotion would lose the fewest commits."""
-    members = (*now.cluster.members, *now.missing)
+    members = now.all_members
     down = [m.name for m in members if m.state in (UNREACHABLE, MISSING)]
     start = f"Start {listed(down)}. " if down else ""
     standbys = [m for m in members if now.status(m.name).state == "running" and not m.upgrade]
@@ -171,12 +171,12 @@ def _election(now: Situation, cluster: str) -> Wait | None:
                 f"{start}Repair the WAL archive. To give up the commits that only the archive may have, remove "
                 f"restore_command from the configuration, and restart the daemon of {name}.",
             )
-        way_out = start or next((result.remedy_for(cluster) for result in quotes.missing_data(now)), "")
-        return Wait("no running standby has the cluster's data", way_out) if way_out else None
+        action = start or next((result.remedy_for(cluster) for result in quotes.missing_data(now)), "")
+        return Wait("no running standby has the cluster's data", action) if action else None
     best = max(standbys, key=lambda member: _rank(now, member))
     if now.status(best.name).dcs_error:
         others = [m for m in standbys if Code.POSITION in now.status(m.name).vetoes]
-        force = _exit(_FORCE, max(others, key=lambda member: _rank(now, member)).name, cluster) if others else ""
+        force = _fill(_FORCE, max(others, key=lambda member: _rank(now, member)).name, cluster) if others else ""
         return Wait(f"{best.name} has the most WAL but cannot use the DCS", f"Let {best.name} reach the DCS. {force}")
     vetoes = now.status(best.name).vetoes
     if Code.LOCK in vetoes:
@@ -192,24 +192,24 @@ def _election(now: Situation, cluster: str) -> Wait | None:
         start = "Start all other members. "
     if starting := [m.name for m in members if m.state in _STARTING and now.status(m.name).system_identifier]:
         start += f"Wait for PostgreSQL to start on {listed(starting)}. "
-    if rivals := _diverged_under_patroni(now, best, standbys):  # Any exit may supply the vote that they lack.
+    if rivals := _diverged_under_patroni(now, best, standbys):  # Any remedy may supply the vote that they lack.
         start = _BAR_DIVERGED.format(names=listed(rivals)) + start
-    for code, (cause, way_out) in _VETOES.items():
+    for code, (cause, action) in _VETOES.items():
         if code in vetoes:
-            return Wait(f"{best.name} is not promoted because {cause}", start + _exit(way_out, best.name, cluster))
+            return Wait(f"{best.name} is not promoted because {cause}", start + _fill(action, best.name, cluster))
     return None
 
 
 def _diverged_under_patroni(now: Situation, voter: Member, standbys: list[Member]) -> list[str]:
     """Return the standbys for which Patroni would count the quorum vote of `voter`, despite its later timeline."""
-    if settings_of(now.cluster).synchronous_mode != "quorum":
+    if now.settings.synchronous_mode != "quorum":
         return []
     own = now.status(voter.name)
     others = {member.name: now.status(member.name) for member in standbys if not member.tags.nofailover}
     return [n for n, s in others.items() if not s.release and s.timeline < own.timeline and s.position >= own.position]
 
 
-def _exit(template: str, name: str, cluster: str) -> str:
+def _fill(template: str, name: str, cluster: str) -> str:
     return template.format(name=name, argument=shlex.quote(name), cluster=cluster)
 
 

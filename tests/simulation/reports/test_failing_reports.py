@@ -49,13 +49,13 @@ def attach(node: SimNode, recorder: Recorder) -> None:
         ),
         pytest.param(
             lambda function: function.__module__.split(".")[2] in PURE,
-            {"story.advance", "vetoes.current", "timers.advance", "decision_log.account"},
+            {"failover_summary.advance", "vetoes.current", "timers.advance", "decision_log.additional_reasons"},
             id="pure functions",
         ),
         pytest.param(
             lambda function: function.__module__.endswith("incident_reports") or function.__name__ == "noted",
             {"incident_reports.advance", "Recorder.noted"},
-            id="after the story",
+            id="after the summary",
         ),
     ],
 )

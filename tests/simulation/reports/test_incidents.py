@@ -15,8 +15,8 @@ from patroni_clone.domain.reporting.events import Selection
 from patroni_clone.domain.reporting.incidents import CANCELLED, DONE, FAILED, IN_PROGRESS, Incident, combine
 from patroni_clone.domain.server import PgState
 from patroni_clone.reports.events import incident_reports, missed
-from patroni_clone.reports.events.decision_log import account
-from patroni_clone.reports.events.failover_summary import Story
+from patroni_clone.reports.events.decision_log import additional_reasons
+from patroni_clone.reports.events.failover_summary import SummaryState
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rules.observation import Answers, Observation, RunningAction
 from patroni_clone.rules.steps import ClearFailover, ask, done
@@ -147,7 +147,7 @@ def test_the_loser_of_a_race_names_the_winner() -> None:
     world.on_decided = lambda node, obs, decision: observations.append(obs) if node is loser else None
     world.run(15.0)
     lost = replace(observations[-1], answers=Answers(acquired=False))
-    assert [reason.about for reason in account(lost, done("following"))] == [first.name]
+    assert [reason.about for reason in additional_reasons(lost, done("following"))] == [first.name]
 
 
 @pytest.mark.parametrize("kind", ["crash", "switchover"])
@@ -253,7 +253,7 @@ def test_a_start_with_an_emptied_dcs_is_not_a_failover(cluster: Recorded) -> Non
 def test_a_server_that_the_daemon_has_restarted_has_not_crashed(action: RunningAction | None, kinds: list[str]) -> None:
     starting, tracker = replace(PRIMARY, state=PgState.STARTING, in_recovery=None), incident_reports.Tracker()
     for obs in (observation(action=action), observation(starting, lease_until=2000.0)):
-        tracker, reports = incident_reports.advance(tracker, obs, done(""), Story(), Story())
+        tracker, reports = incident_reports.advance(tracker, obs, done(""), SummaryState(), SummaryState())
     assert [report.kind for report in reports] == kinds
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
 from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.server import HistoryLine, ServerSnapshot
-from patroni_clone.reports.events.failover_summary import Sentence, Story, advance
+from patroni_clone.reports.events.failover_summary import Sentence, SummaryState, advance
 from patroni_clone.reports.events.signs_of_life import LeaderContact
 from patroni_clone.rules.failover import history
 from patroni_clone.rules.steps import Acquire, Begin, Decision, Promote, ask, done
@@ -34,7 +34,7 @@ def promote(
     served: float | None = None,
     restarted: bool = False,
     **keys: Any,
-) -> tuple[Story, list[Sentence]]:
+) -> tuple[SummaryState, list[Sentence]]:
     """n1 follows n2 at second 0, finds the lock free at 20, and is the primary at 23. n2 last worked at `served`."""
     contact = None if served is None else LeaderContact("n2", 1000.0 + served, 1000.0 + served)
     promoted = replace(PRIMARY, timeline=2, timeline_begun=POSITION)
@@ -46,7 +46,7 @@ def promote(
         (23, promoted, "n1", Decision()),
         (23, promoted, "n1", done("leading")),
     )
-    story, told = Story() if restarted else Story(leader="n2"), []
+    story, told = SummaryState() if restarted else SummaryState(leader="n2"), []
     for second, server, leader, decision in cycles:
         view = cluster(leader, **keys)
         if dead and second:

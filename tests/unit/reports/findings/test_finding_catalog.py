@@ -57,7 +57,7 @@ def test_no_warning_or_error_is_created_without_a_definition() -> None:
     for module, text in CATALOG["sources"]().items():
         for source, names in re.findall(r"^ *from \S*\.(diagnosis|inspection) import (\([^)]*|.*)", text, re.M):
             found |= {(module, name) for name in re.findall(r"\b(?:warning|error|degrading)\b", names)}
-            if source == "inspection" and re.search(r"\bFinding\b", names) and re.search(r"\bFinding\(", text):
+            if source == "inspection" and "PublishedFinding" in names and "PublishedFinding(" in text:
                 found.add((module, "PublishedFinding"))
         found |= {(module, call) for call in re.findall(r"\bCheckResult\(", text)}
     others = {entry for entry in found if entry[0] != "patroni_clone.domain.reporting.diagnosis"}
