@@ -27,6 +27,7 @@ import psycopg2
 
 from patroni_clone.config import schema
 from patroni_clone.demo.members import LOCALHOST, Member
+from patroni_clone.domain.config_key import Key
 from patroni_clone.domain.timing import adjusted
 from testbed.clusters.cluster import TestCluster, running_cluster
 from testbed.dcs.etcd import etcdctl
@@ -56,7 +57,7 @@ _EMPTY: tuple[Any, ...] = ("", [], {})
 _RELOAD_REFUSED = "Exception when reloading local configuration"
 
 
-def _senseless(key: schema.Key | None, value: Any) -> bool:
+def _senseless(key: Key | None, value: Any) -> bool:
     """Whether no reading, however generous, makes a setting of it. What is left empty is not given."""
     if key is None:
         return True

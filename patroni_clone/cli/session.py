@@ -17,7 +17,7 @@ import click
 
 from ..config.checks.fatal import refusal_reason
 from ..config.dcs_readings import PATRONI, Reading, as_patroni_reads
-from ..config.schema import FOREIGN_SECTIONS, STORES
+from ..config.keys.dcs import DCS_NAMES, FOREIGN_SECTIONS
 from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
 from ..dcs.groups import configured_group
 from ..dcs.location import find_reading
@@ -202,7 +202,7 @@ class Session:
     def _unsupported_dcs_note(self) -> str:
         """Return a line about the unsupported DCS that the configuration names, if it names no other."""
         named = ", ".join(name for name in FOREIGN_SECTIONS if name in self.config)
-        if not named or any(name in self.config for name in STORES):
+        if not named or any(name in self.config for name in DCS_NAMES):
             return ""
         return f"\nThe configuration names {named}, which this version does not support. Use one of the DCS types above"
 

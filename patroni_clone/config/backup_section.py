@@ -13,7 +13,7 @@ EXPECTED = "backups_expected"
 
 
 def known_settings(dynamic: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of backups, which are enabled if there is any.
+    """Return the settings in the section `backup`. Backups are enabled if the result is not empty.
 
     Unknown keys are omitted, because another program may keep its own values in a section of that name."""
     return {name: value for name, value in mapping_at(dynamic, "backup").items() if f"backup.{name}" in schema.DYNAMIC}

@@ -19,7 +19,7 @@ from ..domain.timing import MINIMA, Timing, adjusted
 from ..domain.values import lookup, mapping_at, same_values
 from ..system.files import replace_file
 from . import losses, schema, version_placeholder
-from .checks.fatal import check_dynamic, creation_errors, local_errors, placeholder_passwords, unused_stores
+from .checks.fatal import check_dynamic, creation_errors, local_errors, placeholder_passwords, unused_dcs_sections
 from .checks.misspelling import protects_data, refuse_if_dangerous
 from .checks.parameters import own_parameter_findings
 from .checks.spelling import retyped_message
@@ -29,11 +29,12 @@ from .dcs_readings import PATRONI, Reading, as_patroni_reads
 from .document import ConfigError, place_of, where_in
 from .fallbacks import file_warnings, prepare_local, usable_dynamic, with_previous_values, without_invalid_values
 from .finding import MOST_NAMED, Finding, abridged
+from .keys.dcs import FOREIGN_SECTIONS
 from .merging import merge
 from .programs import command_obstacle
 from .redact import changes
 from .secret_sources import resolved, unreadable_files
-from .sources import EmptyConfigError, Local, Source, with_current_keys
+from .sources import EmptyConfigError, LocalConfig, Source, with_current_keys
 from .validation import mask_findings, validate_dynamic
 from .verify_members import with_verification_default
 from .version_placeholder import CACHE
@@ -76,12 +77,13 @@ class Config:
         A caller that runs no server sets `lenient`.
         """
         self._source = source
-        self.version, self.version_proved = "", False
-        """`version` is the major version that replaces `{version}`, or empty until it is needed.
-
-        `version_proved` is True if it was read from a data directory, and False if it was guessed.
-        """
-        self._written, self._lenient, self._wal_waits = local, lenient, False
+        self.version = ""
+        """The major version that replaces `{version}`, or empty until it is needed."""
+        self.version_proved = False
+        """True if `version` was read from a data directory, and False if it was guessed."""
+        self._written = local
+        """The local configuration before `{version}` is replaced."""
+        self._lenient, self._wal_waits = lenient, False
         self.local: Mapping[str, Any] = {}
         self.local = self._with_version(local)
         self.dynamic: Mapping[str, Any] = {}
@@ -93,7 +95,7 @@ class Config:
         self._logged: set[str] = set()
         self._places: Mapping[str, object] = {}
         self._creation_errors: list[Finding] = []
-        self._read: Local | None = None
+        self._read: LocalConfig | None = None
         self._remarks: tuple[str, ...] = ()
         self.unapplied: Mapping[str, str] = {}
         """By topic, why the last reload or the dynamic configuration is not in effect. Empty if it is."""
@@ -141,7 +143,7 @@ class Config:
         )
         for warning in warnings:
             logger.warning("%s", warning)
-        usable = {k: v for k, v in local.items() if k in schema.FOREIGN_SECTIONS or _has_usable_type(k, v)}
+        usable = {k: v for k, v in local.items() if k in FOREIGN_SECTIONS or _has_usable_type(k, v)}
         return cls(source, usable, lenient=True)
 
     @property
@@ -152,7 +154,7 @@ class Config:
     def remarks(self, catalogue: Catalogue) -> list[str]:
         """Return the problems of the local configuration as last read, including those that `catalogue` reveals."""
         parameters = own_parameter_findings(self.local.get("postgresql"), catalogue) if catalogue else ()
-        return [*self._remarks, *(f"{self._where(finding.path)}{finding.text}" for finding in parameters)]
+        return [*self._remarks, *map(self._located, parameters)]
 
     def place_of_parameter(self, name: str) -> str:
         """Return where a PostgreSQL parameter is set, or an empty string if that is not known."""
@@ -221,33 +223,30 @@ class Config:
 
     def _choose_dynamic(self, stored: Mapping[str, Any] | None, *, new_cluster: bool, cached: bool) -> str:
         if new_cluster and not self._has_data():
-            self._refuse_creation([f"{self._where(each.path)}{each.text}" for each in self._creation_errors])
+            self._refuse_creation([self._located(each) for each in self._creation_errors])
         if self._use_dynamic(stored):
             return "store"
         if cached and self.load_cache():
             return "cache"
-        first = lookup(self.local, "bootstrap.dcs") or {}
+        bootstrap_dcs = _initial_dynamic(self.local)
         try:
-            check_dynamic(first)
+            check_dynamic(bootstrap_dcs)
         except ValueError as error:
             location = self._where("bootstrap.dcs")
             raise ConfigError(
                 f"{location}bootstrap.dcs cannot be used: {error}. Correct it in {self._source}."
             ) from None
-        result = validate_dynamic(first, citus=bool(self.local.get("citus")))
+        result = validate_dynamic(bootstrap_dcs, citus=bool(self.local.get("citus")))
         wrong = [
             self._bootstrap_message(finding)
             for finding in result.refused
-            if protects_data(finding.meant or finding.path) and not _is_left_empty(lookup(first, finding.path))
+            if protects_data(finding.meant or finding.path) and not _is_left_empty(lookup(bootstrap_dcs, finding.path))
         ]
-        wrong += [
-            f"{self._where(finding.path)}{finding.text}"
-            for finding in unused_keys(self.local)
-            if _is_misplaced_protection(finding, self.local, first)
-        ]
+        misplaced = (f for f in unused_keys(self.local) if _is_misplaced_protection(f, self.local, bootstrap_dcs))
+        wrong += map(self._located, misplaced)
         if new_cluster:  # A server that is being adopted has data, so its creation errors were not checked.
-            wrong += [f"{self._where(each.path)}{each.text}" for each in placeholder_passwords(self.local)]
-            wrong += map(self._bootstrap_message, mask_findings(first))
+            wrong += map(self._located, placeholder_passwords(self.local))
+            wrong += map(self._bootstrap_message, mask_findings(bootstrap_dcs))
             self._refuse_creation(wrong)
         self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
         self._logged.update(finding.text for finding in result.problems)
@@ -309,7 +308,7 @@ class Config:
         return losses.losses(*(losses.of_member(each, self._usable_dynamic) for each in (former, local)))
 
     def _without_mistakes(
-        self, local: Mapping[str, Any], former: Mapping[str, Any], read: Local
+        self, local: Mapping[str, Any], former: Mapping[str, Any], read: LocalConfig
     ) -> tuple[dict[str, Any], list[str]]:
         """Undo each change that is irreversible and evidently a mistake. Also return a message for each."""
         before, refusals = losses.of_member(former, self._usable_dynamic), []
@@ -349,14 +348,18 @@ class Config:
         if errors := local_errors(local):
             key = schema.find(errors[0].path, schema.LOCAL)
             return f"{key.path if key else 'a setting'} is missing or invalid"
+        unused = unused_dcs_sections(local)
         for path, key, value in schema.walk(local, schema.LOCAL):
-            needed = key is not None and key.path in schema.ALTERNATIVES and key.section not in unused_stores(local)
+            needed = key is not None and key.path in schema.ALTERNATIVES and key.section not in unused
             if needed and path.endswith("_command") and value and command_obstacle(str(value)):
                 return f"{path} cannot be run"
-        return next((f"{path} cannot be read" for path in unreadable_files(local, unused_stores(local))), "")
+        return next((f"{path} cannot be read" for path in unreadable_files(local, unused)), "")
 
     def _where(self, path: str) -> str:
         return where_in(self._places, path)
+
+    def _located(self, finding: Finding) -> str:
+        return f"{self._where(finding.path)}{finding.text}"
 
     def _set_unapplied(self, topic: str, text: str) -> None:
         self.unapplied = {**self.unapplied, topic: text}

@@ -1,7 +1,8 @@
-"""Finds the DCS settings that Patroni and patroni_clone 1.4 read differently.
+"""Finds the DCS settings that have two interpretations, or readings: that of Patroni, and that of patroni_clone 1.4.
 
-The back ends read their sections as 1.4 did. `as_patroni_reads` rewrites a configuration so that they arrive at
-Patroni's result, and `dcs.location` finds out which of the two readings a cluster uses.
+A cluster keeps its keys where the program that created it has put them, so the daemon supports both readings. The back
+ends read their sections as 1.4 did. `as_patroni_reads` rewrites a configuration so that they arrive at Patroni's
+result, and `dcs.location` finds out which of the two readings a cluster uses.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from ..domain.values import mapping_at, parse_bool, parse_int
-from .keys.dcs import STORES
+from .keys.dcs import DCS_NAMES
 from .section import default_of
 
 Reading = Literal["Patroni", "patroni_clone 1.4"]
@@ -61,7 +62,7 @@ def _names_own_namespace(local: Mapping[str, Any]) -> bool:
 
 def _differences(local: Mapping[str, Any]) -> list[Ambiguity]:
     """Return the settings that the two programs read differently, even if only Patroni's reading can be right."""
-    names = [name for name in STORES if isinstance(local.get(name), Mapping)]
+    names = [name for name in DCS_NAMES if isinstance(local.get(name), Mapping)]
     if not names:
         return []
     name, section = names[0], local[names[0]]

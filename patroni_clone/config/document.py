@@ -11,6 +11,7 @@ from typing import Any, cast
 import yaml
 from msgspec import Struct
 
+from ..domain.config_key import Key
 from ..domain.values import MAX_DEPTH, patched
 from . import schema
 
@@ -29,7 +30,7 @@ _BREAKS = re.compile("[\x85\u2028\u2029]")
 """The characters that end a line for YAML, but not for editors."""
 _NAMES = ("username", "database")
 _IDENTITIES = ("scope", "namespace", "name", "replicatefrom", *_NAMES)
-"""The keys by which, together with the secrets, members, servers and the DCS identify each other."""
+"""The keys that identify a cluster, a member or a role. As with secrets, other programs must see the same value."""
 _NUMBERS = ("int", "float")
 _OLD_LOGIN = re.compile(r"^postgresql\.(superuser|replication|pg_rewind)\.")
 _PARAMETER = re.compile(r"postgresql\.parameters\w*\.\w+")
@@ -72,8 +73,7 @@ class Place(Struct, frozen=True):
 
 
 Where = Callable[[str], str]
-"""Maps a path to the prefix of a message about it: its position and a colon, or an empty string if that is not
-known."""
+"""Maps a path to the prefix of a message about it: its position and a colon, or '' if the position is unknown."""
 
 
 def nowhere(_path: str) -> str:
@@ -276,10 +276,7 @@ class _Reader:
         self._seen: dict[int, bool] = {}
         """Maps each visited node to True while the reader is inside it."""
         self._tags: dict[int, str] = {}
-        """The original tags of the scalars that remain strings.
-
-        An alias may repeat one where the original tag matters.
-        """
+        """The original tags of the scalars that remain strings. An alias may repeat one where that tag matters."""
         self._identities: set[int] = set()
         """The scalars for which YAML's conversion is kept, wherever an alias repeats them."""
         self._repeatable = _REPEATABLE
@@ -358,10 +355,7 @@ class _Reader:
         return line, mark.index - self._starts[line]
 
     def _keep_string(self, node: yaml.ScalarNode, path: str) -> None:
-        """Keep a scalar as typed if a string is meant.
-
-        YAML would read `0123` as 83, `1.10` as 1.1 and `no` as false.
-        """
+        """Keep a scalar as typed if a string is meant. YAML reads `0123` as 83, `1.10` as 1.1 and `no` as false."""
         kind = self._tags.get(id(node), node.tag).removeprefix(_TAG)
         if kind not in ("int", "float", "bool", "timestamp") or _round_trips(node.value):
             return
@@ -382,16 +376,15 @@ class _Reader:
         else:  # For a parameter or an option, a number is converted if PostgreSQL could not parse it as typed.
             number = re.search("_|^[+-]?0b", node.value) or (":" in node.value and _PARAMETER.fullmatch(path))
             meant = kind == "timestamp" or (kind != "bool" and not number)
-        if not meant:
-            return
-        self._tags.setdefault(id(node), node.tag)
-        node.tag = f"{_TAG}str"
+        if meant:
+            self._tags.setdefault(id(node), node.tag)
+            node.tag = f"{_TAG}str"
 
     def _is_new(self, path: str) -> bool:
         """Return True if a value is only written to the DCS or to a new cluster, so nothing depends on a conversion."""
         return self._shared or path.startswith("bootstrap.")
 
-    def _key(self, path: str) -> schema.Key | None:
+    def _key(self, path: str) -> Key | None:
         if self._shared:
             return schema.find(path, schema.DYNAMIC)
         if path.startswith("bootstrap.dcs."):

@@ -8,9 +8,11 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
+from ..domain.config_key import Key
 from ..domain.values import parse_bool, parse_int, parse_real, similar
 from .document import parse_value
-from .schema import ENVIRONMENT, KEYS, STORE_SUFFIXES, STORES, Key
+from .keys.dcs import DCS_NAMES
+from .schema import DCS_SUFFIXES, ENVIRONMENT, KEYS
 
 PREFIX = "PATRONI_"
 DOCUMENT = "PATRONI_CONFIGURATION"
@@ -27,8 +29,6 @@ _LIBPQ = (
     *("PGOPTIONS", "PGTARGETSESSIONATTRS", "PGDATA"),
 )
 _USER = re.compile(r"(.+?)_(PASSWORD|PASSWORD_FILE|PASSWORD_COMMAND|OPTIONS)")
-
-
 _SECRET_NAME = re.compile(r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|PRIVATE|AUTH|CONFIGURATION$")
 _SECRET_VALUE = re.compile(r"//[^/@\s]*:[^/@\s]*@|password\s*[=:]", re.IGNORECASE)
 
@@ -57,8 +57,7 @@ def _is_setting(variable: str) -> bool:
 
 
 def drop_libpq(environ: MutableMapping[str, str]) -> list[str]:
-    """Remove the libpq variables that hold a secret or redirect connections, and return the names of those that were
-    set.
+    """Remove the libpq variables that hold a secret or redirect connections, and return their names.
 
     They would affect the daemon, the programs that it runs, and the server.
     """
@@ -79,21 +78,19 @@ def take(environ: MutableMapping[str, str]) -> dict[str, str]:
 class Variables:
     """The configuration that the variables set. All variable names here include the prefix.
 
-    `origins` maps each path in `data` to its variable. A value that cannot be parsed is left out, with a message in
-    `complaints`.
+    `origins` maps each path in `data` to its variable.
     """
 
     data: dict[str, Any] = field(default_factory=dict)
     origins: dict[str, str] = field(default_factory=dict)
-    complaints: list[str] = field(default_factory=list)
+    invalid: dict[str, str] = field(default_factory=dict)
+    """Maps a variable whose value cannot be parsed to the message about it. The value is left out of `data`."""
     doubts: dict[str, str] = field(default_factory=dict)
     """Maps a variable to the reason why it is probably a mistake. The variable still takes effect."""
     unknown: list[str] = field(default_factory=list)
     """The variables that set nothing. They need not be mistakes, because other programs use the prefix too."""
     hidden: list[str] = field(default_factory=list)
     """The variables that are ignored because `PATRONI_CONFIGURATION` holds the whole configuration."""
-    unreadable: list[str] = field(default_factory=list)
-    """The variable that each of the `complaints` is about."""
 
 
 def read(variables: Mapping[str, str]) -> Variables:
@@ -104,23 +101,21 @@ def read(variables: Mapping[str, str]) -> Variables:
         if old in named:
             named.setdefault(new, named.pop(old))
     for name, text in named.items():
-        path, key = _target(name)
+        variable, (path, key) = f"{PREFIX}{name}", _target(name)
         if key is None:
-            result.unknown.append(f"{PREFIX}{name}")
+            result.unknown.append(variable)
             continue
         try:
             value = _parse(key, text)
         except ValueError as error:
             if key.path != "citus.group":
-                result.complaints.append(str(error).format(f"{PREFIX}{name}"))
-                result.unreadable.append(f"{PREFIX}{name}")
+                result.invalid[variable] = str(error).format(variable)
                 continue
             value = text  # The daemon refuses it later. If it were ignored, the member could join another group.
         if path[:2] == ("bootstrap", "users") and (meant := _login_variable(name)):
-            variable = f"{PREFIX}{name}"
             result.doubts[variable] = f"it creates the role {path[2]} in a new cluster. Did you mean {PREFIX}{meant}?"
         _set_value(result.data, path, value)
-        result.origins[".".join(path)] = f"{PREFIX}{name}"
+        result.origins[".".join(path)] = variable
     return result
 
 
@@ -155,11 +150,11 @@ def _target(name: str) -> tuple[tuple[str, ...], Key | None]:
         return tuple(key.path.split(".")), key
     section, _, suffix = name.partition("_")
     user = _USER.fullmatch(name)
-    if user and section.lower() not in STORES:
+    if user and section.lower() not in DCS_NAMES:
         path = ("bootstrap", "users", user.group(1), user.group(2).lower())
         return path, Key(".".join(path), "list" if user.group(2) == "OPTIONS" else "text")
-    if suffix in STORE_SUFFIXES:
-        return (section.lower(), suffix.lower()), STORE_SUFFIXES[suffix]
+    if suffix in DCS_SUFFIXES:
+        return (section.lower(), suffix.lower()), DCS_SUFFIXES[suffix]
     return (), None
 
 

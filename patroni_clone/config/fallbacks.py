@@ -1,4 +1,4 @@
-"""Prepares a configuration for the daemon: each invalid value gives way to the default or to the previous value."""
+"""Prepares a configuration for the daemon, by replacing each invalid value with the default or the previous value."""
 
 from __future__ import annotations
 
@@ -8,21 +8,22 @@ from functools import reduce
 from operator import getitem
 from typing import Any
 
+from ..domain.config_key import Key
 from . import schema
 from .checks import storable
-from .checks.fatal import local_errors, missing_login, unused_stores
+from .checks.fatal import local_errors, missing_login, unused_dcs_sections
 from .checks.spelling import file_findings, variable_findings
 from .checks.unused import unused_keys
 from .document import ConfigError, Document, Where, nowhere
 from .finding import ValidationResult
 from .patroni_values import with_meanings
 from .secret_sources import resolved
-from .sources import Local, with_current_keys
+from .sources import LocalConfig, with_current_keys
 from .validation import validate_local
 from .verify_members import with_verification_default
 
 
-def prepare_local(read: Local, former: Mapping[str, Any] | None = None) -> tuple[dict[str, Any], list[str]]:
+def prepare_local(read: LocalConfig, former: Mapping[str, Any] | None = None) -> tuple[dict[str, Any], list[str]]:
     """Return the local configuration as the daemon uses it, and the warnings about it.
 
     On a reload, `former` is the configuration in use. Raises ConfigError, which lists all fatal errors.
@@ -33,7 +34,7 @@ def prepare_local(read: Local, former: Mapping[str, Any] | None = None) -> tuple
     login_removed = login if former and not missing_login(former) else []
     if errors := local_errors(local) or login_removed:
         raise ConfigError("\n".join(f"{where(error.path)}{error.text}" for error in errors))
-    local, warnings = resolved(local, lenient=unused_stores(local), where=where)
+    local, warnings = resolved(local, lenient=unused_dcs_sections(local), where=where)
     warnings += [f"{where(finding.path)}{finding.text}" for finding in (*login, *read.ignored)]
     if "site" in local and not (isinstance(local["site"], str) and local["site"].strip()):
         warnings.append(f"{where('site')}site is ignored, because it is empty or not a string. Write a name in quotes")
@@ -41,7 +42,7 @@ def prepare_local(read: Local, former: Mapping[str, Any] | None = None) -> tuple
     local, kept = with_previous_values(local, former, where) if former else (local, [])
     local, invalid = without_invalid_values(local, where)
     local = with_verification_default(local, read.merged)
-    variables = [finding.text for finding in variable_findings(read.spelled)]
+    variables = [finding.text for finding in variable_findings(read.variables)]
     return local, [*variables, *warnings, *kept, *invalid]
 
 
@@ -51,12 +52,12 @@ def without_invalid_values(local: Mapping[str, Any], where: Where = nowhere) -> 
     A number becomes a string where a string is expected, as with a password that has only digits.
     """
 
-    def as_text(_path: str, key: schema.Key, value: object) -> object:
+    def as_text(_path: str, key: Key, value: object) -> object:
         return str(value) if key.kind == "text" and type(value) in (int, float) else value
 
     validated = validate_local(local)
-    fitting = schema.without_all(validated.data, {finding.path for finding in validated.refused})
-    result = schema.map_values(with_meanings(fitting, schema.LOCAL), schema.LOCAL, as_text)
+    valid = schema.without_all(validated.data, {finding.path for finding in validated.refused})
+    result = schema.map_values(with_meanings(valid, schema.LOCAL), schema.LOCAL, as_text)
     if "tags" in result:
         result["tags"] = storable.without_unstorable(result["tags"])  # Tags are published as JSON.
     return result, [f"{where(finding.path)}{finding.text}" for finding in validated.findings]
@@ -70,8 +71,8 @@ def with_previous_values(
     Without this, a typo in `tags.nofailover` or `restapi.verify_client` would turn the setting off.
     """
     result, messages = dict(local), []
-    unfit = (*storable.unstorable(local), *storable.broken_lines(local, schema.LOCAL, refuse=True))
-    for finding in (*validate_local(local).refused, *(finding for finding in unfit if finding.refused)):
+    unstorable_values = (*storable.unstorable(local), *storable.broken_lines(local, schema.LOCAL, refuse=True))
+    for finding in (*validate_local(local).refused, *(finding for finding in unstorable_values if finding.refused)):
         path = re.sub(r"\.\d+$", "", finding.path)  # A list is kept or replaced as a whole.
         steps = schema.split_path(former, path)
         before = reduce(getitem, steps, former) if steps else None

@@ -21,7 +21,7 @@ from .finding import Finding
 from .merging import merge
 from .recovery import RECOVERY_PARAMETERS, RECOVERY_TARGETS, merge_recovery
 from .section import Section
-from .sources import Local
+from .sources import LocalConfig
 
 Settings = Mapping[str, Any]
 Losses = Iterator[tuple[str, str]]
@@ -139,7 +139,9 @@ def _archives(parameters: Settings) -> bool:
 
 
 def _archiving(before: Settings, after: Settings) -> Losses:
-    """The section `backup` overrides these parameters. Without a command, PostgreSQL retains the WAL."""
+    """Yield a change that may leave a gap in the WAL archive.
+
+    The section `backup` overrides the parameters. Without a command, PostgreSQL retains the WAL."""
     old, new = _parameters(before), _parameters(after)
     if known_settings(after):
         return
@@ -199,18 +201,18 @@ def _paths(settings: Settings, prefix: str = "") -> Iterator[str]:
             yield f"{prefix}{name}"
 
 
-def _places(path: str) -> tuple[str, ...]:
+def _possible_paths(path: str) -> tuple[str, ...]:
     """Return the paths at which a member's file can have a setting."""
     name = path.rpartition(".")[2]
     parameters = (f"{_PARAMETERS}.{name}", f"{_PARAMETERS}_default.{name}")
     return (path, *parameters) if path == DELAY else parameters if path.startswith(_PARAMETERS) else (path,)
 
 
-def mistake(path: str, read: Local, before: Settings) -> str:
+def mistake(path: str, read: LocalConfig, before: Settings) -> str:
     """Return why the change of a setting in a member's file is a mistake, or '' if it may be deliberate.
 
     `before` is the configuration in use."""
-    file, places = read.merged, _places(path)
+    file, places = read.merged, _possible_paths(path)
     if path == DELAY and (finding := next(recovery_findings(file), None)):
         return finding.text
     if unit := _UNITS.get(path):
@@ -234,16 +236,16 @@ def with_previous(local: Settings, former: Settings, path: str) -> dict[str, Any
 
     A local `recovery_conf` or `keep_data_directories` hides the whole dynamic section, so it is taken as a whole."""
     result = dict(local)
-    for place in _places(path):
+    for place in _possible_paths(path):
         whole = next((section for section in (_RECOVERY, _KEPT) if place.startswith(section)), place)
-        for steps in _spellings(result, whole):
+        for steps in _present_spellings(result, whole):
             result = schema.without(result, steps)
-        for steps in _spellings(former, whole):
+        for steps in _present_spellings(former, whole):
             result = schema.with_value(result, steps, lookup(former, ".".join(steps)))
     return result
 
 
-def _spellings(settings: Settings, path: str) -> list[list[str]]:
+def _present_spellings(settings: Settings, path: str) -> list[list[str]]:
     section, _, name = path.rpartition(".")
     return [[*section.split("."), given] for given in mapping_at(settings, section) if str(given).lower() == name]
 
@@ -259,6 +261,6 @@ def with_written_delay(local: Settings, server: Settings) -> dict[str, Any]:
     if not (written := parse_settings(read_or_empty(file)).get(_DELAY_NAME)):
         return dict(local)
     result = dict(local)
-    for steps in (steps for place in _places(DELAY) for steps in _spellings(local, place)):
+    for steps in (steps for place in _possible_paths(DELAY) for steps in _present_spellings(local, place)):
         result = schema.without(result, steps)
     return schema.with_value(result, [*_PARAMETERS.split("."), _DELAY_NAME], written)

@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ..domain.config_key import Key
 from ..domain.timing import MINIMA, timer_seconds
 from ..domain.values import parse_real
 from . import schema
 from .checks.parameters import join_list
 
 
-def normalize(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> dict[str, Any]:
+def normalize(data: Mapping[str, Any], table: Mapping[str, Key]) -> dict[str, Any]:
     """Return a copy of the configuration in which each valid value has its portable spelling."""
     return schema.map_values(data, table, _normalize_value)
 
 
-def _normalize_value(path: str, key: schema.Key, value: Any) -> Any:
+def _normalize_value(path: str, key: Key, value: Any) -> Any:
     if path in MINIMA:  # Older versions do not accept a unit for a timer.
         seconds = timer_seconds(value)
         return value if seconds is None or parse_real(value) == seconds else seconds

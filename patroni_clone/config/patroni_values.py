@@ -1,4 +1,4 @@
-"""What Patroni makes of values that the table of keys calls invalid, and where the daemon does not follow it."""
+"""How Patroni interprets values that the table of keys calls invalid, and where the daemon differs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from ..domain.config_key import Key
 from ..domain.tags import TRUE_UNLESS_EMPTY
 from ..domain.values import is_true, parse_bool, similar
 from . import schema
@@ -21,12 +22,12 @@ _TRUE_UNLESS_EMPTY = frozenset(
         *("bootstrap.*.no_params", "bootstrap.*.keep_existing_recovery_conf"),
     )
 )
-"""The boolean keys for which Patroni takes every value for true that is not empty, 0 or YAML's false."""
+"""The Boolean keys for which Patroni treats every value as true, unless it is empty, 0 or YAML's false."""
 _NEGATIVE = ("n", "no", "f", "false", "off", "0", "none", "never", "null", "disabled")
 _LEVELS = {"NOTSET": "DEBUG", "10": "DEBUG", "20": "INFO", "30": "WARNING", "40": "ERROR", "50": "CRITICAL"}
 
 
-def meaning(key: schema.Key, value: object) -> bool | str | None:
+def meaning(key: Key, value: object) -> bool | str | None:
     """Return the valid value that an invalid one stands for, or None if it is valid or is not used."""
     if key.is_valid(value):
         return None
@@ -38,7 +39,7 @@ def meaning(key: schema.Key, value: object) -> bool | str | None:
     return _LEVELS.get(str(value)) if key.path == "log.level" else None
 
 
-def with_meanings(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> dict[str, Any]:
+def with_meanings(data: Mapping[str, Any], table: Mapping[str, Key]) -> dict[str, Any]:
     """Return a copy in which each invalid value that has a `meaning` is replaced by it."""
     return schema.map_values(data, table, lambda _, key, value: meaning(key, value) or value)
 
@@ -48,14 +49,16 @@ def _is_negative(value: object) -> bool:
     return not word or similar(word, _NEGATIVE, 0.75) is not None
 
 
-def departures(data: Mapping[str, Any], table: Mapping[str, schema.Key] = schema.LOCAL) -> Iterator[Finding]:
-    """Report each value for which Patroni's meaning could stop, or remove a protection from, a cluster of 1.4."""
+def departures(data: Mapping[str, Any], table: Mapping[str, Key] = schema.LOCAL) -> Iterator[Finding]:
+    """Report each value that the daemon does not interpret as Patroni does.
+
+    Patroni's meaning could stop an existing cluster of patroni_clone, or remove a protection from it."""
     for path, key, value in schema.walk(data, table):
         if key is not None and (text := _departure(key, value)):
             yield warning(path, None, "has another meaning for Patroni", text, f"{path}: {text}")
 
 
-def _departure(key: schema.Key, value: Any) -> str:
+def _departure(key: Key, value: Any) -> str:
     if key.path in _TRUE_UNLESS_EMPTY and value and not (is_true(value) or meaning(key, value)):
         if "*" in key.path and parse_bool(value) is False:
             return ""  # The methods read a quoted "false" as Patroni does.

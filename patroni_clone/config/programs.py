@@ -21,7 +21,7 @@ def command_obstacle(command: str) -> str:
 
 
 def program_obstacle(program: str, *, shell: bool = False) -> str:
-    """Return a predicate such as "is not executable", or ''. A `shell` also runs a script that has no `#!` line."""
+    """Return why a program cannot run, such as "is not executable", or ''. A `shell` needs no `#!` line."""
     path = shutil.which(program)
     if path is None and os.sep not in program:
         return "is not in the PATH"

@@ -1,7 +1,4 @@
-"""Hides the secrets of a configuration, so that it can be shown.
-
-The time needed is linear in the length of a string.
-"""
+"""Hides the secrets of a configuration, so that it can be shown. Each search takes linear time."""
 
 from __future__ import annotations
 

@@ -9,12 +9,9 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Any
 
-from ..domain.config_key import Key, Kind
+from ..domain.config_key import Key
 from ..domain.values import similar
 from .keys import dcs, dynamic, member, server
-from .keys.dcs import FOREIGN_SECTIONS, STORES
-
-__all__ = ["FOREIGN_SECTIONS", "STORES", "Key", "Kind"]
 
 
 def _with_alternatives(keys: Iterable[Key]) -> Iterator[Key]:
@@ -29,8 +26,8 @@ DYNAMIC: Mapping[str, Key] = {key.path: key for key in KEYS if key.scope != "loc
 _SECTIONS = frozenset(key.path.rpartition(".")[0] for key in KEYS)
 """The paths that have other keys under them."""
 ENVIRONMENT: Mapping[str, Key] = {key.environment_name: key for key in KEYS if key.environment}
-STORE_SUFFIXES: Mapping[str, Key] = {
-    key.path.partition(".")[2].upper(): key for key in KEYS if key.environment and key.section in STORES
+DCS_SUFFIXES: Mapping[str, Key] = {
+    key.path.partition(".")[2].upper(): key for key in KEYS if key.environment and key.section in dcs.DCS_NAMES
 }
 """Maps the suffix of a variable `PATRONI_<ANY DCS>_<SUFFIX>` to a key that describes its type."""
 ALTERNATIVES: Mapping[str, str] = {other.path: key.path for key in KEYS for other in key.alternatives()}
@@ -82,7 +79,8 @@ def walk(
 ) -> Iterator[tuple[str, Key | None, Any]]:
     """Yield the path, the key and the value of every entry, parents first. The key is None if the entry is unknown.
 
-    Free-form content is skipped. A name matches a wildcard key only if its value has the right type.
+    Free-form content is skipped. A name matches a wildcard key only if its value has the right type. In the recursion,
+    `prefix` is the path of `data`, and `known` is the same path as the table spells it, with `*` for a wildcard.
     """
     for _, path, key, value in _children(data, table, prefix, known):
         yield path, key, value
@@ -97,8 +95,7 @@ def map_values(
     prefix: str = "",
     known: str = "",
 ) -> dict[str, Any]:
-    """Return a copy in which each value that `walk` finds, and that has a key, is replaced by the result of
-    `change`."""
+    """Return a copy in which the value of each known key is replaced by the result of `change`."""
     result = dict(data)
     for name, path, key, value in _children(data, table, prefix, known):
         if key is not None:
@@ -141,15 +138,12 @@ def _is_free_form(parent: Key, value: object, table: Mapping[str, Key]) -> bool:
 
 
 def split_path(data: Mapping[str, Any], path: str) -> list[str]:
-    """Split an existing path into its names, which may themselves contain dots.
-
-    Return [] if the path does not exist.
-    """
+    """Split a path into its names, which may themselves contain dots. Return [] if it does not exist in `data`."""
     for name, value in data.items():
         if path == str(name):
             return [name]
         if isinstance(value, Mapping) and path.startswith(f"{name}."):
-            rest = split_path(value, path[len(str(name)) + 1 :])
+            rest = split_path(value, path.removeprefix(f"{name}."))
             if rest:
                 return [name, *rest]
     return []
@@ -166,10 +160,7 @@ def nearest(path: str, table: Mapping[str, Key]) -> str | None:
 
 
 class Suggestions:
-    """Suggests corrections for unknown names.
-
-    Comparing strings is slow, so an instance makes at most `limit` attempts.
-    """
+    """Suggests corrections for unknown names. Comparing strings is slow, so it makes at most `limit` attempts."""
 
     def __init__(self, limit: int = 50) -> None:
         self._left = limit
@@ -179,7 +170,6 @@ class Suggestions:
         return similar(name[:100], known, cutoff) if self._left >= 0 else None
 
     def nearest(self, path: str, table: Mapping[str, Key]) -> str | None:
-        """Return the known key with the most similar name in the same section."""
         self._left -= 1
         return nearest(path, table) if self._left >= 0 else None
 

@@ -1,4 +1,4 @@
-"""Gives the settings classes the values of a section, converted as the table of keys describes them."""
+"""Reads the values of a section, converted to the types in the table of keys and with its defaults."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Reads the local configuration from a YAML file, a directory of them, `PATRONI_CONFIGURATION` or `PATRONI_*`
-variables."""
+"""Reads the local configuration from a YAML file or a directory of them, and from the `PATRONI_*` variables."""
 
 from __future__ import annotations
 
@@ -18,7 +17,8 @@ from ..domain.values import lookup, patched
 from . import environment
 from .document import MAX_BYTES, ConfigError, Document, Place, Where, parse_document, where_in
 from .finding import Finding
-from .schema import STORES, without_all
+from .keys.dcs import DCS_NAMES
+from .schema import without_all
 from .secret_sources import dispensable_files
 
 
@@ -27,12 +27,11 @@ class EmptyConfigError(ConfigError):
 
 
 @dataclass
-class Local:
-    """The local configuration as it was read: `file` from the files, `spelled` from the variables, and both
-    `merged`."""
+class LocalConfig:
+    """The local configuration as it was read from the files and the variables, separately and merged."""
 
     file: Document
-    spelled: environment.Variables
+    variables: environment.Variables
     merged: dict[str, Any]
     ignored: tuple[Finding, ...] = ()
     """A warning for each file with a secret that `merged` leaves out."""
@@ -40,7 +39,7 @@ class Local:
     @property
     def places(self) -> dict[str, Place | str]:
         """The origin of each path, which is a position in a file or the name of a variable."""
-        return {**self.file.places, **self.spelled.origins}
+        return {**self.file.places, **self.variables.origins}
 
     def where(self) -> Where:
         return partial(where_in, self.places)
@@ -132,11 +131,11 @@ def with_current_keys(local: Mapping[str, Any]) -> dict[str, Any]:
             user, _, password = str(rest["auth"]).partition(":")
             others = {key: value for key, value in rest.items() if key != "auth"}
             result[name] = {**others, "authentication": {"username": user, "password": password or None}}
-    stores = [name for name in STORES if isinstance(result.get(name), Mapping)]
-    while len(stores) > 1 and stores[0].startswith("etcd") and result[stores[0]].keys() <= {"username", "password"}:
-        del result[stores.pop(0)]  # Leftover variables have created this section.
-    if stores and result.get("scope") is None and result[stores[0]].get("scope") is not None:
-        result["scope"] = result[stores[0]]["scope"]
+    used = [name for name in DCS_NAMES if isinstance(result.get(name), Mapping)]
+    while len(used) > 1 and used[0].startswith("etcd") and result[used[0]].keys() <= {"username", "password"}:
+        del result[used.pop(0)]  # Leftover variables have created this section.
+    if used and result.get("scope") is None and result[used[0]].get("scope") is not None:
+        result["scope"] = result[used[0]]["scope"]
     dcs_section = result.get("etcd")
     if isinstance(dcs_section, Mapping) and "srv" not in dcs_section:
         names = [name for name in ("discovery_srv", "srv_domain") if name in dcs_section]
@@ -149,7 +148,7 @@ def with_current_keys(local: Mapping[str, Any]) -> dict[str, Any]:
     return result
 
 
-def _without_empty_settings(first: Mapping[str, Any]) -> dict[str, Any]:
+def _without_empty_settings(dynamic: Mapping[str, Any]) -> dict[str, Any]:
     """Return `bootstrap.dcs` without the timers and the `standby_cluster` section that a template has left empty."""
 
     def empty(name: str, value: object) -> bool:
@@ -157,12 +156,12 @@ def _without_empty_settings(first: Mapping[str, Any]) -> dict[str, Any]:
             return isinstance(value, Mapping) and not any(value.values())
         return value is None and name in MINIMA
 
-    return {name: value for name, value in first.items() if not empty(str(name), value)}
+    return {name: value for name, value in dynamic.items() if not empty(str(name), value)}
 
 
-def _overlay(file: Mapping[str, Any], spelled: Mapping[str, Any]) -> dict[str, Any]:
+def _overlay(file: Mapping[str, Any], variables: Mapping[str, Any]) -> dict[str, Any]:
     """Merge the variables over the file. A variable for any form of a secret overrides all its forms in the file."""
-    result = patched(file, spelled)
+    result = patched(file, variables)
 
     def hide(section: dict[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
         forms = {form for name in over for form in _secret_forms(str(name))} - over.keys()
@@ -172,7 +171,7 @@ def _overlay(file: Mapping[str, Any], spelled: Mapping[str, Any]) -> dict[str, A
             if name not in forms
         }
 
-    return hide(result, spelled)
+    return hide(result, variables)
 
 
 def _secret_forms(name: str) -> set[str]:
@@ -189,40 +188,40 @@ class Source:
 
     def __init__(self, path: str | None, environ: MutableMapping[str, str]) -> None:
         self.path = path
-        self._variables = environment.take(environ)
+        self._environ = environment.take(environ)
         self._ignored: tuple[Finding, ...] | None = None
 
     def __str__(self) -> str:
         return self.path or "the environment"
 
-    def read(self) -> Local:
+    def read(self) -> LocalConfig:
         """Read the files and merge the variables into them. Raises ConfigError."""
         file = read_path(self.path) if self.path else None
-        whole = self._variables.get(environment.DOCUMENT)
-        if file is None and whole is not None:
-            content = parse_document(whole, environment.DOCUMENT)
-            hidden = sorted(environment.read(self._variables).origins.values())
-            return Local(content, environment.Variables(hidden=hidden), content.data)
-        spelled = environment.read(self._variables)
+        document = self._environ.get(environment.DOCUMENT)
+        if file is None and document is not None:
+            content = parse_document(document, environment.DOCUMENT)
+            hidden = sorted(environment.read(self._environ).origins.values())
+            return LocalConfig(content, environment.Variables(hidden=hidden), content.data)
+        variables = environment.read(self._environ)
         content = file or Document()
         # A file that was readable once stays required, so that a reload cannot fall back to an outdated secret.
-        unreadable = dispensable_files(patched(content.data, spelled.data))
+        unreadable = dispensable_files(patched(content.data, variables.data))
         self._ignored = tuple(each for each in unreadable if self._ignored is None or each in self._ignored)
         ignored = {each.path for each in self._ignored}
-        settings = without_all(spelled.data, ignored)
-        users = settings.pop("bootstrap", None)
+        settings = without_all(variables.data, ignored)
+        users = settings.pop("bootstrap", None)  # They must not create the section, which lets a member bootstrap.
         merged = _overlay(without_all(content.data, ignored), settings)
         if users and isinstance(merged.get("bootstrap"), Mapping):
             merged["bootstrap"] = _overlay(merged["bootstrap"], users)
         if not merged:
             raise EmptyConfigError(self._empty_message(file))
-        overridden = {path for path in content.retyped if path in spelled.origins or lookup(merged, path) is None}
+        overridden = {path for path in content.retyped if path in variables.origins or lookup(merged, path) is None}
         content.retyped = {path: found for path, found in content.retyped.items() if path not in overridden}
-        return Local(content, spelled, merged, self._ignored)
+        return LocalConfig(content, variables, merged, self._ignored)
 
     def as_at_start(self) -> Source:
         """Return a copy that remembers no earlier read, and that another thread may use."""
-        return Source(self.path, dict(self._variables))
+        return Source(self.path, dict(self._environ))
 
     def _empty_message(self, file: Document | None) -> str:
         if self.path and file is None:

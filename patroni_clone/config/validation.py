@@ -78,10 +78,10 @@ def validate_request(
 
     An existing problem does not block an unrelated change.
     """
-    meant = normalize(content, schema.DYNAMIC)
-    after = patched(before, meant) if patch else meant
-    asked = set(_paths(content)) if patch else set()
-    return ValidationResult(meant, _findings_of_change(before, after, asked, catalogue, citus))
+    normalized = normalize(content, schema.DYNAMIC)
+    after = patched(before, normalized) if patch else normalized
+    requested = set(_paths(content)) if patch else set()
+    return ValidationResult(normalized, _findings_of_change(before, after, requested, catalogue, citus))
 
 
 def validate_edit(
@@ -91,23 +91,19 @@ def validate_edit(
 
     A null is an empty value here, whereas in a PATCH request it removes the key.
     """
-    meant, change = normalize(after, schema.DYNAMIC), difference(before, after)
-    return ValidationResult(meant, _findings_of_change(before, meant, set(_paths(change)), catalogue, citus))
+    normalized, change = normalize(after, schema.DYNAMIC), difference(before, after)
+    return ValidationResult(normalized, _findings_of_change(before, normalized, set(_paths(change)), catalogue, citus))
 
 
 def _findings_of_change(
-    before: Mapping[str, Any],
-    after: Mapping[str, Any],
-    asked: Set[str],
-    catalogue: Catalogue,
-    citus: bool,
+    before: Mapping[str, Any], after: Mapping[str, Any], requested: Set[str], catalogue: Catalogue, citus: bool
 ) -> tuple[Finding, ...]:
-    """Return the findings that are new or fatal, or that concern a path in `asked`, and the change's effects."""
+    """Return the findings that are new or fatal, or that concern a path in `requested`, and the change's effects."""
     known = {finding.text for finding in validate_dynamic(before, catalogue).findings}
     found = [
         finding
         for finding in validate_dynamic(after, catalogue, citus=citus).findings
-        if finding.whole or finding.text not in known or finding.path in asked
+        if finding.whole or finding.text not in known or finding.path in requested
     ]
     lost = (*backup.removal(before, after), *losses.findings(before, after))
     return (*mask_findings(after, before), *found, *lost, *restart_notes(before, after, catalogue))

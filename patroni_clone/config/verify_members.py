@@ -1,4 +1,8 @@
-"""The default of `ctl.verify_members`, which is true only for files that Patroni's daemon has not run with."""
+"""Chooses the default of `ctl.verify_members`.
+
+It is true only for a file that Patroni's daemon cannot have used: one from `patronictl setup` or the Helm chart, or
+one that only patronictl reads.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ _CHART_PASSWORD = "/etc/patroni-passwords/restapi"
 def with_verification_default(local: Mapping[str, Any], written: Mapping[str, Any]) -> dict[str, Any]:
     """Return `local` with the default. `written` is the same configuration before its password files were read.
 
-    The first release of `patronictl setup` wrote no `founding_members`, so the location of its password identifies it.
+    An old file from `patronictl setup` has no `founding_members`, so the location of its password identifies it.
     """
     ctl, password_file = mapping_at(local, "ctl"), lookup(written, "restapi.authentication.password_file")
     setup_password = str(Path(str(ctl.get("cacert"))).parent.parent / "secrets" / "restapi")

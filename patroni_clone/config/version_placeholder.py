@@ -30,7 +30,7 @@ CACHE = "patroni.dynamic.json"
 """The file in each member's data directory that holds the last dynamic configuration."""
 _FIRST_USER_OID = 16384  # PostgreSQL's FirstNormalObjectId.
 _HOLD_WAL_COMMAND = "echo 'WAL waits until postgresql.upgrade.archive has succeeded' >&2; exit 1"
-_CLEANUP = "archive_cleanup_command"  # It would remove the WAL of the other version.
+_ARCHIVE_READERS = ("restore_command", "archive_cleanup_command")  # A cleanup would remove the other version's WAL.
 _KNOWN_KEYS = frozenset(key.path.split(".")[1] for key in schema.LOCAL.values() if key.path.startswith("postgresql."))
 """The known keys of `postgresql`. Any other mapping in that section describes a replica creation method."""
 
@@ -85,7 +85,7 @@ def without_archive(section: Mapping[str, Any], written: Mapping[str, Any]) -> d
     result = dict(section)
     for name, value in section.items():
         if _has_parameters(value, name):
-            kept = {k: v for k, v in value.items() if str(k).lower() not in ("restore_command", _CLEANUP)}
+            kept = {k: v for k, v in value.items() if str(k).lower() not in _ARCHIVE_READERS}
             result[name] = {
                 k: _HOLD_WAL_COMMAND if v and str(k).lower() == "archive_command" else v for k, v in kept.items()
             }
@@ -122,15 +122,12 @@ def present(section: Mapping[str, Any]) -> str:
     found = noted or _matching_versions(data_dir, os.path.join("global", "pg_control"))
     if len(found) > 1:
         directories = {version: data_dir.replace(MARK, version) for version in found}
-        ours = [version for version, directory in directories.items() if os.path.exists(os.path.join(directory, CACHE))]
-        if len(ours) == 1 and all(
-            _is_unused(directory) for version, directory in directories.items() if version not in ours
-        ):
-            others = " and ".join(directory for version, directory in directories.items() if version not in ours)
-            logger.warning(
-                "%s is used. %s contains an empty database cluster, so remove it", directories[ours[0]], others
-            )
-            return ours[0]
+        managed = [version for version, path in directories.items() if os.path.exists(os.path.join(path, CACHE))]
+        others = [directory for version, directory in directories.items() if version not in managed]
+        if len(managed) == 1 and all(map(_is_unused, others)):
+            text = "%s is used. %s contains an empty database cluster, so remove it"
+            logger.warning(text, directories[managed[0]], " and ".join(others))
+            return managed[0]
         shown = " and ".join(directories.values())
         problem = f"{shown} both contain a database cluster. Move the one that is no longer used elsewhere"
         raise SettingError("postgresql.data_dir", problem)

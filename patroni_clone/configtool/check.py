@@ -1,4 +1,4 @@
-"""`patroni --validate-config`."""
+"""`patroni --validate-config`, which runs the checks of a configuration and prints their findings."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import yaml
 from msgspec.structs import replace
 
 from ..config import losses, version_placeholder
-from ..config.checks.fatal import local_errors, refusal_reason, unused_stores
+from ..config.checks.fatal import local_errors, refusal_reason, unused_dcs_sections
 from ..config.checks.spelling import file_findings, variable_findings
 from ..config.checks.storable import has_nul
 from ..config.document import ConfigError, SettingError
@@ -20,7 +20,7 @@ from ..config.fallbacks import usable_dynamic
 from ..config.finding import Finding, error, warning
 from ..config.redact import redacted
 from ..config.secret_sources import read_secrets
-from ..config.sources import Local, Source, with_current_keys
+from ..config.sources import LocalConfig, Source, with_current_keys
 from ..config.validation import validate_dynamic
 from ..domain.values import lookup
 from ..system.console import prints_unicode
@@ -67,10 +67,10 @@ def validate(
     return 0
 
 
-def findings(read: Local, *, ports: bool = True, other_machine: bool = False) -> list[Finding]:
+def findings(read: LocalConfig, *, ports: bool = True, other_machine: bool = False) -> list[Finding]:
     """Return all findings about a configuration, errors first."""
     local: Mapping[str, Any] = with_current_keys(read.merged)
-    found = [*file_findings(read.file), *variable_findings(read.spelled), *read.ignored]
+    found = [*file_findings(read.file), *variable_findings(read.variables), *read.ignored]
     known = {(finding.path, finding.message) for finding in found}
     found += [finding for finding in content.findings(local) if (finding.path, finding.message) not in known]
     try:
@@ -83,7 +83,7 @@ def findings(read: Local, *, ports: bool = True, other_machine: bool = False) ->
     return sorted(found, key=lambda finding: finding.level != "error")
 
 
-def _effect_on_delay(read: Local) -> str:
+def _effect_on_delay(read: LocalConfig) -> str:
     """Return how the configuration shortens the delay of this machine's standby, or ''.
 
     This is no finding, because a deliberate change must pass `--strict`."""
@@ -107,7 +107,9 @@ def _effect_on_delay(read: Local) -> str:
 def _secrets(local: Mapping[str, Any]) -> list[Finding]:
     """Report the secrets that cannot be read from their files or commands."""
     try:
-        return [warning(path, None, problem) for path, problem in read_secrets(local, lenient=unused_stores(local))[1]]
+        return [
+            warning(path, None, problem) for path, problem in read_secrets(local, lenient=unused_dcs_sections(local))[1]
+        ]
     except SettingError as refused:
         return [_fatal(refused)]
 

@@ -10,10 +10,10 @@ from ..config import schema
 from ..config.checks.fatal import FIXME
 from ..config.dcs_readings import ambiguities
 from ..config.finding import WRONG_VALUE, Finding, Level, as_advisory, error, report, warning
-from ..config.keys.dcs import KNOWN
+from ..config.keys.dcs import DCS_NAMES, FOREIGN_SECTIONS, KNOWN
 from ..config.sources import with_current_keys
 from ..config.validation import validate_dynamic, validate_local
-from ..domain.config_key import left_empty
+from ..domain.config_key import Key, left_empty
 from ..domain.values import lookup, parse_bool, parse_int, split_host_port
 from .contradictions import contradictions
 from .effects import effects
@@ -24,8 +24,7 @@ _WITH_PORT = ("restapi.listen", "restapi.connect_address", "raft.self_addr", "ra
 _REQUIRED_ROLES = ("replication", "superuser")
 _DCS_HINT = "configure a DCS, for example etcd3: {hosts: [10.0.0.1:2379, 10.0.0.2:2379]}"
 _CONTAINERS: Mapping[str, Any] = {"mapping": Mapping, "list": list, "options": (list, Mapping)}
-"""The placeholder in a generated configuration for a value that only the user knows."""
-_PLACEHOLDER_NAME = "__patroni_strict_sync_replica_placeholder__"
+_RESERVED_NAME = "__patroni_strict_sync_replica_placeholder__"
 
 
 def findings(raw: Mapping[str, Any]) -> list[Finding]:
@@ -40,9 +39,8 @@ def findings(raw: Mapping[str, Any]) -> list[Finding]:
 def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Report required keys that are missing, and a missing or unsupported DCS."""
     required = [path for path, key in schema.LOCAL.items() if key.required]
-    required += [f"postgresql.authentication.{role}.username" for role in _REQUIRED_ROLES] + [
-        "postgresql.connect_address"
-    ]
+    required += [f"postgresql.authentication.{role}.username" for role in _REQUIRED_ROLES]
+    required.append("postgresql.connect_address")
     if isinstance(local.get("bootstrap"), Mapping) and list(local["bootstrap"]) != ["founding_members"]:
         required.append("bootstrap.dcs")
     if local.get("citus"):
@@ -52,13 +50,13 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
         inside = not parent or lookup(local, parent) is not None or parent.startswith("postgresql.auth")
         if inside and lookup(local, path) is None:
             yield error(path, None, "is not defined.")
-    served = any(local.get(dcs) is not None for dcs in schema.STORES)
-    foreign = [dcs for dcs in schema.FOREIGN_SECTIONS if local.get(dcs) is not None]
+    supported = any(local.get(dcs) is not None for dcs in DCS_NAMES)
+    foreign = [dcs for dcs in FOREIGN_SECTIONS if local.get(dcs) is not None]
     for dcs in foreign:
-        hint = "it has no effect" if served else f"the daemon would exit. Use one of {', '.join(schema.STORES)}"
-        yield report("warning" if served else "error", dcs, local[dcs], "is not a supported DCS", hint)
-    if not served and not foreign:
-        yield error(" or ".join(schema.STORES), None, "is not defined.", _DCS_HINT)
+        hint = "it has no effect" if supported else f"the daemon would exit. Use one of {', '.join(DCS_NAMES)}"
+        yield report("warning" if supported else "error", dcs, local[dcs], "is not a supported DCS", hint)
+    if not supported and not foreign:
+        yield error(" or ".join(DCS_NAMES), None, "is not defined.", _DCS_HINT)
 
 
 def _fixme_placeholders(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -73,7 +71,7 @@ def _values(local: Mapping[str, Any]) -> Iterator[Finding]:
     yield from _yaml_types(local, schema.LOCAL, "")
 
 
-def _yaml_types(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix: str) -> Iterator[Finding]:
+def _yaml_types(data: Mapping[str, Any], table: Mapping[str, Key], prefix: str) -> Iterator[Finding]:
     """Report values of the wrong YAML type, which the daemon accepts but Patroni's `--validate-config` rejects.
 
     In `bootstrap.dcs` they are only warnings, because clients write the same values into the dynamic configuration.
@@ -111,11 +109,10 @@ def _empty_names(local: Mapping[str, Any]) -> Iterator[Finding]:
 def _names(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in ("scope", "name"):
         if isinstance(value := local.get(path), str) and "/" in value:
-            yield error(
-                path, value, WRONG_VALUE, "it is part of the key paths in the DCS, so it must not contain a slash"
-            )
-    if local.get("name") == _PLACEHOLDER_NAME:
-        yield error("name", _PLACEHOLDER_NAME, WRONG_VALUE, "this name is reserved")
+            hint = "it is part of the key paths in the DCS, so it must not contain a slash"
+            yield error(path, value, WRONG_VALUE, hint)
+    if local.get("name") == _RESERVED_NAME:
+        yield error("name", _RESERVED_NAME, WRONG_VALUE, "this name is reserved")
 
 
 def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:

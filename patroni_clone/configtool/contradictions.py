@@ -52,17 +52,14 @@ def _tls(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _logins(local: Mapping[str, Any]) -> Iterator[Finding]:
-    for section in ("restapi", "ctl"):
+    hints = {"restapi": "without it, the REST API requires no authentication", "ctl": "both are needed"}
+    for section, hint in hints.items():
         login = lookup(local, f"{section}.authentication")
         if isinstance(login, Mapping):
-            names = {"username": login.get("username")}
-            names["password"] = next((v for k, v in login.items() if str(k).startswith("password") and v), None)
-            missing = [name for name, value in names.items() if not value]
-            if len(missing) == 1:
-                hint = (
-                    "without it, the REST API requires no authentication" if section == "restapi" else "both are needed"
-                )
-                yield error(f"{section}.authentication.{missing[0]}", None, "is not defined.", hint)
+            has_password = any(str(key).startswith("password") and value for key, value in login.items())
+            if has_password != bool(login.get("username")):
+                missing = "username" if has_password else "password"
+                yield error(f"{section}.authentication.{missing}", None, "is not defined.", hint)
 
 
 def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -150,9 +147,6 @@ def _sockets(local: Mapping[str, Any]) -> Iterator[Finding]:
         yield warning(path, value, "is inside the data directory, so pg_rewind fails. Use an absolute path outside it")
 
 
-_FILES = ("cacert", "cert", "key")
-
-
 def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Report what the DCS back end's own parser refuses. Its files can be checked only on the member's machine."""
     for name, dcs in KNOWN.items():
@@ -165,7 +159,7 @@ def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
         except ModuleNotFoundError:
             continue
         try:
-            parse({key: value for key, value in section.items() if key not in _FILES})
+            parse({key: value for key, value in section.items() if key not in ("cacert", "cert", "key")})
         except DcsConfigError as problem:
             if not isinstance(problem, InvalidSetting) or (key := schema.LOCAL.get(problem.path)) is None:
                 yield error(name, section, str(problem))

@@ -1,5 +1,4 @@
-"""`patroni --explain-config`: prints each value, the layer that sets it, and why the values of other layers are not
-used."""
+"""`patroni --explain-config`, which prints each value with its origin, and the values that it overrides."""
 
 from __future__ import annotations
 
@@ -14,13 +13,17 @@ from msgspec import Struct
 from ..config import CACHE, schema, version_placeholder
 from ..config.checks.fatal import check_dynamic
 from ..config.document import ConfigError
+from ..config.keys.dcs import DCS_NAMES
 from ..config.patroni_values import meaning
 from ..config.redact import redacted
-from ..config.sources import Local, Source, with_current_keys
+from ..config.secret_sources import resolved
+from ..config.sources import LocalConfig, Source, with_current_keys
 from ..config.validation import validate_dynamic
+from ..dcs import DcsConfigError, DcsError, create_dcs
+from ..dcs.location import located
+from ..domain.config_key import Key
 from ..domain.timing import MINIMA, Timing
 from ..domain.values import lookup, mapping_at
-from .stored import from_store
 
 _SHARED = "a cluster-wide setting; use patronictl edit-config"
 _OWN = "belongs in each member's configuration file"
@@ -43,6 +46,8 @@ class Explained(Struct, frozen=True):
 
 
 class Dynamic(Struct, frozen=True):
+    """A dynamic configuration, and where it was found."""
+
     data: Mapping[str, Any]
     origin: str
 
@@ -72,28 +77,48 @@ def _format_value(path: str, value: object) -> str:
     return json.dumps(redacted(value, path)) if isinstance(value, (list, Mapping, bool)) else str(redacted(value, path))
 
 
-def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
+def find_dynamic(read: LocalConfig) -> tuple[Dynamic, list[str]]:
     """Return the dynamic configuration from the DCS, the cache or `bootstrap.dcs`, in this order, with notes on why."""
     local = version_placeholder.of_this_machine(with_current_keys(read.merged))
-    data, problem = from_store(local)
+    data, problem = _read_dcs(local)
     if data:
         return Dynamic(data, "dynamic, store"), []
     notes = [problem or "The DCS has no dynamic configuration yet."]
     cache = os.path.join(str(lookup(local, "postgresql.data_dir") or ""), CACHE)
     try:
         with open(cache, encoding="utf-8") as file:
-            kept = json.load(file)
+            cached = json.load(file)
     except (OSError, ValueError):
-        kept = None
-    if isinstance(kept, dict) and kept:
-        return Dynamic(kept, f"dynamic, {cache}"), [*notes, f"Using the local copy in {cache} instead"]
+        cached = None
+    if isinstance(cached, dict) and cached:
+        return Dynamic(cached, f"dynamic, {cache}"), [*notes, f"Using the local copy in {cache} instead"]
     notes.append("Using bootstrap.dcs instead, as a new cluster would")
     return Dynamic(mapping_at(local, "bootstrap.dcs"), "dynamic, bootstrap.dcs"), notes
 
 
-def explained(read: Local, dynamic: Dynamic) -> Iterator[Explained]:
+def _read_dcs(local: Mapping[str, Any]) -> tuple[Mapping[str, Any] | None, str]:
+    """Return the dynamic configuration, or None if there is none, and a message if the DCS could not be read."""
+    if not local.get("scope"):
+        return None, "The DCS was not queried: scope is not defined."
+    try:
+        config = resolved(local, leave=("postgresql", "bootstrap", "restapi", "ctl"))[0]
+        timing = Timing(20, 1, 3)
+        dcs = create_dcs(located(config, timing), timing, ctl=True)
+    except (DcsError, DcsConfigError, ConfigError) as error:
+        return None, f"The DCS was not queried: {str(error).splitlines()[0]}"
+    try:
+        dcs.start(lambda key, kind: None)
+        stored = dcs.get_cluster().config
+    except (DcsError, DcsConfigError) as error:
+        return None, f"The DCS did not respond: {error}"
+    finally:
+        dcs.close()
+    return (stored.data if stored is not None and stored.valid else None), ""
+
+
+def explained(read: LocalConfig, dynamic: Dynamic) -> Iterator[Explained]:
     """Explain every key that is set or has a default, in the order of the sections."""
-    environment = dict(_leaves(with_current_keys(read.spelled.data)))
+    environment = dict(_leaves(with_current_keys(read.variables.data)))
     file = dict(_leaves(with_current_keys(read.file.data)))
     shared = dict(_leaves(dynamic.data))
     unusable = _invalid_values(dynamic.data)
@@ -116,24 +141,23 @@ def explained(read: Local, dynamic: Dynamic) -> Iterator[Explained]:
             continue
         candidates = []
         if path in environment:
-            origin = read.spelled.origins.get(path, "the environment")
+            origin = read.variables.origins.get(path, "the environment")
             candidates.append(Candidate(environment[path], origin, _refused_local(path, environment[path])))
         if path in file:
-            location = read.file.places.get(path)
-            candidates.append(Candidate(file[path], str(location or "file"), _refused_local(path, file[path])))
+            origin = str(read.file.places.get(path) or "file")
+            candidates.append(Candidate(file[path], origin, _refused_local(path, file[path])))
         if path in shared:
             candidates.append(Candidate(shared[path], dynamic.origin, _refused_dynamic(path) or unusable.get(path, "")))
         if own := own_defaults.get(path):
             candidates.append(Candidate(own.value, own.origin, _refused_local(path, own.value)))
         if path in defaults:
             candidates.append(Candidate(defaults[path], "default"))
-        row = _choose(path, _with_adjustment(path, candidates, timing))
-        if row is not None:
+        if row := _choose(path, _with_adjustment(path, candidates, timing)):
             yield row
 
 
-def _is_relevant(key: schema.Key, local: Mapping[str, Any]) -> bool:
-    return key.section not in (*schema.STORES, "citus", "bootstrap") or key.section in local
+def _is_relevant(key: Key, local: Mapping[str, Any]) -> bool:
+    return key.section not in (*DCS_NAMES, "citus", "bootstrap") or key.section in local
 
 
 def _sort_key(path: str) -> tuple[int, str]:

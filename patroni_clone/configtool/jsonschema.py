@@ -8,8 +8,10 @@ from typing import Any
 
 from ..config import schema
 from ..config.keys import server
+from ..config.keys.dcs import FOREIGN_SECTIONS
+from ..domain.config_key import Key, Kind
 
-_TYPES: dict[schema.Kind, dict[str, Any]] = {
+_TYPES: dict[Kind, dict[str, Any]] = {
     "text": {"type": ["string", "number"]},
     "integer": {"type": ["integer", "string"]},
     "number": {"type": ["number", "string"]},
@@ -41,7 +43,7 @@ def json_schema() -> dict[str, Any]:
     root["patternProperties"] = {"^x-": {}}
     for key in schema.LOCAL.values():
         _insert(root, key.path.split("."), key)
-    for name in schema.FOREIGN_SECTIONS:
+    for name in FOREIGN_SECTIONS:
         root["properties"][name] = {"description": "An unsupported DCS. The section is ignored."}
     dynamic = root["properties"]["bootstrap"]["properties"]["dcs"]
     for key in (*schema.DYNAMIC.values(), *server.CONTROLLED):
@@ -56,7 +58,7 @@ def _object(description: str, open_: bool) -> dict[str, Any]:
     return result
 
 
-def _insert(parent: dict[str, Any], path: list[str], key: schema.Key) -> None:
+def _insert(parent: dict[str, Any], path: list[str], key: Key) -> None:
     head, *rest = path
     if rest:
         if head == "*":
@@ -73,7 +75,7 @@ def _insert(parent: dict[str, Any], path: list[str], key: schema.Key) -> None:
         parent["properties"][head] = {**described, **({"properties": old["properties"]} if "properties" in old else {})}
 
 
-def _describe_key(key: schema.Key) -> dict[str, Any]:
+def _describe_key(key: Key) -> dict[str, Any]:
     if key.kind == "mapping":
         result = _object(key.description, key.open)
     else:

@@ -1,5 +1,4 @@
-"""The checks of `--validate-config` that examine this machine: ports, DCS servers, directories, programs,
-certificates."""
+"""The checks of `--validate-config` that examine this machine's ports, files and programs, and the DCS servers."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ from ..config.checks.parameters import NAME
 from ..config.checks.unused import replica_methods
 from ..config.dcs_readings import ambiguities, as_patroni_reads
 from ..config.finding import Finding, as_advisory, error, warning
-from ..config.keys.dcs import KNOWN
+from ..config.keys.dcs import DCS_NAMES, KNOWN
 from ..config.programs import program_obstacle
 from ..config.redact import is_secret
 from ..config.sources import read_path, with_current_keys
@@ -59,9 +58,8 @@ def findings(local: Mapping[str, Any], files: Sequence[str], *, ports: bool = Tr
     if ports:
         yield from _listen(local)
     readings = (as_patroni_reads(local), local) if ambiguities(local) else (as_patroni_reads(local),)
-    yield from min(
-        (list(_check_dcs(each)) for each in readings), key=lambda found: any(f.level == "error" for f in found)
-    )
+    results = [list(_check_dcs(each)) for each in readings]  # It suffices if one reading finds the DCS.
+    yield from min(results, key=lambda found: any(f.level == "error" for f in found))
     yield from _programs(local)
     yield from _commands(local)
     yield from _parameters(local)
@@ -107,13 +105,13 @@ def _created_directories(local: Mapping[str, Any]) -> Iterator[tuple[str, str, s
 def _creatable(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Report missing directories that this user cannot create. Under an unsearchable directory, that is unknown."""
     for path, value, directory in _created_directories(local):
-        missing = above = os.path.abspath(os.path.expanduser(directory)) if directory.strip() else "/"
-        while not os.path.lexists(above):
-            above = os.path.dirname(above)
-        seen = above != missing and os.path.isdir(above) and os.access(above, os.X_OK)
-        if seen and not os.access(above, os.W_OK):
+        missing = parent = os.path.abspath(os.path.expanduser(directory)) if directory.strip() else "/"
+        while not os.path.lexists(parent):
+            parent = os.path.dirname(parent)
+        seen = parent != missing and os.path.isdir(parent) and os.access(parent, os.X_OK)
+        if seen and not os.access(parent, os.W_OK):
             text = f"{missing} does not exist, and cannot be created by this user"
-            yield error(path, value, f"{_FAILED} {text}", f"{above} is not writable")
+            yield error(path, value, f"{_FAILED} {text}", f"{parent} is not writable")
 
 
 def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -150,10 +148,10 @@ def _decision_log(local: Mapping[str, Any]) -> Iterator[Finding]:
         if not (os.path.isdir(str(given)) and os.access(str(given), os.W_OK | os.X_OK)):
             yield error("journal_dir", given, f"is not a directory that this user can write to: {text}")
         return
-    above = os.path.dirname(os.path.abspath(str(lookup(local, "postgresql.data_dir") or "")))
-    if not lookup(local, "log.dir") and os.path.isdir(above) and not os.access(above, os.W_OK | os.X_OK):
+    parent = os.path.dirname(os.path.abspath(str(lookup(local, "postgresql.data_dir") or "")))
+    if not lookup(local, "log.dir") and os.path.isdir(parent) and not os.access(parent, os.W_OK | os.X_OK):
         hint = "name a directory that the daemon's OS user can write to"
-        yield warning("journal_dir", None, f"is not set, and {above} cannot be written by this user: {text}", hint)
+        yield warning("journal_dir", None, f"is not set, and {parent} cannot be written by this user: {text}", hint)
 
 
 def _certificates(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -202,8 +200,7 @@ def _listen(local: Mapping[str, Any]) -> Iterator[Finding]:
         except ValueError:
             continue
         for host in hosts.split(",") if port else ():
-            problem = _bind(host, port, resolve if path.startswith("rest") else _resolve_like_postgresql)
-            if problem:
+            if problem := _bind(host, port, resolve if path.startswith("rest") else _resolve_like_postgresql):
                 yield replace(error(path, value, f"{_FAILED} {problem[0]}"), advisory=problem[1])
                 break
 
@@ -235,7 +232,7 @@ def _bind(host: str, port: int, look_up: Callable[..., list[Any]]) -> tuple[str,
 
 def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Check that at least one server of the DCS is reachable. If one is, the unreachable ones are only warnings."""
-    dcs = next((name for name in schema.STORES if isinstance(local.get(name), Mapping)), "")
+    dcs = next((name for name in DCS_NAMES if isinstance(local.get(name), Mapping)), "")
     port = KNOWN[dcs].port if dcs else None
     if port is None:
         return
@@ -244,8 +241,7 @@ def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path, text in addresses:
         try:
             address = split_host_port(text, port)
-            with socket.create_connection(address, _CONNECT_TIMEOUT):
-                pass
+            socket.create_connection(address, _CONNECT_TIMEOUT).close()
         except ValueError:
             yield error(path, text, "contains a wrong value", "expected HOST:PORT")
         except OSError:
@@ -321,18 +317,14 @@ def _parameters(local: Mapping[str, Any]) -> Iterator[Finding]:
         for group, given in section.items() if isinstance(section, Mapping) else ():
             if str(group).startswith("parameters") and isinstance(given, Mapping):
                 corrections: list[Correction] = []
-                GucCheck(str(program), corrections.append).accepted(
-                    {
-                        str(name): written(value)
-                        for name, value in given.items()
-                        if isinstance(value, (str, int, float)) and _is_checked_by_server(str(name))
-                    }
-                )
+                parameters = {str(name): written(v) for name, v in given.items() if _is_checked_by_server(str(name), v)}
+                GucCheck(str(program), corrections.append).accepted(parameters)
                 yield from (_finding_for(f"{prefix}.{group}", correction) for correction in corrections)
 
 
-def _is_checked_by_server(name: str) -> bool:
-    return NAME.fullmatch(name) is not None and name.lower() not in _CHECKED_ELSEWHERE
+def _is_checked_by_server(name: str, value: object) -> bool:
+    is_scalar = isinstance(value, (str, int, float))
+    return is_scalar and NAME.fullmatch(name) is not None and name.lower() not in _CHECKED_ELSEWHERE
 
 
 def _finding_for(section: str, correction: Correction) -> Finding:

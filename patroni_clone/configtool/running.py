@@ -37,7 +37,6 @@ _SYNCHRONOUS_SERVER = (
     "The server has synchronous standbys. Under the daemon, commits wait only for standbys that are members, so start "
     "their daemons soon after this one. Then run: patronictl edit-config -s synchronous_mode_strict=true"
 )
-_CONNECTION_KEYS = {"user": "username", "password": "password"}
 
 
 class Refused(Exception):
@@ -45,8 +44,7 @@ class Refused(Exception):
 
 
 def generate_from(dsn: str | None, path: str | None, environ: MutableMapping[str, str]) -> int:
-    """Connect with a DSN or libpq's variables, write the configuration to `path` or stdout, and return the exit
-    code."""
+    """Query the server that `dsn` or libpq's variables name, write the configuration, and return the exit code."""
     import psycopg2
 
     variables = environment.read(environment.take(environ)).data
@@ -100,13 +98,9 @@ def _login(connection: Any) -> dict[str, str]:
     given = {**connection.info.dsn_parameters}
     if connection.info.password:
         given["password"] = connection.info.password
-    known = {
-        key.path.rpartition(".")[2]
-        for key in schema.LOCAL.values()
-        if key.path.startswith("postgresql.authentication.superuser.")
-    }
-    renamed = {_CONNECTION_KEYS.get(name, name): value for name, value in given.items() if value}
-    return known_keywords(connection.server_version, {name: value for name, value in renamed.items() if name in known})
+    given = {"username" if name == "user" else name: value for name, value in given.items() if value}
+    login = {name: v for name, v in given.items() if f"postgresql.authentication.superuser.{name}" in schema.LOCAL}
+    return known_keywords(connection.server_version, login)
 
 
 def _assemble(
@@ -142,8 +136,7 @@ def _assemble(
     server["authentication"]["replication"] = {"username": FIXME, "password": FIXME}
     for key, name in (("pg_hba", "hba_file"), ("pg_ident", "ident_file"), ("pg_hosts", "hosts_file")):
         server.pop(key, None)
-        lines = _lines(files[name], data_dir) if name in files else []
-        if lines:
+        if name in files and (lines := _lines(files[name], data_dir)):
             server[key] = lines
     scope = settings.get("cluster_name") or FIXME
     return {**base, "scope": scope, "postgresql": server}

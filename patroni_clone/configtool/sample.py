@@ -16,6 +16,7 @@ import yaml
 from ..config import environment, schema
 from ..config.checks.fatal import FIXME
 from ..config.keys import server
+from ..config.keys.dcs import DCS_NAMES, FOREIGN_SECTIONS
 from ..config.version_placeholder import program_version
 from ..domain import pg_versions as pg
 from ..domain.values import join_host_port, lookup, mapping_at, patched
@@ -25,14 +26,14 @@ from .content import is_advertisable
 
 ORDER = (
     *("scope", "namespace", "name", "log", "restapi", "ctl", "citus"),
-    *sorted((*schema.STORES, *schema.FOREIGN_SECTIONS)),
+    *sorted((*DCS_NAMES, *FOREIGN_SECTIONS)),
     *("bootstrap", "postgresql", "watchdog", "tags"),
 )
 _BOOTSTRAP_COMMENT = """\
 # Used once, by the member that creates the cluster. A member without this section only joins.
 """
 _DCS_SECTION_COMMENT = f"""
-# FIXME: choose the DCS, which must be the same for all members: {" or ".join(schema.STORES)}.
+# FIXME: choose the DCS, which must be the same for all members: {" or ".join(DCS_NAMES)}.
 #etcd3:
 #  hosts:
 #  - 10.0.0.1:2379
@@ -100,7 +101,7 @@ def as_yaml(config: Mapping[str, Any]) -> str:
             text = "\n" + (_BOOTSTRAP_COMMENT if name == "bootstrap" else "") + text
         if name == "bootstrap":
             text = text.replace("  dcs:\n", f"{_DCS_COMMENT}  dcs:\n", 1)
-        if name == "bootstrap" and not any(dcs in config for dcs in schema.STORES):
+        if name == "bootstrap" and not any(dcs in config for dcs in DCS_NAMES):
             text = _DCS_SECTION_COMMENT + text
         parts.append(text)
     return "".join(parts)
@@ -112,15 +113,13 @@ def server_version(config: Mapping[str, Any]) -> int:
 
 
 def own_address() -> str:
-    """Return an address of this host's name that others can reach, preferably IPv4, or else that of the default
-    route."""
+    """Return a reachable address of this host's name, preferably IPv4, or else the address of the default route."""
     with contextlib.suppress(OSError):
         found = socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_STREAM)
         found.sort(key=lambda info: info[0] != socket.AF_INET)
-        addresses = [str(info[4][0]) for info in found]
-        named = next((address for address in addresses if is_advertisable(address)), None)
-        if named is not None:
-            return named
+        for address in (str(info[4][0]) for info in found):
+            if is_advertisable(address):
+                return address
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect(("192.0.2.1", 9))  # This sends no packet; the kernel only chooses a route.
         routed = str(probe.getsockname()[0])
@@ -152,7 +151,7 @@ def defaults(version: int, replication: str = "replicator") -> dict[str, Any]:
             "connect_address": rest,
             "authentication": {"username": "admin", "password": FIXME},
         },
-        "bootstrap": {"dcs": first_dynamic(version)},
+        "bootstrap": {"dcs": _bootstrap_dcs(version)},
         "postgresql": {
             "listen": sql,
             "connect_address": sql,
@@ -175,18 +174,14 @@ def defaults(version: int, replication: str = "replicator") -> dict[str, Any]:
     }
 
 
-def first_dynamic(version: int) -> dict[str, Any]:
+def _bootstrap_dcs(version: int) -> dict[str, Any]:
     """Return `bootstrap.dcs` with the defaults written out, and with synchronous replication.
 
     The mode is not strict, because the first member starts alone.
     """
     left_out = "wal_keep_size" if 0 < version < pg.WAL_KEEP_SIZE else "wal_keep_segments"
-    parameters = {
-        name: default if not isinstance(default, bool) else "on" if default else "off"
-        for key in server.CONTROLLED
-        for name, default in ((key.path.rpartition(".")[2], key.default),)
-        if name != left_out
-    }
+    values = {name: key.default for name, key in server.CONTROLLED_BY_NAME.items() if name != left_out}
+    parameters = {name: ("on" if v else "off") if isinstance(v, bool) else v for name, v in values.items()}
     parameters["hot_standby"] = "on"
     return {
         **{name: schema.DYNAMIC[name].default for name in ("loop_wait", "retry_timeout", "ttl")},

@@ -15,18 +15,24 @@ from types import FrameType
 from ..system import console
 from ..system.arguments import Parser
 from . import programs
-from .story import EXPECTED_ERRORS, Story, tell
+from .story import EXPECTED_ERRORS, Story, show
+
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-class Ended(BaseException):
+class Interrupted(BaseException):
     """A signal has asked the demo to exit."""
 
 
+def _ignore_signals() -> None:
+    """Keep a signal, such as a second Ctrl-C, from interrupting the shutdown, which would leave servers running."""
+    for number in _SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+
+
 def _on_signal(number: int, _: FrameType | None) -> None:
-    # A second Ctrl-C must not interrupt the shutdown of the servers.
-    for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(ignored, signal.SIG_IGN)
-    raise Ended
+    _ignore_signals()
+    raise Interrupted
 
 
 def _arguments() -> argparse.Namespace:
@@ -67,7 +73,7 @@ def _main() -> int:
         story = Story(directory, bin_dir)
     except (LookupError, OSError) as error:
         return _fail(str(error))
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in _SIGNALS:
         signal.signal(number, _on_signal)
     return _play(story, wait=not arguments.exit, keep=bool(arguments.dir))
 
@@ -85,7 +91,7 @@ def _directory(given: str | None) -> Path:
 def _try_print(text: str = "") -> None:
     """Print a line and ignore errors, because the servers must be stopped even if the terminal is gone."""
     try:
-        tell(text)
+        show(text)
     except OSError:
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115 - for as long as this process lives
 
@@ -94,20 +100,18 @@ def _play(story: Story, *, wait: bool, keep: bool) -> int:
     code = 0
     try:
         story.play()
-        story.what_next(runs_on=wait)
+        story.suggest_commands(keeps_running=wait)
         if wait:
-            tell("Press Ctrl-C to stop.")
+            show("Press Ctrl-C to stop.")
             while True:
                 signal.pause()
-    except Ended:
+    except Interrupted:
         _try_print()
     except EXPECTED_ERRORS as error:
         code = 1
         _try_print(f"\nFailed: {error}\n{story.logs()}")
     finally:
-        # From here on, a signal must not interrupt the shutdown, or servers would be left running.
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_IGN)
+        _ignore_signals()
         _try_print(
             "Stopping all daemons and servers. This takes up to 30 s, because the last leader waits for a successor ..."
         )

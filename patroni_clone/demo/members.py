@@ -1,4 +1,7 @@
-"""Runs the members of a cluster on this machine, each as one daemon with its PostgreSQL server."""
+"""Runs the members of a cluster on this machine, each as one daemon with its PostgreSQL server.
+
+The tests and benchmarks also use this module and `writer`, so both offer a little more than the demo needs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of the demo."""
+"""The steps of the demo: a bootstrap, a workload, the death of the primary, a failover, and the primary's return."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import psycopg2
 
@@ -25,11 +25,10 @@ from .writer import Writer
 T = TypeVar("T")
 SCOPE, NAMES = "demo", ("node1", "node2", "node3")
 _TIMERS = CHOICES[FOR_NEW_CLUSTERS]
-TTL, LOOP_WAIT, RETRY_TIMEOUT = (cast(int, _TIMERS[name]) for name in ("ttl", "loop_wait", "retry_timeout"))
 
 
-def tell(text: str = "") -> None:
-    """Print a line at once. Raises OSError if the reader of the output has gone."""
+def show(text: str = "") -> None:
+    """Print a line at once. Raises OSError if the output is closed."""
     print(text, flush=True)
 
 
@@ -62,7 +61,6 @@ class Story:
         self._shown: dict[str, str] = {}
 
     def _config(self, name: str, pg_port: int, rest_port: int, raft: str) -> dict[str, Any]:
-        where = self.directory / name
         return {
             "scope": SCOPE,
             "name": name,
@@ -88,7 +86,7 @@ class Story:
             "postgresql": {
                 "listen": f"{LOCALHOST}:{pg_port}",
                 "connect_address": f"{LOCALHOST}:{pg_port}",
-                "data_dir": str(where),
+                "data_dir": str(self.directory / name),
                 "bin_dir": self.bin_dir,
                 "pgpass": str(self.directory / f"{name}.pgpass"),
                 "authentication": {
@@ -122,59 +120,56 @@ class Story:
         self.bring_back(leader, successor)
 
     def begin(self) -> None:
-        tell(f"Three members of a cluster in {self.directory}")
-        tell(f"  {programs.postgres_version(self.bin_dir)} from {self.bin_dir}; the DCS is raft, inside the daemons")
-        tell(f"  the failover time is {FOR_NEW_CLUSTERS} s, as patronictl setup chooses it")
-        tell()
+        show(f"Three members of a cluster in {self.directory}")
+        show(f"  {programs.postgres_version(self.bin_dir)} from {self.bin_dir}; the DCS is raft, inside the daemons")
+        show(f"  the failover time is {FOR_NEW_CLUSTERS} s, as patronictl setup chooses it")
+        show()
 
     def bootstrap(self) -> Member:
-        tell("1. Bootstrap: one member creates the database, and the others clone it and stream")
+        show("1. Bootstrap: one member creates the database, and the others clone it and stream")
         began = time.monotonic()
         for member in self.members:
             member.start()
         leader = self._wait(lambda: current_leader(self.members), 120, "a primary that accepts writes")
-        tell(f"   {leader.name} accepts writes after {time.monotonic() - began:.1f} s")
+        show(f"   {leader.name} accepts writes after {time.monotonic() - began:.1f} s")
         others = {m.name for m in self.members if m is not leader}
         self._wait(lambda: streaming(self.members) >= others, 120, "two streaming standbys")
-        tell(f"   both standbys stream after {time.monotonic() - began:.1f} s")
+        show(f"   both standbys stream after {time.monotonic() - began:.1f} s")
         self._print_table(lambda view: _all_stream(view) and _all_confirm(view))
         return leader
 
     def write(self) -> None:
-        tell("2. An application writes a row every 10 ms")
+        show("2. An application writes a row every 10 ms")
         self.writer.start()
         self._wait(lambda: self.writer.acknowledged >= 200, 120, "two hundred acknowledged rows")
-        tell(f"   {self.writer.acknowledged} rows acknowledged")
-        tell()
+        show(f"   {self.writer.acknowledged} rows acknowledged")
+        show()
 
     def kill_leader(self, leader: Member) -> Member:
         daemon = leader.process.pid if leader.process else 0
-        tell("3. The primary's machine dies (SIGKILL for its daemon and its server)")
-        tell(f"   kill -9 {daemon} {leader.postmaster() or ''}".rstrip() + f"   ({leader.name})")
+        show("3. The primary's machine dies (SIGKILL for its daemon and its server)")
+        show(f"   kill -9 {daemon} {leader.postmaster() or ''}".rstrip() + f"   ({leader.name})")
         died = time.monotonic()
         leader.kill()
         successor = self._wait(lambda: current_leader(self.members), 120, "a new leader", progress=True)
         self._wait(lambda: self.writer.acknowledged_since(died + 1), 120, "an acknowledged row on the new leader")
         gap = self.writer.longest_silence(died - 1)
         lost = self.writer.missing(successor.pg_port)
-        tell(f"   {successor.name} was promoted. Writes failed for {gap:.1f} s")
-        tell("   " + self._describe_loss(lost))
+        show(f"   {successor.name} was promoted. Writes failed for {gap:.1f} s")
+        if lost:
+            raise NotInTime(f"{len(lost)} acknowledged rows are missing, which must never happen in synchronous mode")
+        show(f"   none of the {self.writer.acknowledged} acknowledged rows is missing (synchronous_mode is on)")
         self._print_table(lambda view: any(r.get("role") == "leader" and r["name"] == successor.name for r in view))
         return successor
 
-    def _describe_loss(self, lost: list[int]) -> str:
-        if lost:
-            raise NotInTime(f"{len(lost)} acknowledged rows are missing, which must never happen in synchronous mode")
-        return f"none of the {self.writer.acknowledged} acknowledged rows is missing (synchronous_mode is on)"
-
     def bring_back(self, member: Member, leader: Member) -> None:
-        tell(f"4. {member.name} comes back")
+        show(f"4. {member.name} comes back")
         began, log_offset = time.monotonic(), member.log_size()
         member.start()
         self._wait(lambda: member.name in streaming(self.members), 120, f"{member.name} to stream again")
         rewound = "running pg_rewind from" in member.log_text(log_offset)
         how = "after pg_rewind" if rewound else "without pg_rewind, because it had not diverged"
-        tell(f"   it follows {leader.name} and streams after {time.monotonic() - began:.1f} s ({how})")
+        show(f"   it follows {leader.name} and streams after {time.monotonic() - began:.1f} s ({how})")
         self._print_table(_all_stream)
 
     # -- waiting and output
@@ -190,7 +185,7 @@ class Story:
             if not value and time.monotonic() - printed_at > 5:
                 printed_at = time.monotonic()
                 if progress:
-                    tell(f"   no writes for {self.writer.silent_for():.0f} s so far")
+                    show(f"   no writes for {self.writer.silent_for():.0f} s so far")
                 else:
                     self._print_states()
             return value
@@ -202,22 +197,22 @@ class Story:
             state = f"{row.get('name')}: {row.get('role')}, {row.get('state')}"
             if self._shown.get(row["name"]) != state:
                 self._shown[row["name"]] = state
-                tell(f"   {state}")
+                show(f"   {state}")
 
     def _print_table(self, ready: Callable[[list[dict[str, Any]]], bool]) -> None:
         # Members publish their state once per cycle, so the table can lag behind the servers.
         asked = [m for m in self.members if m.running]
         wait_until(lambda: ready(cluster_view(asked)), 120, "the members' published states")
         command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(asked[0].config_file), "list"]
-        tell(f"   $ patronictl -c {shlex.quote(str(asked[0].config_file))} list")
+        show(f"   $ patronictl -c {shlex.quote(str(asked[0].config_file))} list")
         answer = subprocess.run(command, capture_output=True, text=True, timeout=60, env=asked[0].environment)
         if answer.returncode:
             raise NotInTime(f"patronictl list failed: {answer.stderr.strip()}")
         for line in answer.stdout.rstrip().splitlines():
-            tell(f"   {line}")
-        tell()
+            show(f"   {line}")
+        show()
 
-    def what_next(self, *, runs_on: bool) -> None:
+    def suggest_commands(self, *, keeps_running: bool) -> None:
         """Print the commands that the user can try while the cluster is running."""
         ctl, config = programs.command("patronictl", "patroni_clone.ctl"), shlex.quote(str(self.members[0].config_file))
         servers = ",".join(f"{LOCALHOST}:{m.pg_port}" for m in self.members)
@@ -225,28 +220,28 @@ class Story:
         psql = os.path.join(self.bin_dir, "psql")
         rest = f"http://{LOCALHOST}:{self.members[0].rest_port}"
         runs = "The cluster keeps running, and the application keeps writing. Try:"
-        tell(runs if runs_on else "Without --exit the cluster would keep running, and you could try:")
-        tell(f"  {ctl} -c {config} list")
-        tell(f"  {ctl} -c {config} explain")
+        show(runs if keeps_running else "Without --exit the cluster would keep running, and you could try:")
+        show(f"  {ctl} -c {config} list")
+        show(f"  {ctl} -c {config} explain")
         leader = current_leader(self.members) or self.members[0]
         if leader.process:
             patroni = programs.command("patroni", "patroni_clone")
             pid = leader.process.pid
-            tell(
+            show(
                 f"  kill -9 {pid}    # kills the daemon of the primary, {leader.name}; a standby is promoted within "
                 f"about {FOR_NEW_CLUSTERS} s"
             )
-            tell(f"  {patroni} {shlex.quote(str(leader.config_file))}    # starts that daemon again")
-        tell(f"  {ctl} -c {config} doctor")
-        tell(f"  {ctl} -c {config} switchover")
-        tell(f"  {ctl} -c {config} edit-config")
-        tell(f"  {rest}/ui in a browser")
+            show(f"  {patroni} {shlex.quote(str(leader.config_file))}    # starts that daemon again")
+        show(f"  {ctl} -c {config} doctor")
+        show(f"  {ctl} -c {config} switchover")
+        show(f"  {ctl} -c {config} edit-config")
+        show(f"  {rest}/ui in a browser")
         if shutil.which("curl"):
-            tell(f"  curl -s {rest}/cluster")
-            tell(f"  curl -s -o /dev/null -w '%{{http_code}}\\n' {rest}/primary")
-        tell(f"  PGPASSFILE={shlex.quote(str(self.passfile))} {psql} '{url}'")
-        if runs_on:
-            tell(f"Logs: {self.directory}/*.log")
+            show(f"  curl -s {rest}/cluster")
+            show(f"  curl -s -o /dev/null -w '%{{http_code}}\\n' {rest}/primary")
+        show(f"  PGPASSFILE={shlex.quote(str(self.passfile))} {psql} '{url}'")
+        if keeps_running:
+            show(f"Logs: {self.directory}/*.log")
 
     def logs(self) -> str:
         """Return the paths and the last lines of all logs."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from ..config import schema
 from ..config.backup_section import known_settings
+from ..domain.config_key import Key
 from ..domain.dynamic import Dynamic
 from ..domain.values import patched, same_values
 
@@ -31,9 +32,7 @@ def changes_backups(content: Mapping[str, Any], current: Mapping[str, Any], *, p
     return not same_values(known_settings(current), known_settings(patched(current, content) if patch else content))
 
 
-def _changed(
-    content: Mapping[str, Any], current: Mapping[str, Any], path: str, section: schema.Key | None
-) -> Iterator[str]:
+def _changed(content: Mapping[str, Any], current: Mapping[str, Any], path: str, section: Key | None) -> Iterator[str]:
     for name, value in content.items():
         key, before = _key(section, str(name), value), current.get(name)
         if key is not None and key.kind == "mapping" and isinstance(value, Mapping):
@@ -42,7 +41,7 @@ def _changed(
             yield f"{path}{name}"
 
 
-def _key(section: schema.Key | None, name: str, value: object) -> schema.Key | None:
+def _key(section: Key | None, name: str, value: object) -> Key | None:
     """Return the key that describes a name in a section, or at the top level if `section` is None."""
     if section is None:
         return schema.DYNAMIC.get(_OLD_NAMES.get(name, name))
@@ -53,7 +52,7 @@ def _key(section: schema.Key | None, name: str, value: object) -> schema.Key | N
     return exact or (schema.DYNAMIC.get(f"{section.path}.*") if isinstance(value, Mapping) else None)
 
 
-def _is_privileged(section: schema.Key | None, key: schema.Key | None, name: str) -> bool:
+def _is_privileged(section: Key | None, key: Key | None, name: str) -> bool:
     if key is not None:
         return key.is_privileged
     if section is None or section.path == "postgresql" or not section.open:

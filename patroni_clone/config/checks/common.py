@@ -1,16 +1,16 @@
-"""What the checks of the local and of the dynamic configuration share."""
+"""Functions that the checks of the local and of the dynamic configuration share."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from ...domain.config_key import Key, Kind
 from ...domain.values import parse_int
-from .. import schema
 from ..finding import WRONG_VALUE, Finding, describe_value, error
 from ..patroni_values import meaning
 
-_MESSAGES: Mapping[schema.Kind, str] = {
+_MESSAGES: Mapping[Kind, str] = {
     "text": "is not a string",
     "integer": "is not an integer",
     "number": "is not a number",
@@ -27,14 +27,14 @@ _MESSAGES: Mapping[schema.Kind, str] = {
 }
 
 
-def invalid_value_message(key: schema.Key, value: object) -> str:
+def invalid_value_message(key: Key, value: object) -> str:
     """Return the message of `--validate-config` for an invalid value, in Patroni's words."""
     if key.choices or (key.kind in ("integer", "number") and parse_int(value, key.unit) is not None):
         return WRONG_VALUE
     return _MESSAGES.get(key.kind, WRONG_VALUE)
 
 
-def unusual_spelling(path: str, key: schema.Key, value: object) -> Finding | None:
+def unusual_spelling(path: str, key: Key, value: object) -> Finding | None:
     """Return the finding about an invalid value that is used with Patroni's meaning, or None for any other value."""
     if (meant := meaning(key, value)) is None:
         return None
@@ -48,7 +48,7 @@ def value_unless_string(value: object) -> object:
     return None if isinstance(value, str) else value
 
 
-def dotted_names(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> Iterator[Finding]:
+def dotted_names(data: Mapping[str, Any], table: Mapping[str, Key]) -> Iterator[Finding]:
     """Report keys such as `postgresql.parameters.work_mem`. The log prints paths that way, but nothing reads them."""
     for prefix, section in (("", data), ("postgresql.", data.get("postgresql"))):
         for name, value in section.items() if isinstance(section, Mapping) else ():

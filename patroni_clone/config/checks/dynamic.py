@@ -57,11 +57,11 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
     for path, key, value in schema.walk(data, schema.DYNAMIC):
         if path in reported or (key is None and path.partition(".")[0] in _SLOT_SECTIONS and path.count(".") == 1):
             continue  # `permanent_slots` checks each slot as a whole.
-        home = _correct_path(path, catalogue) if key is None or key.path == "postgresql.*" else ""
-        if home:
-            text = f"has no effect in this section. Did you mean {home}?"
-            hint = f"did you mean {{}}{home}?"
-            finding = Finding.at(path, value_unless_string(value), text, "has no effect here", hint, meant=home)
+        correct_path = _correct_path(path, catalogue) if key is None or key.path == "postgresql.*" else ""
+        if correct_path:
+            text = f"has no effect in this section. Did you mean {correct_path}?"
+            hint = f"did you mean {{}}{correct_path}?"
+            finding = Finding.at(path, value_unless_string(value), text, "has no effect here", hint, meant=correct_path)
             yield refuse_if_dangerous(finding, value, data)
         elif key is None:
             yield from (refuse_if_dangerous(finding, value, data) for finding in _unknown_key(path, value, suggest))

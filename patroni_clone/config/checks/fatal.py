@@ -6,11 +6,12 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ...domain.config_key import left_empty
+from ...domain.config_key import Key, left_empty
 from ...domain.timing import Timing, adjusted
 from ...domain.values import lookup
 from .. import environment, schema
 from ..finding import Finding, describe_value, error
+from ..keys.dcs import DCS_NAMES
 
 FIXME = "#FIXME"
 """The placeholder for a value that the generators of configuration files cannot know."""
@@ -25,9 +26,9 @@ _INDISPENSABLE = re.compile(
     r"tags|watchdog|citus|log|ctl(\.authentication)?|restapi(\.(listen|connect_address|authentication|allowlist))?"
     r"|postgresql(\.(listen|connect_address|authentication.*|parameters|recovery_conf|pg_hba.*|pg_ident_.*|bin_name))?"
 )
-"""The sections, lists and addresses for which the default could expose or misdirect a member, as it could for its DCS.
+"""The sections, lists and addresses for which the default could expose or misdirect a member.
 
-A value of the wrong type is fatal for these. For every other key, it is left out with a warning.
+A value of the wrong type is fatal for these and for the DCS's keys. Elsewhere it is left out with a warning.
 """
 _STRUCTURED = ("mapping", "list", "options", "address", "hosts", "names")
 
@@ -37,14 +38,14 @@ def local_errors(local: Mapping[str, Any]) -> list[Finding]:
     return [Finding(path, None, text, text, whole=True) for path, text in _errors(local)]
 
 
-def unused_stores(local: Mapping[str, Any]) -> tuple[str, ...]:
+def unused_dcs_sections(local: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names of the DCS sections after the first one that is set."""
-    return tuple(dcs for dcs in schema.STORES if local.get(dcs) or isinstance(local.get(dcs), Mapping))[1:]
+    return tuple(dcs for dcs in DCS_NAMES if local.get(dcs) or isinstance(local.get(dcs), Mapping))[1:]
 
 
 def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the path and the message of each fatal error."""
-    stores = {*schema.STORES} - {*unused_stores(local)}
+    usable_dcs = {*DCS_NAMES} - {*unused_dcs_sections(local)}
     for path, key in schema.LOCAL.items():
         value = lookup(local, path)
         parent = path.rpartition(".")[0]
@@ -55,7 +56,7 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             if needed and (not parent or isinstance(lookup(local, parent), Mapping)):
                 yield path, _missing_key_message(key)
         elif key.kind in _STRUCTURED and not key.is_valid(value):
-            if key.section in stores or _INDISPENSABLE.fullmatch(path):
+            if key.section in usable_dcs or _INDISPENSABLE.fullmatch(path):
                 yield path, _wrong_type_message(path, key, value)
         elif key.required and not str(value).strip():
             yield path, _missing_key_message(key)
@@ -92,7 +93,7 @@ def missing_login(local: Mapping[str, Any]) -> list[Finding]:
     return [error(path, None, "is not defined. Set it to the role that the members use for replication.")]
 
 
-def _wrong_type_message(path: str, key: schema.Key, value: object) -> str:
+def _wrong_type_message(path: str, key: Key, value: object) -> str:
     mistake = key.mistake(value)
     given = f"a {type(value).__name__}" if mistake is None else describe_value(value, path)
     remedy = f" {mistake[0].upper()}{mistake[1:]}." if mistake else ""
@@ -112,7 +113,7 @@ def _citus_errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield key.path, f"{key.path} is {describe_value(value, key.path)}, but must be {key.expected}.{remedy}"
 
 
-def _missing_key_message(key: schema.Key) -> str:
+def _missing_key_message(key: Key) -> str:
     if key.path == "restapi.listen":
         return 'Can not find "restapi.listen" config. Add it, for example: listen: 127.0.0.1:8008'
     variable = f", or set {environment.PREFIX}{key.environment_name}" if key.environment else ""

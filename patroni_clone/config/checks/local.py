@@ -9,11 +9,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain.config_key import Key
 from ...domain.tags import mistyped_tag
 from ...domain.values import mapping_at
 from .. import schema
 from ..environment import PREFIX
-from ..finding import Finding, describe_value
+from ..finding import Finding, describe_value, error, warning
 from . import storable
 from .common import invalid_value_message, unusual_spelling
 from .parameters import NO_SERVER, own_parameter_findings
@@ -53,20 +54,17 @@ def values(data: Mapping[str, Any]) -> Iterator[Finding]:
             variable = f", or set {PREFIX}{key.environment_name}" if key.environment else ""
             remedy = f"nothing replaces it in this file. Write the value{variable}"
             text = f"{path}: {describe_value(value, path)} contains a placeholder, and {remedy}"
-            yield Finding(
-                path, value, text, "contains a placeholder", remedy, refused=False, strict=True, advisory=True
-            )
+            yield replace(error(path, value, "contains a placeholder", remedy, text), advisory=True)
 
 
-def has_placeholder(key: schema.Key, value: object) -> bool:
+def has_placeholder(key: Key, value: object) -> bool:
     """Return True if a value contains a template placeholder. Commands are exempt, because a shell may replace it."""
     if key.secret:
         return isinstance(value, str) and _PLACEHOLDER.fullmatch(value) is not None
-    looked_at = (
-        key.kind in ("address", "host", "hosts") or key.path in _NAMES_AND_DIRECTORIES or key.path.endswith(".username")
-    )
+    is_name = key.path in _NAMES_AND_DIRECTORIES or key.path.endswith(".username")
+    is_checked = is_name or key.kind in ("address", "host", "hosts")
     texts = value if isinstance(value, list) else [value]
-    return looked_at and any(isinstance(text, str) and _ANY_PLACEHOLDER.search(text) for text in texts)
+    return is_checked and any(isinstance(text, str) and _ANY_PLACEHOLDER.search(text) for text in texts)
 
 
 def server_parameters(data: Mapping[str, Any]) -> Iterator[Finding]:
@@ -87,7 +85,9 @@ def storable_values(data: Mapping[str, Any]) -> Iterator[Finding]:
 
 def names(data: Mapping[str, Any]) -> Iterator[Finding]:
     """Report characters in `scope`, `name` and `namespace` that are probably not meant to be part of the name."""
-    yield from storable.member_name(data.get("name"))
+    if isinstance(name := data.get("name"), str) and "," in name:  # The DCS separates these names with commas.
+        problem, remedy = "cannot be listed as a synchronous standby", "choose a name without a comma"
+        yield replace(error("name", name, problem, remedy, f"name: {name!r} {problem}: {remedy}"), advisory=True)
     for path in ("scope", "name", "namespace"):
         given = str(data.get(path) or "")
         hidden = _INVISIBLE.search(given)
@@ -105,8 +105,6 @@ def names(data: Mapping[str, Any]) -> Iterator[Finding]:
 def tag_names(data: Mapping[str, Any]) -> Iterator[Finding]:
     """Report a user-defined tag whose name resembles that of a built-in tag."""
     for name in mapping_at(data, "tags"):
-        similar = mistyped_tag(str(name))
-        if similar:
+        if similar := mistyped_tag(str(name)):
             text = f"tags.{name} is a custom tag, which has no effect on the cluster. Did you mean {similar}?"
-            yield Finding(f"tags.{name}", None, text, "is not a known tag", f"did you mean {similar}?",
-                          refused=False)  # fmt: skip
+            yield warning(f"tags.{name}", None, "is not a known tag", f"did you mean {similar}?", text)

@@ -22,16 +22,16 @@ NO_SERVER: Catalogue = {}
 """The catalogue to use if no server could be queried."""
 NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)*")
 """The syntax of a parameter name."""
-_CONTROLLED = frozenset((*CONTROLLED_BY_NAME, *SET_BY_DAEMON))
 _LISTS = frozenset(
     (
         *("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries", "search_path"),
-        *("temp_tablespaces", "unix_socket_directories", "listen_addresses", "log_destination", "DateStyle"),
+        *("temp_tablespaces", "unix_socket_directories", "listen_addresses", "log_destination", "datestyle"),
         *("synchronous_standby_names", "synchronized_standby_slots", "wal_consistency_checking", "debug_io_direct"),
         *("createrole_self_grant", "restrict_nonsystem_relation_kind"),
     )
 )
-"""The parameters whose value is a comma-separated list."""
+"""The lower-case names of the parameters whose value is a comma-separated list."""
+_BOOLEANS = ("true", "false", "yes", "no", "on", "off", "1", "0")
 _LOWEST_VALID = {"max_connections": 1, "max_locks_per_transaction": 10}
 """The lowest values of shared parameters that pass Patroni's `--validate-config`. For the others, it is 0."""
 MOST_CUSTOM = 4000
@@ -54,13 +54,8 @@ def surplus(names: Iterable[str]) -> list[str]:
 
 
 def join_list(name: str, value: list[Any]) -> str | None:
-    """Return a YAML list as the string that PostgreSQL expects.
-
-    Return None if it is nested or the parameter takes no list.
-    """
-    if name.lower() not in {known.lower() for known in _LISTS}:
-        return None
-    if not all(isinstance(item, (str, int, float)) for item in value):
+    """Return a YAML list as the string that PostgreSQL expects, or None if the parameter cannot take that list."""
+    if name.lower() not in _LISTS or not all(isinstance(item, (str, int, float)) for item in value):
         return None
     return ", ".join(_quote(str(item)) for item in value)
 
@@ -75,7 +70,7 @@ def own_parameter_findings(server: object, catalogue: Catalogue) -> Iterator[Fin
     """Check the parameters in a `postgresql` section, except those that all members must share."""
     for name, parameters in server.items() if isinstance(server, Mapping) else ():
         if str(name).startswith("parameters") and isinstance(parameters, Mapping):
-            own = {key: value for key, value in parameters.items() if str(key).lower() not in _CONTROLLED}
+            own = {k: v for k, v in parameters.items() if str(k).lower() not in schema.CONTROLLED_PARAMETERS}
             yield from parameter_findings(own, catalogue, f"postgresql.{name}")
 
 
@@ -91,14 +86,14 @@ def parameter_findings(
         yield Finding.at(path, None, text, "are too many", TOO_MANY)
     for name, value in given.items():
         lower = str(name).lower()
-        home = next((key for key in (lower, f"postgresql.{lower}") if key in schema.DYNAMIC), None)
-        if home and lower not in catalogue:
-            text = f"not a PostgreSQL parameter, so it would be ignored. Did you mean {home}?"
-            message, hint = "is not a PostgreSQL parameter", f"did you mean {home}?"
-            yield Finding.at(f"{section}.{name}", value, text, message, hint, meant=home)
+        correct_path = next((key for key in (lower, f"postgresql.{lower}") if key in schema.DYNAMIC), None)
+        if correct_path and lower not in catalogue:
+            text = f"not a PostgreSQL parameter, so it would be ignored. Did you mean {correct_path}?"
+            message, hint = "is not a PostgreSQL parameter", f"did you mean {correct_path}?"
+            yield Finding.at(f"{section}.{name}", value, text, message, hint, meant=correct_path)
             continue
-        stranger = lower not in catalogue and lower not in _CONTROLLED and NAME.fullmatch(lower)
-        if stranger and (catalogue or not isinstance(value, (dict, list))):
+        is_unknown = lower not in catalogue and lower not in schema.CONTROLLED_PARAMETERS and NAME.fullmatch(lower)
+        if is_unknown and (catalogue or not isinstance(value, (dict, list))):
             # A name with a dot may be user-defined, or belong to an extension that hides it from pg_settings.
             if catalogue and "." not in lower:
                 yield _unknown_parameter(f"{section}.{name}", value, catalogue, suggest)
@@ -182,9 +177,6 @@ def _is_choice(text: str, choices: Set[str]) -> bool:
     if text in choices or ({"on", "off"} & choices and text in _BOOLEANS):
         return True
     return "debug1" in choices and text in ("debug", "info", "fatal", "panic")
-
-
-_BOOLEANS = ("true", "false", "yes", "no", "on", "off", "1", "0")
 
 
 def _is_boolean(text: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import zip_longest
 
 from .. import environment, schema
 from ..document import Document, Retyped, duplicate_messages
@@ -22,12 +21,8 @@ def file_findings(file: Document) -> Iterator[Finding]:
         message = "is truncated, because YAML does not read all of it as text"
         yield Finding(path, None, text, message, "put it in quotes", refused=False, strict=True, advisory=True)
     for found in file.retyped.values():
-        reading = (
-            "a different string"
-            if is_secret(found.path)
-            else f"{found.read}, which is the value that other programs see"
-        )
-        hint = f"put it in quotes: YAML reads {reading}"
+        reading = f"{found.read}, which is the value that other programs see"
+        hint = f"put it in quotes: YAML reads {'a different string' if is_secret(found.path) else reading}"
         level: Level = "warning" if found.path.startswith("tags.") else "error"
         yield report(level, found.path, found.typed, "is not a string", hint, retyped_message(found))
 
@@ -51,7 +46,7 @@ def retyped_message(found: Retyped) -> str:
 
 def variable_findings(variables: environment.Variables) -> Iterator[Finding]:
     """Report the `PATRONI_*` variables that cannot be read, have no effect, or are probably a mistake."""
-    for name, text in zip_longest(variables.unreadable, variables.complaints, fillvalue=""):
+    for name, text in variables.invalid.items():
         # Other programs use the prefix too. A Kubernetes service, for example, sets PATRONI_DEMO_PORT.
         known = name.removeprefix(environment.PREFIX) in schema.ENVIRONMENT
         yield report("error" if known else "warning", name, None, "has a wrong value", text, text)

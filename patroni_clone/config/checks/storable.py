@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from ...domain.config_key import Key
 from .. import schema
 from ..finding import Finding
 from ..redact import INVALID_CHARACTER, printable
@@ -64,7 +65,7 @@ def _refusal(path: str, problem: str, remedy: str) -> Finding:
     return Finding(path, None, f"{printable(path)} {problem}: {remedy}", problem, remedy, forcible=False)
 
 
-def broken_lines(data: Mapping[str, Any], table: Mapping[str, schema.Key], *, refuse: bool) -> Iterator[Finding]:
+def broken_lines(data: Mapping[str, Any], table: Mapping[str, Key], *, refuse: bool) -> Iterator[Finding]:
     """Yield a finding for each value that does not fit on one line of its file.
 
     Without `refuse`, the values stay in use and only fail validation. A running cluster might not depend on them, as
@@ -91,20 +92,3 @@ def broken_lines(data: Mapping[str, Any], table: Mapping[str, schema.Key], *, re
 def _has_line_break(value: object) -> bool:
     texts = (*value, *value.values()) if isinstance(value, Mapping) else (value,)
     return any(isinstance(text, str) and _LINE_BREAK.search(text) for text in texts)
-
-
-def member_name(name: object) -> Iterator[Finding]:
-    """Yield a finding if the list of synchronous standbys in the DCS cannot hold a member's name."""
-    if isinstance(name, str) and "," in name:
-        problem = "cannot be listed as a synchronous standby"
-        remedy = "choose a name without a comma"
-        yield Finding(
-            "name",
-            name,
-            f"name: {name!r} {problem}: {remedy}",
-            problem,
-            remedy,
-            refused=False,
-            strict=True,
-            advisory=True,
-        )

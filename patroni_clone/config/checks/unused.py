@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from msgspec.structs import replace
-
+from ...domain.config_key import Key
 from ...domain.values import lookup
 from .. import schema
-from ..finding import Finding
+from ..finding import Finding, warning
+from ..keys.dcs import FOREIGN_SECTIONS
 from ..keys.server import SET_BY_DAEMON
 from .common import dotted_names, value_unless_string
 
@@ -22,7 +22,7 @@ _OLD_ROLES = ("replication", "superuser", "pg_rewind")
 def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
     """Report each key of the local configuration that has no effect there, and name the remedy."""
     suggest, compare = schema.Suggestions(), schema.Suggestions(200)
-    dotted = [replace(finding, refused=False) for finding in dotted_names(data, schema.LOCAL)]
+    dotted = list(dotted_names(data, schema.LOCAL))
     yield from dotted
     reported = {finding.path for finding in dotted}
     for path, key, value in schema.walk(data, schema.LOCAL):
@@ -35,8 +35,8 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
             )
             hint = "set it in bootstrap.dcs, or in a running cluster with patronictl edit-config"
             yield Finding(path, value, text, "has no effect in the local configuration", hint, refused=False)
-        elif is_unknown(path, key, data, compare):
-            home = f"bootstrap.users.{path[10:]}" if _describes_role(path, value) else _correct_path(path)
+        elif _is_unknown(path, key, data, compare):
+            home = path.replace(".", ".users.", 1) if _describes_role(path, value) else _correct_path(path)
             similar = home or suggest.nearest(path, schema.LOCAL) or _correct_parameter_path(path, value, data)
             more = f" Did you mean {similar}?" if similar else ""
             text = f"Unknown key {path} in the configuration is ignored.{more}"
@@ -52,21 +52,15 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
                         f"{path}: {name} has no effect in the local configuration, because the whole cluster shares "
                         "one value. Change it with: patronictl edit-config"
                     )
-                    message, hint = (
-                        "has no effect here, because all members share it",
-                        "change it with patronictl edit-config",
-                    )
-                    yield Finding(f"{path}.{name}", given, text, message, hint, refused=False)
+                    message = "has no effect here, because all members share it"
+                    yield warning(f"{path}.{name}", given, message, "change it with patronictl edit-config", text)
 
 
-def is_unknown(
-    path: str, key: schema.Key | None, local: Mapping[str, Any], compare: schema.Suggestions | None = None
-) -> bool:
-    """Return True if a key is neither in the table of keys nor the section of a bootstrap or replica creation
-    method."""
+def _is_unknown(path: str, key: Key | None, local: Mapping[str, Any], compare: schema.Suggestions) -> bool:
+    """Return True if a key is not in the table, and is not the section of a method that creates a data directory."""
     name = path.rpartition(".")[2]
     if key is None:
-        known = (*schema.FOREIGN_SECTIONS, "postgresql.name")
+        known = (*FOREIGN_SECTIONS, "postgresql.name")
         return path not in known and not path.startswith("x-") and name not in _OLD_ROLES
     if key.path == "postgresql.*":
         in_use = (*replica_methods(local), *_OLD_ROLES)
@@ -74,9 +68,11 @@ def is_unknown(
         in_use = (str(lookup(local, "bootstrap.method")),)
     else:
         return False
-    if name not in in_use and _describes_role(path, lookup(local, path)):
-        return True
-    return name not in in_use and bool(_correct_path(path) or (compare or schema).nearest(path, schema.LOCAL))
+    if name in in_use:
+        return False
+    return bool(
+        _describes_role(path, lookup(local, path)) or _correct_path(path) or compare.nearest(path, schema.LOCAL)
+    )
 
 
 def _describes_role(path: str, value: object) -> bool:
@@ -109,6 +105,7 @@ def _correct_parameter_path(path: str, value: object, local: Mapping[str, Any]) 
 
 
 def replica_methods(local: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the names of the configured replica creation methods."""
     names = ("postgresql.create_replica_methods", "postgresql.create_replica_method")
     given = next((value for name in names if (value := lookup(local, name))), ())
     items = given.split(",") if isinstance(given, str) else given if isinstance(given, list) else ()

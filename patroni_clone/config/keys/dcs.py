@@ -1,4 +1,4 @@
-"""One record per DCS, with everything that the code outside its folder in `dcs/` knows about it."""
+"""The types of DCS: the keys of their sections, and what else the code outside `dcs/` knows about them."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ FOREIGN_SECTIONS = ("exhibitor",)
 """Patroni's sections for the DCS types that patroni_clone does not support. They are ignored."""
 
 _Row = tuple[str, Kind, object, str] | tuple[str, Kind, object, str, Reload]
-"""The name, type, default and description of a key, and what makes a new value take effect (by default a reload)."""
+"""The name, type, default and description of a key, and its `reload` if that differs from the one of its DCS type."""
 
 
-class Store(Struct, frozen=True):
+class DcsType(Struct, frozen=True):
     """One type of DCS.
 
     Its name is also the name of its configuration section, of its folder in `dcs/`, and of the package extra that
@@ -37,6 +37,8 @@ class Store(Struct, frozen=True):
     """The keys that the configuration must set, if only to an empty list."""
     open: bool = False
     """Unknown keys in the section are no mistake. Spilo copies every `KUBERNETES_*` variable into its section."""
+    reload: Reload = "restart"
+    """What makes a new value of a key take effect, unless its row says otherwise."""
 
     def has(self, key: str) -> bool:
         return any(row[0] == key for row in self.rows)
@@ -69,181 +71,148 @@ _ETCD: tuple[_Row, ...] = (
     ("srv_domain", "text", None, "old name of srv"),
     *_FROM_TOP_LEVEL,
 )
+_ETCD_READER = "etcd_common.endpoints:EtcdSettings"
 _ETCD_SERVERS = ("host", "hosts", "srv", "srv_suffix", "url", "proxy")
 _CONSUL: tuple[_Row, ...] = (
-    ("host", "text", "127.0.0.1", "HOST:PORT of the local agent", "restart"),
-    ("port", "integer", 8500, "port to use if `host` does not include one", "restart"),
-    ("url", "text", None, "address of the agent as a URL", "restart"),
-    ("scheme", "text", "http", "http or https", "restart"),
-    ("token", "text", None, "ACL token"),
-    ("verify", "boolean", True, "verify the agent's certificate", "restart"),
-    ("cacert", "text", None, "PEM file with the CA certificates that verify the agent", "restart"),
-    ("cert", "text", None, "PEM file with the client certificate", "restart"),
-    ("key", "text", None, "PEM file with the client certificate's key", "restart"),
-    ("dc", "text", None, "Consul datacenter", "restart"),
-    ("consistency", "text", "default", "consistency mode of reads: default, consistent, stale"),
+    ("host", "text", "127.0.0.1", "HOST:PORT of the local agent"),
+    ("port", "integer", 8500, "port to use if `host` does not include one"),
+    ("url", "text", None, "address of the agent as a URL"),
+    ("scheme", "text", "http", "http or https"),
+    ("token", "text", None, "ACL token", "reload"),
+    ("verify", "boolean", True, "verify the agent's certificate"),
+    ("cacert", "text", None, "PEM file with the CA certificates that verify the agent"),
+    ("cert", "text", None, "PEM file with the client certificate"),
+    ("key", "text", None, "PEM file with the client certificate's key"),
+    ("dc", "text", None, "Consul datacenter"),
+    ("consistency", "text", "default", "consistency mode of reads: default, consistent, stale", "reload"),
     (
         "checks",
         "list",
         [],
         "ignored. If the leader lock depended on Consul's health checks, a failed check would release the leader "
         "lock while the primary still accepts writes",
+        "reload",
     ),
-    ("register_service", "boolean", False, "register the member as a Consul service that is named after the scope"),
-    ("service_tags", "list", [], "additional tags of the registered service"),
-    ("service_check_interval", "text", "5s", "how often Consul checks the registered service"),
+    (
+        "register_service",
+        "boolean",
+        False,
+        "register the member as a Consul service that is named after the scope",
+        "reload",
+    ),
+    ("service_tags", "list", [], "additional tags of the registered service", "reload"),
+    ("service_check_interval", "text", "5s", "how often Consul checks the registered service", "reload"),
     (
         "service_check_tls_server_name",
         "text",
         None,
         "server name that Consul's service check expects in the REST API's certificate",
+        "reload",
     ),
     *_FROM_TOP_LEVEL,
 )
 _RAFT: tuple[_Row, ...] = (
-    ("self_addr", "address", None, "HOST:PORT of this voter, which all other voters must be able to reach", "restart"),
-    ("bind_addr", "address", None, "HOST:PORT to listen on. The default is self_addr", "restart"),
-    ("partner_addrs", "hosts", None, "HOST:PORT of the other voters"),
-    ("data_dir", "text", ".", "directory of the raft log", "restart"),
+    ("self_addr", "address", None, "HOST:PORT of this voter, which all other voters must be able to reach"),
+    ("bind_addr", "address", None, "HOST:PORT to listen on. The default is self_addr"),
+    ("partner_addrs", "hosts", None, "HOST:PORT of the other voters", "reload"),
+    ("data_dir", "text", ".", "directory of the raft log"),
     (
         "password",
         "text",
         None,
         "password that encrypts the traffic between the voters. Adding or removing it needs a restart",
+        "reload",
     ),
     (
         "second_password",
         "text",
         None,
         "second password that this voter accepts from other voters while you change `raft.password`",
+        "reload",
     ),
     (
         "allowlist",
         "list",
         None,
         "hosts, addresses and networks that a voter without `raft.password` admits besides the voters and the members",
+        "reload",
     ),
-    ("append_entries_period", "number", 0.1, "seconds between heartbeats", "restart"),
-    ("min_timeout", "number", 0.4, "minimum number of seconds without a heartbeat before an election", "restart"),
-    ("max_timeout", "number", 1.4, "maximum number of seconds without a heartbeat before an election", "restart"),
-    (
-        "connection_timeout",
-        "number",
-        3.5,
-        "seconds without traffic after which a connection is considered dead",
-        "restart",
-    ),
-    ("connection_retry_time", "number", 5.0, "seconds between attempts to connect", "restart"),
+    ("append_entries_period", "number", 0.1, "seconds between heartbeats"),
+    ("min_timeout", "number", 0.4, "minimum number of seconds without a heartbeat before an election"),
+    ("max_timeout", "number", 1.4, "maximum number of seconds without a heartbeat before an election"),
+    ("connection_timeout", "number", 3.5, "seconds without traffic after which a connection is considered dead"),
+    ("connection_retry_time", "number", 5.0, "seconds between attempts to connect"),
     (
         "leader_fallback_timeout",
         "number",
         30.0,
         "seconds after which the raft leader steps down if a majority does not respond",
-        "restart",
     ),
     *_FROM_TOP_LEVEL,
 )
 _ZOOKEEPER: tuple[_Row, ...] = (
-    ("hosts", "hosts", None, "HOST:PORT of all ZooKeeper servers", "restart"),
-    ("use_ssl", "boolean", False, "connect with TLS", "restart"),
-    ("verify", "boolean", True, "verify the servers' certificates", "restart"),
-    ("cacert", "text", None, "PEM file with the CA certificates that verify the servers", "restart"),
-    ("cert", "text", None, "PEM file with the client certificate", "restart"),
-    ("key", "text", None, "PEM file with the client certificate's key", "restart"),
-    ("key_password", "text", None, "password that decrypts the private key", "restart"),
+    ("hosts", "hosts", None, "HOST:PORT of all ZooKeeper servers"),
+    ("use_ssl", "boolean", False, "connect with TLS"),
+    ("verify", "boolean", True, "verify the servers' certificates"),
+    ("cacert", "text", None, "PEM file with the CA certificates that verify the servers"),
+    ("cert", "text", None, "PEM file with the client certificate"),
+    ("key", "text", None, "PEM file with the client certificate's key"),
+    ("key_password", "text", None, "password that decrypts the private key"),
     (
         "set_acls",
         "mapping",
         None,
         "ACLs of the nodes that the daemon creates, as a mapping of principals to lists of permissions",
-        "restart",
     ),
-    (
-        "auth_data",
-        "mapping",
-        None,
-        "credentials that are sent when connecting, as a mapping of schemes to credentials",
-        "restart",
-    ),
-    ("exhibitor", "mapping", None, "old location of the section exhibitor", "restart"),
+    ("auth_data", "mapping", None, "credentials that are sent when connecting, as a mapping of schemes to credentials"),
+    ("exhibitor", "mapping", None, "old location of the section exhibitor"),
     *_FROM_TOP_LEVEL,
 )
 _KUBERNETES: tuple[_Row, ...] = (
-    ("namespace", "text", "default", "namespace of the pods and of the cluster's objects", "restart"),
-    (
-        "labels",
-        "mapping",
-        None,
-        "labels that identify the cluster's pods and objects, in addition to scope_label",
-        "restart",
-    ),
-    ("scope_label", "text", "cluster-name", "name of the label whose value is the scope", "restart"),
-    ("role_label", "text", "role", "name of the pod label that shows the role", "restart"),
-    ("leader_label_value", "text", "primary", "value of role_label on the leader", "restart"),
-    ("standby_leader_label_value", "text", "primary", "value of role_label on a standby leader", "restart"),
-    ("follower_label_value", "text", "replica", "value of role_label on a running standby", "restart"),
-    (
-        "tmp_role_label",
-        "text",
-        None,
-        "name of a second role label, whose values are always primary or replica",
-        "restart",
-    ),
-    ("bootstrap_labels", "mapping", None, "pod labels that are set only during a bootstrap or clone", "restart"),
-    ("use_endpoints", "boolean", False, "store the cluster's state in Endpoints instead of ConfigMaps", "restart"),
+    ("namespace", "text", "default", "namespace of the pods and of the cluster's objects"),
+    ("labels", "mapping", None, "labels that identify the cluster's pods and objects, in addition to scope_label"),
+    ("scope_label", "text", "cluster-name", "name of the label whose value is the scope"),
+    ("role_label", "text", "role", "name of the pod label that shows the role"),
+    ("leader_label_value", "text", "primary", "value of role_label on the leader"),
+    ("standby_leader_label_value", "text", "primary", "value of role_label on a standby leader"),
+    ("follower_label_value", "text", "replica", "value of role_label on a running standby"),
+    ("tmp_role_label", "text", None, "name of a second role label, whose values are always primary or replica"),
+    ("bootstrap_labels", "mapping", None, "pod labels that are set only during a bootstrap or clone"),
+    ("use_endpoints", "boolean", False, "store the cluster's state in Endpoints instead of ConfigMaps"),
     (
         "pod_ip",
         "text",
         None,
         "address that the leader writes to the Endpoints. The default is the IP address of its pod",
-        "restart",
     ),
-    (
-        "pod_uid",
-        "text",
-        None,
-        "the pod's metadata.uid, by which the daemon detects that its pod has been replaced",
-        "restart",
-    ),
-    (
-        "ports",
-        "list",
-        None,
-        "name, port and protocol of each port in the Endpoints. The default is port 5432",
-        "restart",
-    ),
-    (
-        "bypass_api_service",
-        "boolean",
-        False,
-        "connect to the API servers directly instead of through their Service",
-        "restart",
-    ),
+    ("pod_uid", "text", None, "the pod's metadata.uid, by which the daemon detects that its pod has been replaced"),
+    ("ports", "list", None, "name, port and protocol of each port in the Endpoints. The default is port 5432"),
+    ("bypass_api_service", "boolean", False, "connect to the API servers directly instead of through their Service"),
     (
         "cacert",
         "text",
         None,
         "PEM file with the CA certificates that verify the API server. The default is the service account's file",
-        "restart",
     ),
     (
         "retriable_http_codes",
         "any",
         None,
         "ignored, because the daemon retries after every status code that may be transient",
+        "reload",
     ),
     (
         "context",
         "text",
         None,
         "kubeconfig context. The default is `kind-kind` if it exists, and otherwise the current context",
-        "restart",
     ),
     (
         "position_interval",
         "number",
         0,
         "minimum time between two updates of the pod's annotation if only the WAL position has changed",
+        "reload",
     ),
     (
         "statefulset",
@@ -251,18 +220,17 @@ _KUBERNETES: tuple[_Row, ...] = (
         None,
         "the members' StatefulSet. If its update strategy is `OnDelete`, the leader's daemon replaces the pods that "
         "have an outdated template, beginning with the standbys",
-        "restart",
     ),
 )
-KNOWN: Mapping[str, Store] = {
+KNOWN: Mapping[str, DcsType] = {
     dcs.name: dcs
     for dcs in (
-        Store("consul", "Consul", _CONSUL, "consul.settings:ConsulSettings", 8500, one_of=("host", "url")),
-        Store("etcd", "Etcd", _ETCD, "etcd_common.endpoints:EtcdSettings", 2379, one_of=_ETCD_SERVERS),
-        Store("etcd3", "Etcd3", _ETCD, "etcd_common.endpoints:EtcdSettings", 2379, one_of=_ETCD_SERVERS),
-        Store("raft", "Raft", _RAFT, "raft.settings:RaftSettings", all_of=("self_addr", "partner_addrs")),
-        Store("zookeeper", "ZooKeeper", _ZOOKEEPER, "zookeeper.settings:ZooKeeperSettings", 2181, one_of=("hosts",)),
-        Store(
+        DcsType("consul", "Consul", _CONSUL, "consul.settings:ConsulSettings", 8500, one_of=("host", "url")),
+        DcsType("etcd", "Etcd", _ETCD, _ETCD_READER, 2379, one_of=_ETCD_SERVERS, reload="reload"),
+        DcsType("etcd3", "Etcd3", _ETCD, _ETCD_READER, 2379, one_of=_ETCD_SERVERS, reload="reload"),
+        DcsType("raft", "Raft", _RAFT, "raft.settings:RaftSettings", all_of=("self_addr", "partner_addrs")),
+        DcsType("zookeeper", "ZooKeeper", _ZOOKEEPER, "zookeeper.settings:ZooKeeperSettings", 2181, one_of=("hosts",)),
+        DcsType(
             "kubernetes",
             "Kubernetes",
             _KUBERNETES,
@@ -274,7 +242,7 @@ KNOWN: Mapping[str, Store] = {
 }
 """The supported DCS types. If a configuration names several, the first is used. The order is alphabetical, except that
 Kubernetes is last, because earlier versions ignored its section beside another one."""
-STORES = tuple(KNOWN)
+DCS_NAMES = tuple(KNOWN)
 WITH_CERTIFICATE = tuple(name for name, dcs in KNOWN.items() if dcs.has("cert"))
 """The DCS types to which a member can present a client certificate (keys `cert`, `key` and `cacert`)."""
 
@@ -291,14 +259,14 @@ def _keys(dcs: str) -> tuple[Key, ...]:
     return section, *(_key(dcs, *row) for row in KNOWN[dcs].rows)
 
 
-def _key(dcs: str, name: str, kind: Kind, default: object, text: str, reload: Reload = "reload") -> Key:
+def _key(dcs: str, name: str, kind: Kind, default: object, text: str, reload: Reload | None = None) -> Key:
     port = name == "port"
     return Key(
         f"{dcs}.{name}",
         kind,
         default,
         text,
-        reload=reload,
+        reload=reload or KNOWN[dcs].reload,
         minimum=1 if port else 0 if kind == "number" else None,
         maximum=65535 if port else None,
         unit="s" if kind == "number" else None,
@@ -312,4 +280,4 @@ def _key(dcs: str, name: str, kind: Kind, default: object, text: str, reload: Re
     )
 
 
-KEYS = tuple(key for dcs in STORES for key in _keys(dcs))
+KEYS = tuple(key for dcs in DCS_NAMES for key in _keys(dcs))

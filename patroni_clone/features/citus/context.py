@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class Context:
-    """Any thread may use it. The work on the local server needs no `state`, which exists only after `start`."""
+    """This member's configuration, server and group. Any thread may use it. `state` exists only after `start`."""
 
     def __init__(self, config: Config, server: ServerRuntime) -> None:
         section = Section("citus", config.effective["citus"])

@@ -1,8 +1,8 @@
 """Keeps a Citus group from being created beside a cluster without groups that has the same scope.
 
 The group would see neither that cluster's leader lock nor its `/sync` key, so there could be two primaries, or a
-standby that lacks commits could be promoted. Releases up to 1.0.0 ignored `citus.group`, which makes this likely after
-an update.
+standby that lacks commits could be promoted. This can happen if the section `citus` is added to the members of an
+existing cluster, or if an earlier release has ignored it.
 """
 
 from __future__ import annotations

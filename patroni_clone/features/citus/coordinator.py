@@ -301,5 +301,5 @@ class Coordinator:
             self._table.commit()
             self._cancel_shard_moves(change.row, change.address)
         else:
-            self._table.add_or_remove(change, cooldown, give_way=lambda: bool(self._requests))
+            self._table.add_or_remove(change, cooldown, must_cancel=lambda: bool(self._requests))
         logger.info("Changed pg_dist_node: %s", change)

@@ -84,7 +84,7 @@ class NodeTable:
         """Change addresses in the open transaction. Citus terminates sessions that block this beyond `cooldown`."""
         for node, address in move.updates:
             arguments = node, address.host, address.port, round(cooldown * 1000)
-            self._watched(str(move), "SELECT pg_catalog.citus_update_node(%s, %s, %s, true, %s)", arguments)
+            self._run_watched(str(move), "SELECT pg_catalog.citus_update_node(%s, %s, %s, true, %s)", arguments)
 
     def commit(self) -> None:
         self._query("COMMIT")
@@ -95,8 +95,8 @@ class NodeTable:
         self._session.close()
         self._in_transaction = False
 
-    def add_or_remove(self, change: Add | Remove, cooldown: float, give_way: Callable[[], bool]) -> None:
-        """Add or remove a row. The statement is cancelled as soon as `give_way` returns True.
+    def add_or_remove(self, change: Add | Remove, cooldown: float, must_cancel: Callable[[], bool]) -> None:
+        """Add or remove a row. The statement is cancelled as soon as `must_cancel` returns True.
 
         A new primary receives the definitions of all distributed objects, which can take long. Its time limit
         therefore doubles each time that it was too short."""
@@ -113,7 +113,7 @@ class NodeTable:
             arguments = change.row.address.host, change.row.address.port
         began = time.monotonic()
         try:
-            self._watched(str(change), statement, arguments, give_way)
+            self._run_watched(str(change), statement, arguments, must_cancel)
         except QueryError as error:
             if slow and error.sqlstate == _CANCELLED and time.monotonic() >= began + self._add_seconds:
                 self._add_seconds = min(2 * self._add_seconds, 86400)
@@ -131,8 +131,8 @@ class NodeTable:
         # A new session would run the rest of a transaction in autocommit mode.
         return self._session.query(statement, arguments, timeout=self._seconds, connect=not self._in_transaction)
 
-    def _watched(
-        self, what: str, statement: str, arguments: Sequence[object], give_way: Callable[[], bool] = lambda: False
+    def _run_watched(
+        self, what: str, statement: str, arguments: Sequence[object], must_cancel: Callable[[], bool] = lambda: False
     ) -> None:
         """Run a statement. If it is slow, another session logs what blocks it, and cancels it if necessary."""
         done, pid = threading.Event(), self._session.backend_pid
@@ -144,7 +144,7 @@ class NodeTable:
                         found = session.query(_BLOCKERS, (pid,), timeout=_MARGIN_SECONDS)
                         if blockers := ", ".join(row[0] for row in found):
                             self._log.log(logging.WARNING, "Waiting to %s: blocked by %s", what, blockers)
-                        if not done.is_set() and (give_way() or self._stepped_down()):
+                        if not done.is_set() and (must_cancel() or self._stepped_down()):
                             session.query("SELECT pg_cancel_backend(%s)", (pid,), timeout=_MARGIN_SECONDS)
 
         try_start_thread("citus watch", watch)

@@ -42,6 +42,7 @@ class Worker:
         self._plan: Plan | None = None
         self._waiting = False
         self._stop = self._stop_ended = ""
+        """The IDs of the last announced stop, and of the last one that is over. See `STOP_ENDED`."""
         self.hooks = Hooks(
             prepare=self._prepare,
             before_stop=self._before_stop,

@@ -1,4 +1,4 @@
-"""Runs the lister or the reader in a child process with a low priority, which may hang instead of the daemon."""
+"""Runs the lister or the reader in a child process with a low priority, so a hung disk cannot block the daemon."""
 
 from __future__ import annotations
 

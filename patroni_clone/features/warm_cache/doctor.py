@@ -1,4 +1,4 @@
-"""What `doctor` reports. These are only hints, because no failover depends on a warm cache."""
+"""The hints of `patronictl doctor` about `warm_cache`. They are not warnings, because no failover depends on it."""
 
 from __future__ import annotations
 

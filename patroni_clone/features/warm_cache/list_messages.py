@@ -1,4 +1,4 @@
-"""The lister's part of `messages`, which does without msgspec. Each message is sent as a JSON object."""
+"""The messages that the daemon exchanges with the lister, as JSON objects. The lister must not import msgspec."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the daemon exchanges with its child processes, one line of JSON at a time.
+"""The messages that the daemon exchanges with the reader, one line of JSON at a time.
 
 After an update of the package, the running daemon starts the new programs, so a new field needs a default.
 """
@@ -17,7 +17,7 @@ IDLE_FACTOR = 125
 
 
 class ReadRequest(Struct, frozen=True):
-    """Lets the reader work for about a second."""
+    """A request for the reader to work for about a second."""
 
     data_dir: str
     rate: int

@@ -1,4 +1,4 @@
-"""Keeps the leader's list. It is renewed only while a standby asks for it."""
+"""Keeps the leader's list of cached blocks, and renews it only while a standby asks for it."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class Activity(NamedTuple):
 
 
 def is_due(intervals: float, is_repeated: bool, before: Activity, now: Activity) -> bool:
-    """Return True if a list must be renewed that is `intervals` old, and was begun at `before`.
+    """Return True if the list must be renewed. Its age is `intervals`, and `before` is the activity at its start.
 
-    An idle server would only repeat its list. It is still listed at times, because the counters miss the reads from
-    the kernel's cache and from a network file system."""
+    `is_repeated` is True if it equals the previous list. An idle server is listed less often, but not never, because
+    the counters miss the reads from the kernel's cache and from a network file system."""
     has_read = before.read is None or now.read is None or now.read - before.read > _IDLE_READ_BYTES
     is_idle = is_repeated and now.wal_position == before.wal_position and not has_read
     return intervals >= (_IDLE_INTERVALS if is_idle else 1)

@@ -53,12 +53,7 @@ def rest_feature(worker: Callable[[], Publisher | Subscriber | None]) -> RestFea
 
 def _metrics(progress: Progress) -> Iterator[Metric]:
     if progress.listed_bytes is not None:
-        yield (
-            "warm_cache_listed_bytes",
-            "gauge",
-            "Size of the pages that the leader caches.",
-            progress.listed_bytes,
-        )
+        yield ("warm_cache_listed_bytes", "gauge", "Size of the pages that the leader caches.", progress.listed_bytes)
         yield "warm_cache_cached_bytes", "gauge", "Size of the listed pages cached here.", progress.cached_bytes
         yield "warm_cache_pending_seconds", "gauge", "Time needed to read the rest that fits.", progress.pending_seconds
 

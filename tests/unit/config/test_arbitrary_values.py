@@ -13,6 +13,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from patroni_clone.config import Config, ConfigError, environment, schema
+from patroni_clone.config.keys.dcs import FOREIGN_SECTIONS
 from patroni_clone.config.redact import redacted
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
@@ -40,7 +41,7 @@ VALUES = st.recursive(
     max_leaves=5,
 )
 PATHS = st.sampled_from(
-    sorted({*schema.LOCAL, *(f"bootstrap.dcs.{p}" for p in schema.DYNAMIC), *schema.DYNAMIC, *schema.FOREIGN_SECTIONS})
+    sorted({*schema.LOCAL, *(f"bootstrap.dcs.{p}" for p in schema.DYNAMIC), *schema.DYNAMIC, *FOREIGN_SECTIONS})
 )
 
 
@@ -69,4 +70,4 @@ def test_any_values(changes: list[tuple[str, Any]]) -> None:
 @given(st.dictionaries(st.sampled_from(sorted(schema.ENVIRONMENT)), st.text(max_size=12), max_size=4))
 def test_any_variables(variables: dict[str, str]) -> None:
     spelled = environment.read({f"PATRONI_{name}": text for name, text in variables.items()})
-    assert len(spelled.origins) + len(spelled.complaints) == len(variables)
+    assert len(spelled.origins) + len(spelled.invalid) == len(variables)

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from patroni_clone.config.document import ConfigError
-from patroni_clone.config.keys.dcs import STORES
+from patroni_clone.config.keys.dcs import DCS_NAMES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings, validate
 from tests.support.config_files import VALID
@@ -57,7 +57,7 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
     ({"restapi__listen": None}, "restapi.listen  is not defined. (m.yml, line 3, column 1)"),
     ({"postgresql__authentication": None}, "postgresql.authentication  is not defined. (m.yml, line 12, column 1)"),
     ({"postgresql__data_dir": None}, "postgresql.data_dir  is not defined. (m.yml, line 12, column 1)"),
-    ({"etcd3": None}, f"{' or '.join(STORES)}  is not defined."),
+    ({"etcd3": None}, f"{' or '.join(DCS_NAMES)}  is not defined."),
     ({"etcd3": {"port": 2379}}, "etcd3.(host or hosts or srv or srv_suffix or url or proxy)  is not defined."),
     ({"bootstrap": {"method": "initdb"}}, "bootstrap.dcs  is not defined."),
     ({"raft": {"self_addr": "10.0.0.1:2222"}}, "raft.partner_addrs  is not defined."),

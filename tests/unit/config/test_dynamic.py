@@ -12,6 +12,7 @@ import pytest
 
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.patroni_values import meaning
+from patroni_clone.domain.config_key import Key
 from patroni_clone.domain.timing import Timing
 from patroni_clone.domain.values import lookup
 from patroni_clone.postgresql.server.settings import PgSettings
@@ -54,7 +55,7 @@ OF_SERVER = [key for path, key in schema.DYNAMIC.items() if path.startswith("pos
 
 
 @pytest.mark.parametrize("key", OF_SERVER, ids=lambda key: key.path)
-def test_a_daemon_starts_with_any_stored_value_and_uses_the_default(tmp_path: Path, key: schema.Key) -> None:
+def test_a_daemon_starts_with_any_stored_value_and_uses_the_default(tmp_path: Path, key: Key) -> None:
     """The released version stored whatever it was given. `pg_hba: text` would end every daemon that starts."""
     config = load(tmp_path)
     names = key.path.split(".")

@@ -312,11 +312,11 @@ def test_variables(name: str, text: str, path: str, value: Any) -> None:
         found = found.get(part) if found else None
     assert found == value
     if value is None:
-        assert f"PATRONI_{name}" in spelled.complaints[0], "a variable that is dropped is named"
-        assert text not in spelled.complaints[0], "it may be a secret"
+        assert f"PATRONI_{name}" in spelled.invalid[f"PATRONI_{name}"], "a variable that is dropped is named"
+        assert text not in spelled.invalid[f"PATRONI_{name}"], "it may be a secret"
     else:
         assert spelled.origins == {path: f"PATRONI_{name}"} or name in ("LOGLEVEL", "LOG_DATEFMT") or "IS_READY" in name
-        assert not spelled.complaints
+        assert not spelled.invalid
 
 
 def test_new_name_of_a_variable_wins() -> None:

@@ -134,7 +134,7 @@ def test_long_texts_are_shown_in_proportion(before: str, repeated: str, after: s
 @given(st.dictionaries(st.sampled_from(sorted(schema.ENVIRONMENT)), SOURCES, max_size=4))
 def test_any_variables_are_read_or_complained_of(variables: dict[str, str]) -> None:
     spelled = environment.read({f"PATRONI_{name}": text for name, text in variables.items()})
-    assert len(spelled.origins) + len(spelled.complaints) == len(variables)
+    assert len(spelled.origins) + len(spelled.invalid) == len(variables)
 
 
 def test_the_limit_of_cpu_time_works() -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.config import schema
+from patroni_clone.config.keys.dcs import DCS_NAMES
 from patroni_clone.configtool.content import findings
 
 VALID: dict[str, Any] = {
@@ -103,7 +104,7 @@ WRONG = "didn't pass validation: Wrong value"
             None,
             "postgresql.authentication.superuser.username  is not defined.",
         ),
-        ("etcd3", None, f"{' or '.join(schema.STORES)}  is not defined."),
+        ("etcd3", None, f"{' or '.join(DCS_NAMES)}  is not defined."),
         ("etcd3.hosts", None, "etcd3.(host or hosts or srv or srv_suffix or url or proxy)  is not defined."),
         ("bootstrap", {"method": "initdb"}, "bootstrap.dcs  is not defined."),
         ("name", 5, "name 5 is not a string"),

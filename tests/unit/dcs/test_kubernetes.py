@@ -135,7 +135,7 @@ def test_the_variables_alone_select_kubernetes() -> None:
         "PATRONI_RETRIABLE_HTTP_CODES": "502,503",
     }
     read = environment.read(variables)
-    assert (section_of(read.data), read.unknown, read.complaints) == ("kubernetes", [], [])
+    assert (section_of(read.data), read.unknown, read.invalid) == ("kubernetes", [], {})
     settings = KubernetesSettings.parse(read.data["kubernetes"])
     assert settings.ports == ({"name": "postgresql", "port": 5433, "protocol": "TCP"},)
     assert settings.roles == RoleLabels(leader="master", bootstrap={"critical-operation": "true"})

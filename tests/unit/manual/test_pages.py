@@ -12,7 +12,7 @@ import click
 import pytest
 
 from patroni_clone.config.checks.unused import unused_keys
-from patroni_clone.config.schema import FOREIGN_SECTIONS
+from patroni_clone.config.keys.dcs import FOREIGN_SECTIONS
 from patroni_clone.config.validation import validate_dynamic, validate_local
 from patroni_clone.ctl import ctl
 from testbed.simulation.__main__ import main as simulate

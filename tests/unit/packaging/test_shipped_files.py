@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from patroni_clone import RELEASE, __version__
-from patroni_clone.config.schema import STORES
+from patroni_clone.config.keys.dcs import DCS_NAMES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
 from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
@@ -51,7 +51,7 @@ def run(*command: object, **options: Any) -> subprocess.CompletedProcess[str]:
 # ---------------------------------------------------------------- configurations
 
 
-@pytest.mark.parametrize("dcs", STORES)
+@pytest.mark.parametrize("dcs", DCS_NAMES)
 def test_samples_are_valid(dcs: str) -> None:
     read = Source(str(EXTRAS / "samples" / f"{dcs}.yml"), {}).read()
     assert [finding.line(read.file.places) for finding in findings(read, other_machine=True)] == []
@@ -60,7 +60,7 @@ def test_samples_are_valid(dcs: str) -> None:
 
 
 def test_samples_differ_in_nothing_but_their_dcs() -> None:
-    texts = {dcs: (EXTRAS / "samples" / f"{dcs}.yml").read_text().split("\n", 1)[1] for dcs in STORES}
+    texts = {dcs: (EXTRAS / "samples" / f"{dcs}.yml").read_text().split("\n", 1)[1] for dcs in DCS_NAMES}
     common = {re.sub(rf"^{dcs}:\n(  .*\n)+", "", text, flags=re.MULTILINE) for dcs, text in texts.items()}
     assert len(common) == 1
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def checks(dcs: ClusterConnection, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
-    """Check all groups, whichever of them the other checks are about."""
+    """Check all Citus groups. The other checks of `doctor` cover only one."""
     if dcs.group is None:
         return
     from ....cli.doctor.facts import logins

@@ -14,7 +14,7 @@ from ....config.checks.spelling import file_findings
 from ....config.checks.unused import unused_keys
 from ....config.document import MAX_BYTES, ConfigError, Document, decode, parse_document
 from ....config.finding import Finding, error
-from ....config.keys.dcs import STORES
+from ....config.keys.dcs import DCS_NAMES
 from ....configtool import content, machine
 from ....domain.values import lookup, patched
 from ....system.addresses import is_address
@@ -38,7 +38,7 @@ _RESERVED = (
     *("bootstrap", "namespace", "restapi.authentication", "postgresql.authentication", "postgresql.removed_members"),
     *("postgresql.parameters.hba_file", "witnesses", "etcd_servers", f"tags.{configuration.STEP_TAG}"),
     *(path for path in schema.LOCAL if path.startswith("postgresql.pg_hba_")),
-    *STORES,
+    *DCS_NAMES,
 )
 """The keys that would defeat the generated ones, which are reserved too."""
 _METHODS = (
@@ -122,7 +122,7 @@ def check_machine(text: str, generated: Mapping[str, Any], plan: Plan) -> list[s
     except ConfigError as problem:
         raise SetupError(str(problem)) from None
     paths = dict(leaves(document.data))
-    offline = {name: section for name, section in config.items() if name not in STORES}
+    offline = {name: section for name, section in config.items() if name not in DCS_NAMES}
     found = [*content.findings(config), *machine.findings(offline, (), ports=False)]
     found = [finding for finding in found if _is_within(finding.path, paths)]
     _refuse((finding for finding in found if finding.level == "error"), document)
