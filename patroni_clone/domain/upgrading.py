@@ -87,6 +87,7 @@ class Upgrade(Struct, frozen=True):
     archive: str = ""
     """The version whose WAL is in the archive, if both versions use the same commands. Otherwise it is empty."""
     why: str = ""
+    """Why the upgrade was cancelled or rolled back, or which of its final tasks has failed."""
     revision: int = 0
     members: tuple[str, ...] = ()
     """The members that were in the DCS when the upgrade began."""
@@ -111,6 +112,11 @@ class Upgrade(Struct, frozen=True):
     def kept_by(self) -> str:
         """The member that stays down for a rollback. Empty if there is none."""
         return self.reserve if self.phase in (Phase.FOLLOW, Phase.DONE) else ""
+
+    @property
+    def keeps_old_data(self) -> bool:
+        """True if a member keeps the data from before the upgrade, so that a rollback is possible."""
+        return self.phase in (Phase.FOLLOW, Phase.DONE) and bool(self.reserve or self.holders)
 
     @property
     def identifier(self) -> str:

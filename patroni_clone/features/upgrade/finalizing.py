@@ -1,4 +1,7 @@
-"""The tasks of an upgrade that can wait until clients are served again."""
+"""The leader's last tasks in an upgrade, which can wait until clients are served again.
+
+It resumes the connection poolers, prepares the archive, removes the old data, and rebuilds the planner statistics.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _SCRIPT_SECONDS = 30.0
 
 
 def finalize(state: LoopState) -> None:
-    """Do the tasks that can wait until clients are served again. The leader runs this on a thread of its own."""
+    """Do the tasks that the phase of `/upgrade` still requires. The leader runs this on a thread of its own."""
     upgrader, dcs = upgrader_of(state.parts), state.parts.dcs
     try:
         found = dcs.get_cluster().upgrade
@@ -24,8 +27,8 @@ def finalize(state: LoopState) -> None:
             return
         if found.phase == Phase.ROLLBACK and not found.opened:
             found = dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1))) or found
-            upgrader.remove_old_data()  # else its data of the new version would be in the way of the next upgrade
-            _resume_poolers(state, found)  # the upgrade may have got stuck before that
+            upgrader.remove_old_data()  # The data of the abandoned version would block the next upgrade.
+            _resume_poolers(state, found)  # The upgrade may have got stuck before it resumed them.
         if found.phase != Phase.FOLLOW and not found.unannounced:
             _prepare_archive(state, found)
             return

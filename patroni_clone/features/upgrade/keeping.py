@@ -1,20 +1,22 @@
-"""Chooses the standby that keeps the old data where files cannot be cloned. The plan and the leader share this rule."""
+"""The decisions about the old data and slots that `patronictl` and the daemon must make in the same way."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Literal
 
 from ...domain.cluster import Member
+from ...domain.dynamic import Dynamic, kind_of_slot
 
 
 def choose_keeper(
     wanted: str, standbys: Sequence[Member], with_space: Collection[str], *, strict: bool
 ) -> tuple[Literal["copy", "replica", "none"], str]:
-    """Return the method and the name of the standby. `wanted` is `auto`, `copy` or `replica`.
+    """Return how and on which standby the old data are kept if files cannot be cloned.
 
-    `standbys` can be promoted, and the last suitable one is chosen. `with_space` names those on which a copy fits.
-    `auto` prefers a copy, because all members run afterwards, unless commits would have to wait for it.
+    `wanted` is `auto`, `copy` or `replica`. `standbys` lists those that can be promoted, and the last suitable one is
+    chosen. `with_space` names those on which a copy fits. `auto` prefers a copy, because all members run afterwards,
+    unless commits would have to wait for it.
     """
     confirming = {m.name for m in standbys if wanted == "copy" or not m.tags.nosync}
     can_copy = [m.name for m in standbys if m.name in with_space and (not strict or confirming - {m.name})]
@@ -23,3 +25,9 @@ def choose_keeper(
     if wanted != "copy" and len(standbys) >= (1 if wanted == "replica" else 2):
         return "replica", standbys[-1].name
     return "none", ""
+
+
+def permanent_logical_slots(settings: Dynamic) -> list[str]:
+    """Return the logical slots in the dynamic configuration. The daemon creates them again if they are lost."""
+    slots = settings.slots.items()
+    return [name for name, slot in slots if isinstance(slot, Mapping) and kind_of_slot(slot) == "logical"]

@@ -3,8 +3,8 @@
 The leader keeps its lock. The loop renews it meanwhile, and cancels this action if it is lost. The commit is one
 compare-and-set of `/upgrade`. After a failure before the commit, everything is undone and the old server starts again.
 
-An unanswered commit may have been carried out, or may be later. So nothing is undone until the DCS has confirmed that
-it was not, because the old data must never serve after a commit, and the cluster would have no data without the new.
+If the DCS does not answer the commit, the write may have happened or may still happen. Nothing is undone until the DCS
+has confirmed that it did not. After a commit the old data must never serve, so undoing it would leave no usable data.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
             raise_if_cancelled(guarded)
             guarded.complete(None)
     except (UpgradeError, DcsError, Refusal) as error:
-        undo(state, CANCELLED if task.cancelled else str(error), task)  # not the killed program's last message
+        undo(state, CANCELLED if task.cancelled else str(error), task)  # A killed program's error would mislead.
         return True
     except Exception:
         logger.exception(DEFECT)  # without this, the old server would not be started again
@@ -161,8 +161,9 @@ def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
 
 def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
     """Return the version whose WAL the archive accepts. The WAL of an earlier upgrade may still be waiting."""
-    waits = before is not None and before.wal_waits(server.system_identifier)
-    return before.archive if before is not None and waits else str(server.server_version // 10000)
+    if before is not None and before.wal_waits(server.system_identifier):
+        return before.archive
+    return str(server.server_version // 10000)
 
 
 def _write_phase(state: LoopState, key: Upgrade) -> Upgrade:
@@ -306,7 +307,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     start = CriticalTask(lambda: state.may_start() and not task.superseded)
     if parts.server.current()[1] is Role.PRIMARY and handover.start_as_primary(state, start, before_start):
         return
-    # the lock is lost. pg_upgrade has written into the old data, so that they may have to be rewound
+    # The lock is lost. pg_upgrade has written into the old data, so they may have to be rewound.
     parts.server.set_role(Role.DEMOTED)
     state.apply(rewind_memory.CHECK_REQUIRED)
     alone = state.last is not None and state.last.dcs_error is not None

@@ -21,12 +21,8 @@ def metrics(facts: status.Facts) -> Iterator[Metric]:
     phase = "State of the last major upgrade: 1 in progress, 2 members are behind, 3 complete, 4 cancelled, "
     yield "upgrade_phase", "gauge", f"{phase}5 rolled back.", _PHASES.get(key.phase, 1)
     seconds = round(key.opened - key.stopped, 1) if key.opened else 0.0
-    yield (
-        "upgrade_seconds_without_writes",
-        "gauge",
-        "Seconds without writes in the last upgrade, or 0 until writes resume.",
-        seconds,
-    )
+    text = "Seconds without writes in the last upgrade, or 0 until writes resume."
+    yield "upgrade_seconds_without_writes", "gauge", text, seconds
 
 
 def awaited(facts: ExplainFacts) -> Iterator[str]:

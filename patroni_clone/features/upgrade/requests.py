@@ -94,7 +94,7 @@ class _Handlers:
             )
             return Answer(412, text)
         before = self._state.view.upgrade
-        if before is not None and (before.holders or before.kept_by) and before.phase in (Phase.FOLLOW, Phase.DONE):
+        if before is not None and before.keeps_old_data:
             text = (
                 f"the data of PostgreSQL {before.from_version} are still kept for a rollback. Run patronictl upgrade "
                 "--finish first"
@@ -211,7 +211,7 @@ class _Handlers:
     def revert(self, _: RevertUpgrade) -> Answer:
         cluster = self._parts.dcs.get_cluster()
         before = cluster.upgrade
-        if before is None or before.phase not in (Phase.FOLLOW, Phase.DONE, Phase.ROLLBACK):
+        if before is None or not before.committed:
             return Answer(404, "there is no upgrade to roll back")
         if before.phase == Phase.ROLLBACK and cluster.leader_name is not None:
             text = (
@@ -229,7 +229,7 @@ class _Handlers:
                 reverse(before), phase=Phase.ROLLBACK, reserve="", led=led, stopped=now, opened=0.0, why="requested"
             )
         if refusal := self._rollback_refusal(cluster, before, back):
-            return Answer(*refusal)
+            return refusal
         if primary := self._failsafe_primary():  # It cannot read `/upgrade`, so it would not step down.
             return Answer(409, primary)
         text = f"the cluster is rolling back to PostgreSQL {back.to_version}"
@@ -242,31 +242,31 @@ class _Handlers:
         self._wake()
         return Answer(202, effect)
 
-    def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
-        """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
+    def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> Answer | None:
+        """Return why this member cannot be the first primary of a rollback, or None."""
         server, upgrader, name = self._parts.server, upgrader_of(self._parts), self._parts.name
         beside = name in before.holders and upgrader.has_kept_data(back.new)
         if not beside and server.control_data().system_identifier != back.new:
-            return 404, "this member no longer has the data from before the upgrade"
+            return Answer(404, "this member no longer has the data from before the upgrade")
         if not beside and before.reserve != name:  # its old data are intact until it gets the new version
             if cluster.leader_name is not None:
                 text = (
                     f"{cluster.leader_name} is the leader, and this member was not chosen to keep the data from "
                     "before the upgrade"
                 )
-                return 412, text
+                return Answer(412, text)
             if name != before.leader and server.observe().position <= before.mark:
-                return 412, "this member has not received all data from before the upgrade, or is down"
+                return Answer(412, "this member has not received all data from before the upgrade, or is down")
         if lacking := upgrader.missing_binaries(back.to_version):
             text = f"this member has the data of PostgreSQL {back.to_version}, but not its programs: {lacking}"
-            return 412, f"{text}. Install them again"
+            return Answer(412, f"{text}. Install them again")
         return None
 
     def finish(self, _: FinishUpgrade) -> Answer:
         found = self._parts.dcs.get_cluster().upgrade
         if found is not None and found.phase == Phase.ROLLBACK and found.opened and found.slots:
             return self._write(replace(found, slots=()), "the permanent logical slots will be created again")
-        if found is None or found.phase not in (Phase.FOLLOW, Phase.DONE) or not (found.reserve or found.holders):
+        if found is None or not found.keeps_old_data:
             return Answer(404, "no member keeps data from before an upgrade")
         finished = replace(found, reserve="", holders=())
         if not found.reserve:

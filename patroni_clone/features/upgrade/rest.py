@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec import Struct, to_builtins
+from typing import Any
+
+from msgspec import to_builtins
 
 from ...domain.cluster import upgrade_document
-from ...domain.node import Request
 from ...domain.values import parse_int
 from ...rest import http
 from ...rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, Schema, text
@@ -62,36 +63,13 @@ REQUEST_SCHEMA = {
 }
 
 
-class UpgradeRequest(Struct, frozen=True):
-    """The parsed body of POST /upgrade."""
-
-    action: str
-    major: int = 0
-    """The target version in the form of `server_version_num`, such as 180000 for 18."""
-    bin_dir: str | None = None
-    keep: bool = True
-    last: bool = False
-    timeout: int = 60
-    way: str = ""
-
-    @property
-    def request(self) -> Request:
-        """The corresponding request for the HA loop."""
-        ending = {"cancel": CancelUpgrade, "back": RevertUpgrade, "finish": FinishUpgrade}
-        if self.action in ending:
-            return ending[self.action]()
-        return StartUpgrade(self.major, self.bin_dir, self.keep, self.last, self.timeout, self.way)
+_ENDINGS = {"cancel": CancelUpgrade, "back": RevertUpgrade, "finish": FinishUpgrade}
 
 
-def parse_request(request: HttpRequest) -> UpgradeRequest:
-    """Parse the body of POST /upgrade. Raises a Reply if it is invalid."""
-    content = json_object(request, required=True)
-    action = content.get("action")
-    if action in ("cancel", "back", "finish"):
-        if others := [name for name in FIELDS[1:] if name in content]:
-            refuse(400, f"The action {action} does not take {', '.join(others)}")
-        return UpgradeRequest(str(action))
+def _parse_start(content: dict[str, Any]) -> StartUpgrade:
+    """Parse the body of the actions `start` and `check`. Raises a Reply if it is invalid."""
     check_fields(content, FIELDS)
+    action = content.get("action")
     if action not in ("check", "start"):
         refuse(400, "action should be check, start, cancel, back or finish")
     bin_dir = content.get("bin_dir")
@@ -109,17 +87,24 @@ def parse_request(request: HttpRequest) -> UpgradeRequest:
     if not isinstance(keep, bool) and keep not in ("replica", "clone", "copy"):
         refuse(400, "keep should be true, false, replica, clone or copy")
     way = keep if keep in ("clone", "copy") else ""
-    return UpgradeRequest(str(action), to * 10000, bin_dir, bool(keep), keep == "replica", timeout, way)
+    return StartUpgrade(to * 10000, bin_dir, bool(keep), keep == "replica", timeout, way)
 
 
 def post_upgrade(handlers: Handlers, request: HttpRequest) -> Response:
     """Run the checks, or pass the request to the HA loop."""
 
     def respond() -> Response:
-        parsed = parse_request(request)
-        if parsed.action == "check":
-            return json_response(200, to_builtins(handlers.node.examine_upgrade(parsed.major, parsed.bin_dir)))
-        answer = handlers.waiter.ask(parsed.request)
+        content = json_object(request, required=True)
+        action = content.get("action")
+        if isinstance(action, str) and action in _ENDINGS:
+            if others := [name for name in FIELDS[1:] if name in content]:
+                refuse(400, f"The action {action} does not take {', '.join(others)}")
+            answer = handlers.waiter.ask(_ENDINGS[action]())
+        else:
+            start = _parse_start(content)
+            if action == "check":
+                return json_response(200, to_builtins(handlers.node.examine_upgrade(start.to, start.bin_dir)))
+            answer = handlers.waiter.ask(start)
         return http.text(202, str(answer.body or "accepted")) if answer.status < 300 else translate(answer, {})
 
     return report_ignored(request, FIELDS, respond)
@@ -136,8 +121,8 @@ ENDPOINTS = (
         "POST", "/upgrade", post_upgrade, "Check, start, cancel, roll back or finish a major upgrade", OPERATION,
         guarded=True, any_client=True, commands=True, forwarded=True, body=Body(REQUEST_SCHEMA),
         answers={
-            200: Answer("the result of checking whether the cluster can be upgraded",
-                EXAMINATION), 202: text("the action has begun"),
+            200: Answer("the result of checking whether the cluster can be upgraded", EXAMINATION),
+            202: text("the action has begun"),
             400: text("the request is invalid"),
             404: text("there is no upgrade to cancel, roll back or finish"),
             409: text("another operation is in progress, or it is too late for this action"),
@@ -147,8 +132,8 @@ ENDPOINTS = (
     Endpoint(
         "GET", "/upgrade", get_upgrade, "The current or last major upgrade", STORE,
         recalled=True,
-        answers={200: Answer("the state of the upgrade, as stored in the DCS",
-            OBJECT), 404: text("there has been no upgrade")},
+        answers={200: Answer("the state of the upgrade, as stored in the DCS", OBJECT),
+                 404: text("there has been no upgrade")},
     ),
 )  # fmt: skip
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from msgspec.structs import replace
 
 from ...dcs import DcsError
-from ...domain.dynamic import kind_of_slot
 from ...domain.ports import CriticalTask
 from ...domain.server import PgState, Role, StopMode, Upstream
 from ...domain.upgrading import Phase, Upgrade
@@ -17,6 +14,7 @@ from ...loop.state import LoopState
 from ...rules.memory import rewind_memory
 from ...rules.steps import StartAfterDemotion
 from . import memory
+from .keeping import permanent_logical_slots
 from .port import UpgradeError, upgrader_of
 from .rules import RETRY_SECONDS, must_yield
 from .steps import Rollback, UpgradeReplica
@@ -32,7 +30,7 @@ _NO_UPSTREAM = Upstream("", {}, recovery_min_apply_delay="0")
 
 
 def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalTask) -> bool:
-    """Upgrade this standby, by hard links if it has replayed the mark and otherwise by a new base backup."""
+    """Upgrade this standby with hard links, or with a new base backup if it cannot replay all of the old WAL."""
     parts, leader, key = state.parts, procedure.leader, state.view.upgrade
     if key is None or not key.outdated(parts.server.observe().system_identifier or key.old):
         return False
@@ -100,8 +98,7 @@ def roll_back(_: Rollback, state: LoopState, task: CriticalTask) -> bool:
 
 def begin_rollback(state: LoopState, back: Upgrade) -> Upgrade:
     """Return the key of a rollback in which this member is the first primary."""
-    configured = state.dynamic(state.view).slots.items()
-    permanent = (name for name, slot in configured if isinstance(slot, Mapping) and kind_of_slot(slot) == "logical")
+    permanent = permanent_logical_slots(state.dynamic(state.view))
     slots = tuple(sorted({*permanent, *upgrader_of(state.parts).logical_slots(back.new)}))
     return replace(back, leader=state.parts.name, slots=slots, slots_dropped_by="")
 
@@ -119,7 +116,7 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         return False
     parts.server.set_role(Role.DEMOTED)
-    # pg_upgrade has written into the data of the former leader, so that they may have to be rewound
+    # pg_upgrade has written into the data of the former leader, so they may have to be rewound.
     state.apply(rewind_memory.CHECK_REQUIRED | memory.OUTDATED_DATA_REPLACED | memory.WAIT_ENDED)
     return True
 
@@ -159,7 +156,7 @@ def _stop_for_rollback(state: LoopState, key: Upgrade) -> bool:
 
 
 def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: CriticalTask) -> str:
-    """Replay the old server up to the mark. Return why that is not possible, or ''. Raises UpgradeError."""
+    """Replay the old server up to `key.mark`. Return why that is not possible, or ''. Raises UpgradeError."""
     server = state.parts.server
     seen = server.observe()
     if key.phase not in (Phase.FOLLOW, Phase.DONE) or seen.system_identifier != key.old:
@@ -178,7 +175,7 @@ def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: Criti
 
 
 def _wait_for_replay(state: LoopState, key: Upgrade, task: CriticalTask) -> bool:
-    """Wait until the old server has replayed the mark, and return False if it runs out of WAL first."""
+    """Wait until the old server has replayed `key.mark`, and return False if it runs out of WAL first."""
     server, runtime = state.parts.server, state.parts.runtime
     seen = server.observe()
     if not seen.postmaster_alive or seen.replay_lsn <= key.mark:

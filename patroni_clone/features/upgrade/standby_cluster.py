@@ -71,12 +71,8 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
 
 
 def examine(state: LoopState, to: int, bin_dir: str | None) -> Examination:
-    """Check what prevents the upgrade of this member. This may take long."""
-    return examined(state, upgrader_of(state.parts).examine(to, bin_dir))
-
-
-def examined(state: LoopState, found: Examination) -> Examination:
-    """Return this member's findings. A standby leader adds what it knows about its primary cluster."""
+    """Run this member's checks, which may take long. A standby leader also checks its primary cluster."""
+    found = upgrader_of(state.parts).examine(to, bin_dir)
     if state.dynamic(state.view).standby_cluster is None or state.view.leader_name != state.parts.name:
         return found
     text, fix = _obstacle(state)
@@ -99,9 +95,9 @@ def _obstacle(state: LoopState) -> tuple[str, str]:
     if source.restore_command:
         text = "standby_cluster.restore_command could fetch WAL of the old version, which has the same names"
         return text, "Remove it with patronictl edit-config, and set it again after the upgrade"
-    there = state.parts.server.remote_position(source)
-    if there is None:
+    upstream = state.parts.server.remote_position(source)
+    if upstream is None:
         return "the primary cluster does not respond", "See the log of this member"
-    if there.system_identifier == state.last.server.system_identifier:
+    if upstream.system_identifier == state.last.server.system_identifier:
         return "the primary cluster still has the old version", "Upgrade it first"
     return "", ""

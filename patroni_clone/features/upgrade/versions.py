@@ -26,7 +26,7 @@ _RETRY_SECONDS = 5.0
 
 
 def choose_version(config: Config, view: Cluster, read_view: Callable[[], Cluster]) -> None:
-    """Without data, resolve `{version}` to the cluster's version, which only a member with a server reports."""
+    """On a member without data, resolve `{version}` to the cluster's version. Wait until another member reports it."""
     while config.version and not config.version_proved and view.initialize is not None:
         if late := config.late_version():
             config.use_version(late)
@@ -51,18 +51,6 @@ def choose_version(config: Config, view: Cluster, read_view: Callable[[], Cluste
 def _awaits_restore(config: Config, others: Sequence[Member]) -> bool:
     """Return True if the cluster has backups and no running member has data. The restore then needs this daemon."""
     return bool(mapping_at(config.dynamic, "backup")) and all(member.role == "uninitialized" for member in others)
-
-
-def settings_after_upgrade(config: Config, dcs: Dcs, view: Cluster) -> PgSettings:
-    """Complete or undo an interrupted upgrade, and return the server's settings for the resulting version."""
-    settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-    key = _settled_upgrade(dcs, config.effective["name"]) if unsettled(settings.data_dir) else view.upgrade
-    if version := settle(settings.data_dir, key):
-        config.use_version(version)
-        settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-    if key is not None and config.hold_wal(key.wal_waits(read_head(settings.data_dir).system_identifier)):
-        settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-    return settings
 
 
 def _settled_upgrade(dcs: Dcs, name: str) -> Upgrade | None:
@@ -94,7 +82,16 @@ class VersionSwitch:
         choose_version(self._config, view, read_view)
 
     def first_settings(self, dcs: Dcs, view: Cluster) -> PgSettings:
-        return settings_after_upgrade(self._config, dcs, view)
+        """Complete or undo an interrupted upgrade, and return the server's settings for the resulting version."""
+        config = self._config
+        settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+        key = _settled_upgrade(dcs, config.effective["name"]) if unsettled(settings.data_dir) else view.upgrade
+        if version := settle(settings.data_dir, key):
+            config.use_version(version)
+            settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+        if key is not None and config.hold_wal(key.wal_waits(read_head(settings.data_dir).system_identifier)):
+            settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+        return settings
 
     def upgrader(self, server: Postgresql) -> Upgrader:
         return Upgrader(server.runtime, self._config.for_version, self._switch, server.manages_slot, self._hold_wal)
@@ -113,10 +110,6 @@ class VersionSwitch:
 
     def _hold_wal(self, waits: bool) -> None:
         if self._config.hold_wal(waits):
-            logger.info(
-                "WAL archiving %s",
-                "is suspended, because the archive contains WAL of another major version"
-                if waits
-                else "is no longer suspended",
-            )
+            suspended = "is suspended, because the archive contains WAL of another major version"
+            logger.info("WAL archiving %s", suspended if waits else "is no longer suspended")
             self._reload(False)

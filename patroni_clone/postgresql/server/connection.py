@@ -57,6 +57,9 @@ _XLOG_NAMES = {
     "pg_switch_wal": "pg_switch_xlog",
 }
 
+Query = Callable[[str], Sequence[tuple[Any, ...]]]
+"""A function that runs one statement and returns its rows. It raises QueryError."""
+
 
 def with_xlog_names(sql: str) -> str:
     """Rewrite a statement for PostgreSQL 9.6. Only schema-qualified calls of WAL functions are translated."""

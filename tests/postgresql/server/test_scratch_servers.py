@@ -10,7 +10,7 @@ from patroni_clone.domain.restoring import RestorePlan
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
-from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
+from patroni_clone.features.upgrade.postgresql.facts import initdb_options
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.lifecycle.start_diagnosis import fatal_error
 from patroni_clone.postgresql.server.child_programs import Commands

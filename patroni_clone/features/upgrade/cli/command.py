@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Any
 
 import click
+from msgspec import Struct
 
 from ....cli.selection import example_time, parse_schedule
 from ....cli.session import Session
@@ -15,73 +17,77 @@ from . import run as major_upgrade
 from .plan import LeaderStep, Wanted
 
 
-def run(
-    session: Session,
-    name: str | None,
-    group: int | None,
-    *,
-    to: str | None,
-    pending: bool,
-    everybody: bool,
-    since: str | None,
-    leader: LeaderStep,
-    parallel: int,
-    max_lag: str,
-    timeout: str | None,
-    dry_run: bool,
-    force: bool,
-    output: str,
-    bin_dir: str | None,
-    accept: str | None,
-    keep: str,
-    cancel: bool,
-    back: bool,
-    finish: bool,
-) -> int:
+class _Arguments(Struct, frozen=True):
+    """The options as the user has given them. `cli/upgrade_options.py` describes them."""
+
+    to: str | None
+    bin_dir: str | None
+    accept: str | None
+    keep: str
+    cancel: bool
+    back: bool
+    finish: bool
+    pending: bool
+    everybody: bool
+    since: str | None
+    leader: LeaderStep
+    parallel: int
+    max_lag: str
+    timeout: str | None
+    dry_run: bool
+    force: bool
+    output: str
+
+
+def run(session: Session, name: str | None, group: int | None, **options: Any) -> int:
     """Run the command. Return 0 if it is done or there was nothing to do, and otherwise 1. Raises UsageError."""
-    if cancel + back + finish > (to is None and bin_dir is None and not dry_run):
+    given = _Arguments(**options)
+    endings = given.cancel + given.back + given.finish
+    if endings > 1 or (endings and (given.to is not None or given.bin_dir is not None or given.dry_run)):
         raise click.UsageError(
             "--cancel, --back and --finish each end an upgrade that has begun, and cannot be combined with each "
             "other or with --to, --bin-dir or --dry-run"
         )
-    if cancel:
+    if given.cancel:
         return major_upgrade.cancel(session, name, group)
-    if finish:
-        return major_upgrade.finish(session, name, group, force=force)
-    as_document, as_yaml = output in ("json", "yaml"), output == "yaml"
-    if back:
-        return major_upgrade.back(
-            session, name, group, major.UpgradeOptions(0, as_json=as_document, as_yaml=as_yaml), force=force
-        )
-    if to.isdecimal() if to is not None else bin_dir is not None:
-        if pending or everybody or since or leader != "switchover" or parallel != 1:
-            raise click.UsageError(
-                "--pending, --all, --since, --leader and --parallel cannot be used for a major upgrade"
-            )
-        accepted = frozenset(filter(None, (accept or "").replace(" ", "").split(",")))
-        seconds = None if timeout is None else _parse_timeout(timeout)
-        request = major.UpgradeOptions(
-            _parse_major(to), _check_absolute(bin_dir), accepted, as_document, keep, seconds, as_yaml
-        )
-        if dry_run:
-            return major.dry_run(session, name, group, request)
-        return major_upgrade.upgrade(session, name, group, request, force=force)
-    if bin_dir or accept or keep != "auto":
+    if given.finish:
+        return major_upgrade.finish(session, name, group, force=given.force)
+    if given.back:
+        return major_upgrade.back(session, name, group, major.UpgradeOptions(0, output=given.output), force=given.force)
+    is_major = given.bin_dir is not None if given.to is None else given.to.isdecimal()
+    if not is_major:
+        return rolling.run(session, name, group, _restart_options(given))
+    if given.dry_run:
+        return major.dry_run(session, name, group, _upgrade_options(given))
+    return major_upgrade.upgrade(session, name, group, _upgrade_options(given), force=given.force)
+
+
+def _upgrade_options(given: _Arguments) -> major.UpgradeOptions:
+    if given.pending or given.everybody or given.since or given.leader != "switchover" or given.parallel != 1:
+        raise click.UsageError("--pending, --all, --since, --leader and --parallel cannot be used for a major upgrade")
+    accepted = frozenset(filter(None, (given.accept or "").replace(" ", "").split(",")))
+    timeout = None if given.timeout is None else _parse_timeout(given.timeout)
+    version = _parse_major(given.to)
+    if given.bin_dir is not None and not given.bin_dir.startswith("/"):
+        raise click.BadParameter(f"{given.bin_dir!r} is not an absolute path", param_hint="--bin-dir")
+    return major.UpgradeOptions(version, given.bin_dir, accepted, given.keep, timeout, given.output)
+
+
+def _restart_options(given: _Arguments) -> rolling.Options:
+    if given.bin_dir or given.accept or given.keep != "auto":
         raise click.UsageError("--bin-dir, --accept and --keep require a major upgrade, such as --to 18")
-    options = rolling.Options(
-        to=None if to is None else _parse_version(to),
-        wanted=Wanted(pending, None if since is None else _parse_time(since)),
-        everybody=everybody,
-        leader=leader,
-        parallel=parallel,
-        max_lag=_parse_amount(max_lag, "B", "--max-lag", "a size such as 16MB"),
-        timeout=_parse_timeout(timeout or "300"),
-        dry_run=dry_run,
-        force=force,
-        as_json=as_document,
-        as_yaml=as_yaml,
+    return rolling.Options(
+        to=None if given.to is None else _parse_version(given.to),
+        wanted=Wanted(given.pending, None if given.since is None else _parse_time(given.since)),
+        everybody=given.everybody,
+        leader=given.leader,
+        parallel=given.parallel,
+        max_lag=_parse_amount(given.max_lag, "B", "--max-lag", "a size such as 16MB"),
+        timeout=_parse_timeout(given.timeout or "300"),
+        dry_run=given.dry_run,
+        force=given.force,
+        output=given.output,
     )
-    return rolling.run(session, name, group, options)
 
 
 def _parse_version(text: str) -> int:
@@ -98,12 +104,6 @@ def _parse_major(text: str | None) -> int:
     if len(text) > 20 or not 10 <= int(text) < 1000:
         raise click.BadParameter(f"{text} is not a PostgreSQL major version such as 18", param_hint="--to")
     return int(text) * 10000
-
-
-def _check_absolute(path: str | None) -> str | None:
-    if path is not None and not path.startswith("/"):
-        raise click.BadParameter(f"{path!r} is not an absolute path", param_hint="--bin-dir")
-    return path
 
 
 def _parse_time(text: str) -> datetime:

@@ -16,12 +16,11 @@ from msgspec.structs import replace
 from ....cli.session import ApiError, ClusterConnection, Session
 from ....cli.table import dump_document
 from ....domain import pg_versions as pg
-from ....domain.dynamic import kind_of_slot
 from ....domain.upgrading import Examination, UpgradeFinding, read_examination, unexamined
 from ....domain.values import format_major, slot_name
 from ....system.worker_pool import map_in_parallel
 from ..comparison import differences
-from ..keeping import choose_keeper
+from ..keeping import choose_keeper, permanent_logical_slots
 from . import plan
 from .snapshot import Server, View, take_snapshot
 
@@ -38,19 +37,26 @@ class UpgradeOptions(Struct, frozen=True):
     bin_dir: str | None = None
     accepted: frozenset[str] = frozenset()
     """The names of the checks whose findings the user accepts."""
-    as_json: bool = False
     keep: str = "auto"
     """How the old data is kept: `clone`, `copy`, `replica` or `none`. `auto` chooses the first that is possible."""
     timeout: int | None = None
     """The seconds in which a standby must receive all WAL of the old server. None means the leader's default."""
-    as_yaml: bool = False
-    """Print the document that `as_json` requests as YAML."""
+    output: str = "pretty"
+
+    @property
+    def as_document(self) -> bool:
+        """True if the standard output is reserved for one JSON or YAML document."""
+        return self.output in ("json", "yaml")
+
+    def print_document(self, document: object) -> None:
+        click.echo(dump_document(document, as_yaml=self.output == "yaml"))
 
 
 class Report(Struct, frozen=True):
     """The findings of all members, and the amount of work for pg_upgrade."""
 
     before: int
+    """The version that the leader runs, in the form of `server_version_num`."""
     findings: tuple[UpgradeFinding, ...]
     relations: int = 0
     databases: int = 0
@@ -89,11 +95,9 @@ def already_upgraded(view: View, options: UpgradeOptions) -> bool:
         text += f", and {', '.join(behind)} will be upgraded to it"
     if kept := plan.kept_data_obstacle(view):
         text += f". {kept}"
-    if options.as_json:
-        click.echo(
-            dump_document({"from": to, "to": to, "ok": True, "relations": 0, "findings": []}, as_yaml=options.as_yaml)
-        )
-    click.echo(text, err=options.as_json)
+    if options.as_document:
+        options.print_document({"from": to, "to": to, "ok": True, "relations": 0, "findings": []})
+    click.echo(text, err=options.as_document)
     return True
 
 
@@ -108,18 +112,19 @@ def check(dcs: ClusterConnection, options: UpgradeOptions) -> tuple[View, Report
 def show(view: View, report: Report, options: UpgradeOptions, *, quiet: bool = False) -> int:
     """Print the findings, and return the exit code. With `quiet`, JSON is printed only if the upgrade cannot start."""
     errors, to_accept = report.blocking_checks(options.accepted)
-    if options.as_json and not (quiet and not errors and not to_accept):
+    blocked = bool(errors or to_accept)
+    if not options.as_document:
+        _print(view, report, options)
+    elif blocked or not quiet:
         document = {
             "from": format_major(report.before),
             "to": format_major(options.major or report.installed),
-            "ok": not errors and not to_accept,
+            "ok": not blocked,
             "relations": report.relations,
             "findings": [_as_builtins(f) for f in report.findings],
         }
-        click.echo(dump_document(document, as_yaml=options.as_yaml))
-    elif not options.as_json:
-        _print(view, report, options)
-    return 1 if errors or to_accept else 0
+        options.print_document(document)
+    return 1 if blocked else 0
 
 
 def _examine(dcs: ClusterConnection, server: Server, options: UpgradeOptions) -> Examination:
@@ -140,8 +145,8 @@ def combine_findings(view: View, examined: Sequence[Examination], options: Upgra
         *_cluster_findings(view),
         *_rollback_findings(view, examined, options, method),
         *(finding for one in examined for finding in one.findings),
+        *differences(examined),
     ]
-    found += differences(examined)
     merged: dict[tuple[str, str, str], UpgradeFinding] = {}
     for finding in found:
         known = merged.get((finding.check, finding.level, finding.text))
@@ -188,21 +193,20 @@ def recreated_slots(view: View, old_version: float) -> list[str]:
     """Return the permanent logical slots that pg_upgrade does not migrate from a major version such as 16."""
     if old_version * 10000 >= pg.UPGRADE_KEEPS_SLOTS or view.settings.standby_cluster is not None:
         return []
-    configured = view.settings.slots.items()
-    return [name for name, slot in configured if isinstance(slot, Mapping) and kind_of_slot(slot) == "logical"]
+    return permanent_logical_slots(view.settings)
 
 
 def _external_slots(view: View) -> list[str]:
     """Return the permanent physical slots that do not belong to members."""
     members = {slot_name(server.name) for server in view.servers}
-    there = "standby" if view.settings.standby_cluster is None else "primary"
+    other_type = "standby" if view.settings.standby_cluster is None else "primary"
     return [
         name
         for name, value in view.settings.slots.items()
         if name not in members
         and isinstance(value, Mapping)
         and not (value.keys() & {"plugin", "database"} or value.get("type") == "logical")
-        and value.get("cluster_type") != there
+        and value.get("cluster_type") != other_type
     ]
 
 

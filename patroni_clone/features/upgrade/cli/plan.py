@@ -10,7 +10,6 @@ from typing import Literal
 from msgspec import Struct
 
 from ....domain import pg_versions as pg
-from ....domain.upgrading import Phase
 from ....domain.values import format_version
 from .snapshot import Server, View, names
 
@@ -44,10 +43,7 @@ class Step(Struct, frozen=True):
 
 
 def just_after_last_start(view: View) -> datetime | None:
-    """Return a time just after the latest server start.
-
-    It depends only on the members' clocks, not on this machine's.
-    """
+    """Return a time just after the latest server start, by the members' clocks and not by this machine's."""
     newest = max((s.started for s in view.servers if s.started), default=None)
     return newest and newest.replace(microsecond=0) + timedelta(seconds=1)
 
@@ -91,7 +87,7 @@ def permanent_obstacle(view: View) -> str:
 def kept_data_obstacle(view: View) -> str:
     """Return a message that names the members that keep data for a rollback and how to end that, or an empty string."""
     key = view.upgrade
-    if key is None or key.phase not in (Phase.FOLLOW, Phase.DONE) or not (key.reserve or key.holders):
+    if key is None or not key.keeps_old_data:
         return ""
     who = f"{key.reserve} is down and has" if key.reserve else f"{', '.join(key.holders)} still have"
     text = f"{who} the data of PostgreSQL {key.from_version} for a rollback"
@@ -245,9 +241,8 @@ def warnings(view: View, planned: Sequence[Step]) -> list[str]:
     strict = view.settings.strict
     if strict and len(eligible) == 1 and any(s.number and s.server.name == eligible[0].name for s in planned):
         found.append(
-            f"Writes will wait while {eligible[0].name} restarts, because it "
-            "is the only synchronous standby and strict "
-            "mode is on"
+            f"Writes will wait while {eligible[0].name} restarts, because it is the only synchronous standby and "
+            "strict mode is on"
         )
     if any(s.server.name == view.leader and s.number and not s.successor for s in planned):
         found.append(f"The cluster will not accept writes while {view.leader} restarts")

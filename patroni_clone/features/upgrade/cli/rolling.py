@@ -48,6 +48,7 @@ class Options(Struct, frozen=True):
     """The version that must be installed on all members."""
     wanted: plan.Wanted = plan.Wanted()
     everybody: bool = False
+    """Restart all members, as `--all` requests."""
     leader: plan.LeaderStep = "switchover"
     parallel: int = 1
     max_lag: int = 16 << 20
@@ -56,9 +57,7 @@ class Options(Struct, frozen=True):
     """The timeout for each member, in seconds."""
     dry_run: bool = False
     force: bool = False
-    as_json: bool = False
-    as_yaml: bool = False
-    """Print the document that `as_json` requests as YAML."""
+    output: str = "pretty"
 
 
 class NotDone(Exception):
@@ -67,7 +66,7 @@ class NotDone(Exception):
 
 def run(session: Session, name: str | None, group: int | None, options: Options) -> int:
     """Show the plan, carry it out, and return the exit code."""
-    report = Report(options.as_json, options.as_yaml)
+    report = Report(options.output)
     try:
         _run(session.connect_to_own_group(name, group), options, report)
     except NotDone as error:
@@ -105,7 +104,7 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     if left and options.leader != "skip" and not any(step.number for step in steps):
         raise NotDone(no_successor(left[0]))
     if any(step.number for step in steps):
-        if not options.force and not click.confirm("Continue?", err=options.as_json):
+        if not options.force and not click.confirm("Continue?", err=report.as_document):
             raise NotDone("Nothing was done")
         with _interruptible() as interrupted:
             view, left = Rolling(dcs, options, report, len(view.synchronous), interrupted).carry_out()
@@ -191,10 +190,7 @@ class _Restart:
             self.answer = (0, str(error))
 
     def failure(self, server: Server | None) -> str:
-        """Return the member's refusal, or an empty string while the restart may still succeed.
-
-        Resends a lost request.
-        """
+        """Return the member's refusal, or '' while the restart may still succeed. A lost request is sent again."""
         if self.answer is None:
             return ""
         status, text = self.answer
@@ -380,7 +376,7 @@ class Rolling:
         body = {"leader": leader.name, "candidate": eligible[0].name}
         self._busy[leader.name] = _Restart(leader, lambda: self._request(leader, "/switchover", body), eligible[0].name)
 
-    # -- requests
+    # The requests to the members
 
     def _restart_request(self, server: Server) -> Callable[[], tuple[int, str]]:
         body: dict[str, Any] = {}  # A condition makes a repeated request harmless.
@@ -401,8 +397,8 @@ class Rolling:
 class Report:
     """The output of the command: human-readable lines, or one JSON or YAML document at the end."""
 
-    def __init__(self, as_json: bool, as_yaml: bool = False) -> None:
-        self._as_json, self._as_yaml = as_json, as_yaml
+    def __init__(self, output: str) -> None:
+        self.as_document, self._as_yaml = output in ("json", "yaml"), output == "yaml"
         self._document: dict[str, Any] = {"to": None, "plan": []}
         self.done: list[str] = []
         self.failed: dict[str, Any] | None = None
@@ -413,16 +409,16 @@ class Report:
         rows = [_row(view, step) for step in steps]
         planned = [{key.lower(): value or None for key, value in row.items() if key != "Role"} for row in rows]
         self._document = {"to": to, "plan": planned}
-        if not self._as_json:
+        if not self.as_document:
             click.echo(table.draw(list(rows[0]), rows, title=f"{view.name}: PostgreSQL {to or '?'}"))
 
     def print_line(self, text: str) -> None:
         """Print a line about the progress."""
-        click.echo(text, err=self._as_json)
+        click.echo(text, err=self.as_document)
         sys.stdout.flush()
 
     def end(self) -> None:
-        if self._as_json:
+        if self.as_document:
             click.echo(
                 table.dump_document({**self._document, "done": self.done, "failed": self.failed}, as_yaml=self._as_yaml)
             )

@@ -12,18 +12,17 @@ from msgspec.structs import replace
 
 from ....cli.selection import confirm
 from ....cli.session import ApiError, ClusterConnection, Session
-from ....cli.table import dump_document
 from ....domain.cluster import Member
-from ....domain.dynamic import kind_of_slot
 from ....domain.kept_data import FOR_ROLLBACK, parse_kept
 from ....domain.timing import Deadline
 from ....domain.upgrading import Phase, Upgrade
 from ....domain.values import format_major, lookup
 from ....rules.data_version import FAILED
 from ....system.polling import polls
+from ..keeping import permanent_logical_slots
 from . import major, plan
 from .major import UpgradeOptions
-from .snapshot import View, take_snapshot
+from .snapshot import Server, View, take_snapshot
 
 POLL_SECONDS = 1.0
 DCS_TIMEOUT_SECONDS = 120.0
@@ -39,8 +38,6 @@ _PHASES: dict[str, str] = {
     Phase.DONE: "has rebuilt the planner statistics",
     Phase.ROLLBACK: "rolls back to PostgreSQL {to}",
 }
-
-
 _STANDBY_CLUSTER_PHASES: dict[str, str] = {
     Phase.PREPARE: "fetches the PostgreSQL {to} data from the primary cluster",
     Phase.FOLLOW: "follows the primary cluster with PostgreSQL {to}",
@@ -61,7 +58,7 @@ def upgrade(session: Session, name: str | None, group: int | None, options: Upgr
         options = replace(options, major=report.installed)
         if present is not None and _is_requested(present, options):
             return _watch(dcs, present.id, options)
-    if code := major.show(view, report, options, quiet=options.as_json):
+    if code := major.show(view, report, options, quiet=options.as_document):
         return code
     to = format_major(options.major)
     question = f"Upgrade {view.name} from {format_major(report.before)} to {to}?"
@@ -75,10 +72,10 @@ def upgrade(session: Session, name: str | None, group: int | None, options: Upgr
         "action": "start",
         "to": options.major // 10000,
         "bin_dir": options.bin_dir,
-        # Left to choose, a leader of an earlier release would keep a standby down, contrary to the plan.
+        # Name the planned method, so that the leader does not keep a standby down instead.
         "keep": "copy" if report.keep == "copy" else _KEEP.get(options.keep, options.keep),
     }
-    body |= {} if options.timeout is None else {"timeout": options.timeout}  # An older daemon does not know this field.
+    body |= {} if options.timeout is None else {"timeout": options.timeout}
     _send(dcs, view, view.leader, body)
     former = present.id if present is not None else ""
     for _ in polls(deadline.remaining(), POLL_SECONDS):  # The leader writes the key in its next cycle.
@@ -144,7 +141,8 @@ def back(session: Session, name: str | None, group: int | None, options: Upgrade
     if begun and present.opened:
         text = f"So will everything that {present.leader} has written with PostgreSQL {present.to_version} since"
         click.echo(f"{text} {_format_time(present.stopped)}", err=True)
-    if _may_have_logical_slots(view):
+    wal_level = str(lookup(view.settings.data, "postgresql.parameters.wal_level")).lower()
+    if wal_level == "logical" or permanent_logical_slots(view.settings):
         click.echo("All logical replication slots will be dropped, and their consumers must start over", err=True)
     if present.subscriptions:
         click.echo(
@@ -154,13 +152,8 @@ def back(session: Session, name: str | None, group: int | None, options: Upgrade
     if not force and (typed := click.prompt(f"Type {view.name} to roll back to PostgreSQL {old}")) != view.name:
         raise click.ClickException(f"Nothing was done, because {typed!r} is not the name of the cluster, {view.name}")
     # A member may have been cloned again since, so several are tried.
-    click.echo(_send_to_any(dcs, view, eligible, {"action": "back"}), err=options.as_json)
+    click.echo(_send_to_any(dcs, view, eligible, {"action": "back"}), err=options.as_document)
     return _watch(dcs, present.id, options, [*view.absent(), *(server.name for server in view.servers)])
-
-
-def _may_have_logical_slots(view: View) -> bool:
-    logical = str(lookup(view.settings.data, "postgresql.parameters.wal_level")).lower() == "logical"
-    return logical or any(isinstance(s, Mapping) and kind_of_slot(s) == "logical" for s in view.settings.slots.values())
 
 
 def _expect_no_pause(view: View) -> None:
@@ -177,8 +170,7 @@ def _format_time(seconds: float) -> str:
 
 
 def _rollback_in_progress(view: View, key: Upgrade) -> bool:
-    """Return True if the rollback is progressing: its first leader is up, or the other members are following a
-    leader."""
+    """Return True if the rollback's first leader is up, or if the other members are about to follow a leader."""
     first = view.server(key.leader)
     if view.leader is None:
         return first is not None and not first.problem
@@ -212,15 +204,15 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
     """Give up the possibility of a rollback."""
     dcs = session.connect_to_own_group(name, group)
     view = take_snapshot(dcs)
-    if view.upgrade is not None and plan.kept_data_obstacle(view):
-        old = f"PostgreSQL {view.upgrade.from_version}"
+    key, holders = view.upgrade, tuple[str, ...]()
+    if key is not None and key.keeps_old_data:
+        old, holders = f"PostgreSQL {key.from_version}", key.holders
         confirm(f"Remove the data of {old}? {view.name} can then no longer be rolled back", "Nothing was done", force)
-    elif view.upgrade is not None and view.upgrade.phase == Phase.ROLLBACK and view.upgrade.slots:
-        slots = ", ".join(view.upgrade.slots)
+    elif key is not None and key.phase == Phase.ROLLBACK and key.slots:
+        slots = ", ".join(key.slots)
         question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
         confirm(question, "Nothing was done", force)
     click.echo(_send(dcs, view, view.leader, {"action": "finish"}))
-    holders = view.upgrade.holders if view.upgrade is not None and plan.kept_data_obstacle(view) else ()
     deadline = Deadline(_REMOVAL_SECONDS + 2 * view.settings.timing.loop_wait)
     return _await_removal(lambda: dcs.read().members, holders, deadline) if holders else 0
 
@@ -243,10 +235,7 @@ def _await_removal(read: Callable[[], Sequence[Member]], holders: Sequence[str],
 
 
 def _send_to_any(dcs: ClusterConnection, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:
-    """Send a request to each member in turn until one accepts it.
-
-    Raises ClickException with all refusals if none does.
-    """
+    """Send a request to each member in turn until one accepts it. Raises ClickException with all refusals."""
     refused = []
     for name in names:
         try:
@@ -259,12 +248,10 @@ def _send_to_any(dcs: ClusterConnection, view: View, names: Sequence[str], body:
 def _send(dcs: ClusterConnection, view: View, name: str | None, body: Mapping[str, object]) -> str:
     """Send a request to a member, and return its response. Raises ClickException unless the member accepts it."""
     server = view.server(name)
+    if not name:
+        raise click.ClickException("There is no leader")
     if server is None:
-        raise click.ClickException(
-            f"{name} is not running, and only that member can do this. Start its daemon"
-            if name
-            else "There is no leader"
-        )
+        raise click.ClickException(f"{name} is not running, and only that member can do this. Start its daemon")
     try:
         answer = dcs.session.request(server.member, "POST", "/upgrade", body)
     except ApiError as error:
@@ -301,7 +288,7 @@ def _watch(dcs: ClusterConnection, upgrade_id: str, options: UpgradeOptions, mem
             for line in _progress_lines(view, key):
                 if line not in printed:
                     printed.add(line)
-                    click.echo(f"{datetime.now():%H:%M:%S} {line}", err=options.as_json)
+                    click.echo(f"{datetime.now():%H:%M:%S} {line}", err=options.as_document)
             if key.phase == Phase.CANCELLED and not (view.settings.pause and view.leader is None):
                 return _print_result(view, key, options, seen)
             if key.phase in (Phase.DONE, Phase.ROLLBACK) and not _unfinished(view, key):
@@ -329,29 +316,19 @@ def _progress_lines(view: View, key: Upgrade) -> list[str]:
     standby = view.settings.standby_cluster is not None
     phase = _STANDBY_CLUSTER_PHASES.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
     lines = [f"{key.leader}: {phase.format(**words)}"]
-    first = view.server(key.leader)
-    if key.phase == Phase.FOLLOW and not standby and not (first and first.primary and _runs_target(first.running, key)):
+    first, leader = view.server(key.leader), view.server(view.leader)
+    if key.phase == Phase.FOLLOW and not standby and not _is_target_primary(first, key):
         state = first.state if first else "down"
         failed = f"PostgreSQL {key.to_version} is not running ({state}). See the log of this member"
         lines = [f"{key.leader}: {failed}"] if "failed" in state or state in ("crashed", "down") else []
     if key.phase == Phase.DONE and key.why:
         lines = [f"{key.leader}: {key.why}"]
-    if (
-        key.phase == Phase.ROLLBACK
-        and (leader := view.server(view.leader))
-        and leader.primary
-        and _runs_target(leader.running, key)
-    ):
-        lines = [f"{leader.name}: is the primary with PostgreSQL {key.to_version} again"]
+    if key.phase == Phase.ROLLBACK and _is_target_primary(leader, key):
+        lines = [f"{view.leader}: is the primary with PostgreSQL {key.to_version} again"]
     elif key.phase == Phase.ROLLBACK and view.leader is None and not _rollback_in_progress(view, key):
         text = f"The cluster has no leader, because {key.leader} has the data of {key.to_version} and does not respond"
         return [f"{text}. If it is lost, repeat --back to use another member that has these data, or use --cancel"]
-    if (
-        key.phase != Phase.ROLLBACK
-        and key.committed
-        and view.leader is None
-        and all(s.member.upgrade for s in view.servers)
-    ):
+    if key.phase in (Phase.FOLLOW, Phase.DONE) and view.leader is None and all(s.member.upgrade for s in view.servers):
         return [
             f"The cluster has no leader, because only {key.leader} has {key.to_version}. If it is permanently lost, "
             "use --back"
@@ -374,6 +351,10 @@ def _runs_target(running: int, key: Upgrade) -> bool:
     return running // 10000 == int(key.to_version)
 
 
+def _is_target_primary(server: Server | None, key: Upgrade) -> bool:
+    return server is not None and server.primary and _runs_target(server.running, key)
+
+
 def _unfinished(view: View, key: Upgrade) -> list[str]:
     """Return the members that do not run the target version yet, and the reasons why the cluster is not ready."""
     left = [s.name for s in view.servers if s.name != key.reserve and not _runs_target(s.running, key)]
@@ -387,10 +368,10 @@ def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Colle
     pause = round(key.opened - key.stopped, 1) if key.opened else None
     down = view.absent([*key.members, *seen])
     dropped = key.slots if key.phase == Phase.ROLLBACK else ()
-    if options.as_json:
+    if options.as_document:
         content = {"from": key.from_version, "to": key.to_version, "ok": changed, "why": key.why}
         kept = {"seconds_without_writes": pause, "way_back": key.reserve or ", ".join(key.holders) or None}
-        click.echo(dump_document({**content, **kept, "down": down, "dropped_slots": dropped}, as_yaml=options.as_yaml))
+        options.print_document({**content, **kept, "down": down, "dropped_slots": dropped})
     elif not changed:
         click.echo(f"Error: {view.name} still runs PostgreSQL {key.from_version}: {key.why}", err=True)
     elif key.phase == Phase.ROLLBACK:
@@ -399,10 +380,8 @@ def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Colle
         _print_after_rollback(key)
     else:
         served = view.settings.standby_cluster is None
-        click.echo(
-            f"{view.name} runs PostgreSQL {key.to_version}"
-            + (f". Writes stopped for {pause or '?'} s" if served else "")
-        )
+        outage = f". Writes stopped for {pause or '?'} s" if served else ""
+        click.echo(f"{view.name} runs PostgreSQL {key.to_version}{outage}")
         if served:
             click.echo(_describe_rollback(key))
         if slots := major.recreated_slots(view, float(key.from_version)):
@@ -411,7 +390,7 @@ def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Colle
                 "Copy the consumers' data again, unless they had read everything and the writers are still stopped"
             )
         click.echo(f"Earlier backups can restore only PostgreSQL {key.from_version}. Take a new backup now")
-    for name in down if changed and not options.as_json else ():
+    for name in down if changed and not options.as_document else ():
         click.echo(
             f"{name} is down, and may still have PostgreSQL {key.from_version}. It will catch up when it is started"
         )

@@ -10,9 +10,9 @@ from contextlib import suppress
 from ....domain.upgrading import UpgradeFinding
 from ....domain.wal_names import status_directory
 from ....postgresql.server.child_programs import Commands
+from ....postgresql.server.connection import Query
 from ....system.polling import polls
 from ..port import UpgradeError
-from .empty_server import Query
 
 UNARCHIVED = "unarchived"
 """The name of the check of the old server's archiver."""

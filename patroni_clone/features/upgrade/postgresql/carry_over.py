@@ -13,7 +13,7 @@ import re
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from pathlib import Path
 
 from msgspec import Struct
 
@@ -23,6 +23,7 @@ from ....domain.values import parse_int
 from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.configuration.parameters import COMMAND_LINE, server_parameters
 from ....postgresql.permissions import directory_mode
+from ....postgresql.server.connection import Query
 from ....postgresql.server.settings import PgSettings
 from .target import Target
 
@@ -60,12 +61,10 @@ _LOCATION_PARAMETERS = frozenset(
         "stats_temp_directory",
     )
 )
-Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
 
 def base_settings(query: Query, settings: PgSettings) -> dict[str, str]:
-    """Return the running server's settings from its base configuration and the files that it includes. Raises
-    QueryError.
+    """Return the server's settings from its base configuration and the files that this includes. Raises QueryError.
 
     They matter on Debian, and in a cluster that the daemon did not create. A `custom_conf` stays in use, so nothing is
     returned for it.
@@ -96,7 +95,8 @@ def _altered_lines(data_dir: str) -> list[str]:
 
 def effective(settings: PgSettings, target: Target, base: Mapping[str, str], role: str = "primary") -> dict[str, str]:
     """Return the parameters that the new server will have, by lower-case name, in PostgreSQL's order of precedence.
-    `base`: see `base_settings`. Raises OSError."""
+
+    `base` is the result of `base_settings`. Raises OSError."""
     configured = {name.lower(): value for name, value in server_parameters(settings, target.major, role=role).items()}
     altered = {name: value for name, value in altered_settings(settings.data_dir).items() if name not in COMMAND_LINE}
     return {**base, **configured, **altered}
@@ -116,8 +116,7 @@ def parameters(settings: PgSettings, target: Target, relations: int, base: Mappi
 
 
 def slots(major: int, to: int) -> dict[str, str]:
-    """Return the parameters needed for logical slots and subscriptions, which pg_upgrade migrates from version 17
-    on."""
+    """Return the parameters that pg_upgrade needs to migrate logical slots and subscriptions, from version 17 on."""
     if major < pg.UPGRADE_KEEPS_SLOTS:
         return {}
     # Before 18, one parameter limits both.
@@ -196,9 +195,9 @@ def carry_over(
     new = Directories(data_dir or made.data_dir, made.config_dir, old.base_name)
     copy = _copy_for_trial if scratch else partial(_link_or_copy, old.data_dir)
     _carry_files(old, old.data_dir, made.data_dir, new, copy)
-    with open(os.path.join(made.data_dir, "postgresql.conf"), encoding="utf-8", errors="surrogateescape") as file:
-        text = file.read()
-    os.unlink(os.path.join(made.data_dir, "postgresql.conf"))
+    default = Path(made.data_dir, "postgresql.conf")
+    text = default.read_text("utf-8", "surrogateescape")
+    default.unlink()
     if made.config_dir:
         for name in set(_REPLACING).intersection(os.listdir(made.data_dir)):  # pg_hosts.conf is new in 19
             os.unlink(os.path.join(made.data_dir, name))  # initdb's file trusts every client
@@ -288,11 +287,7 @@ def _write_base(
     text += "\n# from the configuration of the former major version\n" + lines
     path = os.path.join(directory, f"{old.base_name}.base.conf")
     mode = directory_mode(old.data_dir) & 0o660
-
-    def opener(name: str, flags: int) -> int:
-        return os.open(name, flags, mode)
-
-    with open(path, "w", encoding="utf-8", errors="surrogateescape", opener=opener) as file:
+    with open(path, "w", encoding="utf-8", errors="surrogateescape", opener=partial(os.open, mode=mode)) as file:
         file.write(text)
 
 

@@ -13,6 +13,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
@@ -82,18 +83,10 @@ class Checker:
 
     def examine(self) -> Examination:
         """Run all checks. A check that cannot be completed also yields a finding."""
-        for check in (self._check_binaries, self._check_paths, self._check_server):
-            self._found += check()
+        self._run(self._check_binaries, self._check_paths, self._check_server)
         if not any(f.check in ("binaries", "server") for f in self._found):
-            for check in (
-                self._check_space,
-                self._check_primary,
-                self._check_archive,
-                self._check_archiver,
-                self._check_old_paths,
-                self._check_empty_server,
-            ):
-                self._found += check()
+            self._run(self._check_space, self._check_primary, self._check_archive, self._check_archiver)
+            self._run(self._check_old_paths, self._check_empty_server)
         databases = self._facts.databases
         return Examination(
             tuple(self._found),
@@ -109,8 +102,7 @@ class Checker:
         )
 
     def _space_to_keep(self) -> tuple[bool, int]:
-        """Return whether the old data can be kept with reflinks, and their size if there is space for a copy, or else
-        0.
+        """Return whether the old data can be kept with reflinks, and their size if a copy fits (otherwise 0).
 
         They cannot be kept if there are tablespaces, because pg_rewind treats everything in one as its own, whatever
         the version.
@@ -127,15 +119,14 @@ class Checker:
 
     def examine_again(self) -> Examination:
         """Repeat only the checks whose result can change by itself: disk space, prepared transactions and slots."""
-        for check in (self._check_server, self._check_space, self._check_primary):
-            self._found += check()
+        self._run(self._check_server, self._check_space, self._check_primary)
         return Examination(tuple(self._found))
 
-    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> UpgradeFinding:
-        return UpgradeFinding(check, level, text, fix, self._settings.name)
-
-    def _error(self, check: str, text: str, fix: str = "") -> UpgradeFinding:
-        return self._finding(check, "error", text, fix)
+    def _run(self, *checks: Callable[[], Iterator[UpgradeFinding]]) -> None:
+        """Record each finding under this member's name at once, because a running check reads the earlier ones."""
+        for check in checks:
+            for finding in check():
+                self._found.append(replace(finding, member=self._settings.name))
 
     # -- files
 
@@ -144,22 +135,22 @@ class Checker:
         if target.major <= self._major:
             down = "" if target.major == self._major else f". They cannot be downgraded to {wanted}"
             text = f"the data directory is already at version {format_major(self._major)}{down}"
-            yield self._error("binaries", text)
+            yield _error("binaries", text)
             return
         if target.missing:
             text = f"{target.bin_dir} lacks {', '.join(target.missing)}"
-            yield self._error("binaries", text, f"Install PostgreSQL {wanted}, or give its location with --bin-dir")
+            yield _error("binaries", text, f"Install PostgreSQL {wanted}, or give its location with --bin-dir")
             return
         version = target.version
         if version // 10000 != target.major // 10000:
             text = f"{target.bin_dir} contains PostgreSQL {format_version(version)}, not {wanted}"
-            yield self._error("binaries", text, "Give the directory of the new version's programs with --bin-dir")
+            yield _error("binaries", text, "Give the directory of the new version's programs with --bin-dir")
         old = self._settings.program("postgres")
         if shutil.which(old) is None:
             text = f"{old} does not exist, and pg_upgrade needs the programs of both versions"
-            yield self._error("binaries", text, f"Install PostgreSQL {format_major(self._major)} again")
+            yield _error("binaries", text, f"Install PostgreSQL {format_major(self._major)} again")
         for older in find_older_pg_dump(target.major, self._settings.port):
-            yield self._finding("clients", "warning", older.text, older.remedy)
+            yield UpgradeFinding("clients", "warning", older.text, older.remedy)
 
     def _check_paths(self) -> Iterator[UpgradeFinding]:
         data_dir, new = self._settings.data_dir, self._target.data_dir
@@ -173,23 +164,20 @@ class Checker:
         yield from self._check_wal_directory()
         if self._target.renamed and os.path.isdir(new) and os.listdir(new):
             text = f"{new} is not empty. Packages of some distributions create a cluster there"
-            yield self._error("place", text, "Remove it if it is not needed")
+            yield _error("place", text, "Remove it if it is not needed")
         if taken := Conversion.name_taken(data_dir, new):
-            yield self._error("place", taken, "Rename it")
+            yield _error("place", taken, "Rename it")
         if reason := self._not_linkable(os.path.dirname(new)):
-            yield self._error("place", reason, "The new data directory must be on the same file system as the old one")
+            yield _error("place", reason, "The new data directory must be on the same file system as the old one")
         pattern = os.path.join(data_dir, "pg_tblspc", "*")
         for link in glob.glob(pattern):
             directory = os.path.realpath(link)
             if glob.glob(os.path.join(glob.escape(directory), f"PG_{format_major(self._target.major)}_*")):
                 text = f"the tablespace {directory} already has a directory for the new version"
-                yield self._error("place", text, "Remove that directory, which an earlier pg_upgrade left behind")
+                yield _error("place", text, "Remove that directory, which an earlier pg_upgrade left behind")
             if os.path.commonpath((directory, os.path.realpath(data_dir))) == os.path.realpath(data_dir):
-                yield self._error(
-                    "place",
-                    f"the tablespace {directory} is inside the data directory",
-                    "Move it out of the data directory",
-                )
+                text = f"the tablespace {directory} is inside the data directory"
+                yield _error("place", text, "Move it out of the data directory")
 
     def _no_version(self, name: str, path: str) -> UpgradeFinding:
         fix = (
@@ -208,14 +196,13 @@ class Checker:
                 "how to move the directory"
             )
         text = f"postgresql.{name} must contain {{version}}, but it is {path}"
-        return self._error("place", text, fix)
+        return _error("place", text, fix)
 
     def _has_version(self, path: str) -> bool:
         return re.search(rf"(?<!\d){re.escape(format_major(self._major))}(?!\d)", path) is not None
 
     def _check_configuration(self) -> Iterator[UpgradeFinding]:
-        """Check a separate configuration directory, and parameters that name files in directories that will be
-        removed."""
+        """Check a separate configuration directory, and find parameters that name files of the old version."""
         old, new = Directories.of(self._settings), self._target.config_dir
         if new and os.path.realpath(new) == os.path.realpath(old.config_dir):
             text = f"postgresql.config_dir is {new} for both versions, but each needs its own configuration"
@@ -223,19 +210,19 @@ class Checker:
                 "Write {version} instead of the version number. If the path has no number, move the files while the "
                 "member is stopped"
             )
-            yield self._error("place", text, fix)
+            yield _error("place", text, fix)
         elif new and has_foreign_files(new):
             text = f"{new} is not empty. Packages of some distributions create a cluster there"
-            yield self._error("place", text, "Remove it if it is not needed")
+            yield _error("place", text, "Remove it if it is not needed")
         elif new and not os.access(_existing(new), os.W_OK):
             text = f"{new} cannot be created by the daemon's OS user"
-            yield self._error("place", text, f"As root, run install -d -o OS_USER {new}")
+            yield _error("place", text, f"As root, run install -d -o OS_USER {new}")
         later = Directories(self._target.data_dir, new)
         given = {str(k): str(v) for k, v in mapping_at(self._section, "parameters").items()}
         if lost := sorted(name for name, value in given.items() if old.moved(value, later) != value):
             text = f"{listed(lost)} in postgresql.parameters refer to files of the old version, which will be removed"
             fix = "Use paths relative to the data directory, or move the files to a separate directory"
-            yield self._error("place", text, fix)
+            yield _error("place", text, fix)
 
     def _check_old_paths(self) -> Iterator[UpgradeFinding]:
         """Find absolute paths into the old data directory. They pass every trial, and break when it is removed."""
@@ -243,12 +230,12 @@ class Checker:
         fix = "Use paths relative to the data directory, or move the files out of it"
         for path, text in self._facts.read_configuration():
             if old.moved(text, new) != text:
-                yield self._error("place", f"{path} refers to {old.data_dir}, which will be removed", fix)
+                yield _error("place", f"{path} refers to {old.data_dir}, which will be removed", fix)
         for key, value in self._section.items():
             if key not in ("parameters", "pg_hba", "pg_ident") and old.moved(str(value), new) != str(value):
                 level: Level = "error" if key.startswith(("parameters", "pg_", "custom_conf")) else "warning"
                 text = f"postgresql.{key} refers to {old.data_dir}, which will be removed"
-                yield self._finding("place", level, text, fix)
+                yield UpgradeFinding("place", level, text, fix)
 
     def _check_wal_directory(self) -> Iterator[UpgradeFinding]:
         """Check that, if the WAL has a separate directory, the new version can get one beside it."""
@@ -260,7 +247,7 @@ class Checker:
                 "can be created next to it on that disk"
             )
             fix = "Stop the member, move the WAL into a subdirectory of that directory, and point the pg_wal link to it"
-            yield self._error("place", text, fix)
+            yield _error("place", text, fix)
 
     def _not_linkable(self, parent: str) -> str:
         """Return why no hard link can be made from the data directory into `parent`, or ''."""
@@ -286,7 +273,7 @@ class Checker:
                 f"{parent} has {free >> 20} MB free, and {needed >> 20} MB are needed "
                 "for the catalogs of both versions and a reserve of 1 GB"
             )
-            yield self._error("space", text, "Free disk space there")
+            yield _error("space", text, "Free disk space there")
 
     # -- the running server
 
@@ -298,7 +285,7 @@ class Checker:
         try:
             self._facts = gather(self._query, self._settings, self._major, self._target.major)
         except QueryError as error:
-            yield self._error("server", f"the running server does not respond: {error}", "See its log")
+            yield _error("server", f"the running server does not respond: {error}", "See its log")
 
     def _check_primary(self) -> Iterator[UpgradeFinding]:
         if not self._facts.primary:
@@ -306,34 +293,34 @@ class Checker:
         rows = self._facts.rows
         if rows["prepared"]:
             text = f"there are {len(rows['prepared'])} prepared transactions"
-            yield self._error("prepared", text, "Commit or roll them back. The view pg_prepared_xacts lists them")
+            yield _error("prepared", text, "Commit or roll them back. The view pg_prepared_xacts lists them")
         logical = [str(name) for name, kind, *_ in rows["slots"] if kind == "logical"]
         if logical and self._major < pg.UPGRADE_KEEPS_SLOTS:
             text = f"the logical slots {listed(logical)} will be lost, so their subscribers must start over"
             fix = "Stop the writers and let the subscribers catch up, or copy the subscribers' data again afterwards"
-            yield self._finding("slots", "accept", text, fix)
+            yield UpgradeFinding("slots", "accept", text, fix)
         others = [str(name) for name, kind, *_ in rows["slots"] if kind == "physical" and not self._own_slot(name)]
         if others:
             text = (
                 f"external clients receive WAL through the slots {listed(others)}, which will be lost because the "
                 "upgrade creates a new database cluster"
             )
-            yield self._finding("slots", "accept", text, "Set up these clients again after the upgrade")
+            yield UpgradeFinding("slots", "accept", text, "Set up these clients again after the upgrade")
         lost = [str(name) for name, _, is_lost, _ in rows["slots"] if is_lost]
         if lost and self._major >= pg.UPGRADE_KEEPS_SLOTS:
-            yield self._error("slots", f"the logical slots {listed(lost)} have lost WAL", "Drop them")
+            yield _error("slots", f"the logical slots {listed(lost)} have lost WAL", "Drop them")
         unread = [str(name) for name, _, is_lost, is_unread in rows["slots"] if is_unread and not is_lost]
         if unread and self._major >= pg.UPGRADE_KEEPS_SLOTS:
             text = (
                 f"the logical slots {listed(unread)} have no active consumer, and pg_upgrade fails if they have "
                 "unconsumed changes"
             )
-            yield self._finding("slots", "accept", text, "Start their subscribers, or drop the slots")
+            yield UpgradeFinding("slots", "accept", text, "Start their subscribers, or drop the slots")
         yield from self._check_privileges()
         names = [str(row[0]) for row in rows["subscriptions"]]
         if names and self._major < pg.UPGRADE_KEEPS_SLOTS:
             text = f"the subscriptions {listed(names)} will lose their replication position"
-            yield self._finding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
+            yield UpgradeFinding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
 
     def _check_privileges(self) -> Iterator[UpgradeFinding]:
         """Check the privileges of the rewind role, with which standbys fetch files from the upgraded primary."""
@@ -341,14 +328,14 @@ class Checker:
         found = self._query(_MAY_READ.format(role=role.replace("'", "''"))) if role else [(True,)]
         if not found:
             text = f"the role {role} does not exist, and standbys need it to query the upgraded leader"
-            yield self._error("rights", text, "Create it, or remove postgresql.authentication.rewind")
+            yield _error("rights", text, "Create it, or remove postgresql.authentication.rewind")
         elif not found[0][0]:
             text = f"{role} may not read the server's files, so each standby would need a new base backup"
             fix = (
                 f"In the database {self._settings.database}, run GRANT EXECUTE ON FUNCTION pg_stat_file(text, "
                 f"boolean), pg_read_binary_file(text, bigint, bigint, boolean) TO {identifier(role)}"
             )
-            yield self._finding("rights", "accept", text, fix)
+            yield UpgradeFinding("rights", "accept", text, fix)
 
     def _has_backups(self) -> bool:
         """Return True if the daemon sets the commands for WAL itself, because of the section `backup`."""
@@ -359,10 +346,9 @@ class Checker:
         if not self._facts.primary:
             return
         try:
-            for finding in archiving.check_archiver(self._query, self._settings.wal_dir, self._commands):
-                yield replace(finding, member=self._settings.name)
+            yield from archiving.check_archiver(self._query, self._settings.wal_dir, self._commands)
         except (QueryError, OSError) as error:
-            yield self._error("server", f"WAL archiving could not be tested: {error}", "See the server's log")
+            yield _error("server", f"WAL archiving could not be tested: {error}", "See the server's log")
 
     def _check_archive(self) -> Iterator[UpgradeFinding]:
         given, running = version_placeholder.wal_commands(self._settings.raw), self._facts.commands
@@ -381,21 +367,21 @@ class Checker:
                 "Set pg1-path and run pgbackrest stanza-upgrade, either after the upgrade or in "
                 "postgresql.upgrade.archive"
             )
-            yield self._finding("archive", "warning", text, fix)
+            yield UpgradeFinding("archive", "warning", text, fix)
         elif foreign:
             text = (
                 f"{' and '.join(foreign)} would mix both clusters in one archive, because their WAL files have the "
                 "same names"
             )
             fix = "Set these commands only in the daemon's configuration, and put {version} in them"
-            yield self._error("archive", text, fix)
+            yield _error("archive", text, fix)
         elif shared and not prepared:
             text = (
                 f"{' and '.join(shared)} would mix both clusters in one archive, so the WAL of the new version is not "
                 "archived and eventually fills the disk"
             )
             fix = "Put {version} into these commands, or let postgresql.upgrade.archive prepare the archive"
-            yield self._finding("archive", "accept", text, fix)
+            yield UpgradeFinding("archive", "accept", text, fix)
 
     # -- an empty server of the new version
 
@@ -412,7 +398,7 @@ class Checker:
                 yield from compatibility.check(self._query)
                 self._collation = collation_versions(server.query, self._target.major)[1]
                 self._collations = compatibility.collations
-                # This would repeat that error.
+                # After such an error, the trial start would only report it again.
                 if not any(f.level == "error" and f.check == "trial" for f in self._found):
                     yield from self._check_real_configuration(server)
         except (ScratchServerError, OSError) as error:
@@ -420,9 +406,9 @@ class Checker:
                 "Install the libraries that this member's configuration and ALTER SYSTEM name, or remove them from "
                 "those settings"
             )
-            yield self._error("trial", f"an empty server of the new version does not start: {error}", fix)
+            yield _error("trial", f"an empty server of the new version does not start: {error}", fix)
         except QueryError as error:
-            yield self._error("trial", f"a query of the check has failed: {error}")
+            yield _error("trial", f"a query of the check has failed: {error}")
 
     def _check_file_format(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         """pg_upgrade compares the format of both versions, but only on the primary."""
@@ -431,7 +417,7 @@ class Checker:
         self._layout = {**old, layout.CATALOG: new[layout.CATALOG]}
         if difference := layout.mismatch(old, new):
             text = f"the new programs cannot read this member's table files: {difference}"
-            yield self._error("binaries", text, "Install a build that has the same compile-time options as the old one")
+            yield _error("binaries", text, "Install a build that has the same compile-time options as the old one")
 
     def _check_pgbackrest(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         managed, version = self._has_backups(), format_major(self._target.major)
@@ -439,8 +425,7 @@ class Checker:
         if managed:
             commands = [version_placeholder.wal_commands(self._settings.raw)["restore_command"]]
         for program in sorted(archiving.pgbackrest_programs(commands, managed=managed)):
-            for finding in archiving.check_pgbackrest(program, server.data_dir, version, self._commands):
-                yield replace(finding, member=self._settings.name)
+            yield from archiving.check_pgbackrest(program, server.data_dir, version, self._commands)
 
     def _check_real_configuration(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         server.shut_down()
@@ -449,7 +434,7 @@ class Checker:
                 trial.run(server.data_dir, self._facts.base, converted=False)
         except ScratchServerError as error:
             text = f"the new version does not start with this member's configuration files: {error}"
-            yield self._error("trial", text, "Correct the configuration, and repeat the command")
+            yield _error("trial", text, "Correct the configuration, and repeat the command")
 
     def _run_pg_upgrade_check(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         """Run `pg_upgrade --check` against the running server, which it can reach only through a Unix socket."""
@@ -463,7 +448,7 @@ class Checker:
                 "Set unix_socket_directories and add the line `local all all scram-sha-256` to pg_hba, at least for "
                 "the check"
             )
-            yield self._finding("pg_upgrade", "accept", text, fix)
+            yield UpgradeFinding("pg_upgrade", "accept", text, fix)
             return
         needed = slots(self._major, self._target.major) | plugins(settings, self._target, self._facts.base)
         with tempfile.TemporaryDirectory(prefix="pg-") as where:
@@ -478,7 +463,7 @@ class Checker:
             with secret_environment({"password": settings.superuser.password}) as env:
                 done = self._commands.run(argv, env=env, timeout=PG_UPGRADE_SECONDS, cwd=where, c_locale=True)
             if not done.ok:
-                yield self._error("pg_upgrade", explain(done, cwd=where), "Fix the problem, and repeat the command")
+                yield _error("pg_upgrade", explain(done, cwd=where), "Fix the problem, and repeat the command")
 
     def _socket_directory(self) -> str:
         """Return the first configured socket directory, or '' if there is none."""
@@ -486,12 +471,10 @@ class Checker:
         return directories.split(",")[0].strip().strip('"')
 
     def _with_absolute_socket(self, directory: str) -> str:
-        """Return the data directory to pass to `pg_upgrade --check`, which finds the server's socket in
-        `postmaster.pid`.
+        """Return the data directory for `pg_upgrade --check`, which finds the server's socket in `postmaster.pid`.
 
-        libpq mistakes a relative path for a host name. In that case `directory` gets a pid file with the absolute path,
-        and copies of the other files that are read. No server can start there, because it has no configuration and no
-        data.
+        libpq mistakes a relative socket path for a host name. In that case `directory` gets a pid file with the
+        absolute path, and copies of the other files that are read. It has too few files for a server to start there.
         """
         data_dir, sockets = self._settings.data_dir, self._socket_directory()
         if os.path.isabs(sockets):
@@ -501,11 +484,9 @@ class Checker:
                 os.makedirs(os.path.join(directory, entry.name), 0o700)
         for name in ("PG_VERSION", os.path.join("global", "pg_control")):
             shutil.copyfile(os.path.join(data_dir, name), os.path.join(directory, name))
-        with open(os.path.join(data_dir, "postmaster.pid"), encoding="utf-8") as file:
-            lines = file.read().split("\n")
+        lines = Path(data_dir, "postmaster.pid").read_text("utf-8").split("\n")
         lines[_SOCKET_LINE] = os.path.realpath(os.path.join(data_dir, sockets))
-        with open(os.path.join(directory, "postmaster.pid"), "w", encoding="utf-8") as file:
-            file.write("\n".join(lines))
+        Path(directory, "postmaster.pid").write_text("\n".join(lines), "utf-8")
         return directory
 
     def _no_socket(self, port: int, user: str) -> str:
@@ -521,6 +502,10 @@ class Checker:
             "password": self._settings.superuser.password,
         }
         return failure_of(lambda: run_once(login, "SELECT 1", timeout=QUERY_SECONDS))
+
+
+def _error(check: str, text: str, fix: str = "") -> UpgradeFinding:
+    return UpgradeFinding(check, "error", text, fix)
 
 
 def _can_be_renamed(path: str) -> bool:

@@ -6,15 +6,13 @@ imports from the operating system.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
 from ....domain import pg_versions as pg
+from ....postgresql.server.connection import Query
 from .empty_server import EmptyServer
-
-Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
 _PROVIDERS = {"c": "libc", "i": "ICU", "b": "builtin"}
 _LIBC_VERSION = """

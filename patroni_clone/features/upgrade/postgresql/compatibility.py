@@ -1,4 +1,4 @@
-"""Ask an empty server of the new version whether it supports what the old cluster uses."""
+"""Asks an empty server of the new version whether it supports what the old cluster uses."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from msgspec.structs import replace
-
 from ....domain import pg_versions as pg
-from ....domain.upgrading import Level, UpgradeFinding
+from ....domain.upgrading import UpgradeFinding
 from ....domain.values import format_major
 from ....postgresql.configuration.guc import GucCheck
 from ....postgresql.server.connection import QueryError
@@ -17,7 +15,7 @@ from ....postgresql.server.runtime import ServerRuntime
 from . import collations
 from .carry_over import Directories, effective
 from .empty_server import EmptyServer
-from .facts import Facts, Query
+from .facts import DatabaseQuery, Facts
 
 _SHOWN = 10
 """The number of names that a finding lists."""
@@ -38,33 +36,30 @@ class Compatibility:
     """The checks that need a running server of the new version."""
 
     def __init__(self, runtime: ServerRuntime, section: Mapping[str, Any], facts: Facts, server: EmptyServer) -> None:
-        """`section`: the configuration `postgresql` with the new version. `server` is initialized, and not started."""
+        """`section` is the section `postgresql` for the new version. `server` is initialized, but not started."""
         self._settings, self._role = runtime.settings, runtime.config_role
         self._section, self._facts, self._server, self._target = section, facts, server, server.target
         self.collations: Mapping[str, str] = {}
         """After `check`, the new version of each collation in use."""
 
-    def check(self, query: Query) -> Iterator[UpgradeFinding]:
-        """Start the server and run the checks. `query` asks the old one.
+    def check(self, query: DatabaseQuery) -> Iterator[UpgradeFinding]:
+        """Start the empty server and run the checks. `query` runs a statement on the old server.
 
         Raises ScratchServerError, QueryError, OSError."""
         wanted = effective(self._settings, self._target, self._facts.base, self._role)
         accepted = GucCheck(self._target.program("postgres")).accepted(wanted)
         if refused := sorted(set(wanted) - set(accepted)):
             text = f"the new version does not accept the parameters {listed(refused)}"
-            yield self._finding("parameters", "warning", text, "The upgrade omits them")
+            yield UpgradeFinding("parameters", "warning", text, "The upgrade omits them")
         if "ssl" in refused:  # otherwise clients would send their passwords in the clear
             text = "the new version is built without TLS, and ssl is on"
-            yield self._finding("trial", "error", text, "Install a build with TLS support")
+            yield UpgradeFinding("trial", "error", text, "Install a build with TLS support")
         self._server.start(accepted, self._custom_conf())
         yield from self._check_libraries(accepted.get("archive_library", ""))
         yield from self._check_access_rules(query)
         yield from self._check_extensions()
         yield from self._check_stored_settings()
         yield from self._check_collations()
-
-    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> UpgradeFinding:
-        return UpgradeFinding(check, level, text, fix, self._settings.name)
 
     def _custom_conf(self) -> str:
         """Return where the new version's `custom_conf` is now. A file in the member's directories is carried over."""
@@ -90,9 +85,9 @@ class Compatibility:
                 text = f"the library {library} cannot be loaded: {error}"
                 text += f" (used in {listed(users[library])})" if users[library] else ""
                 fix = f"Install it for PostgreSQL {format_major(self._target.major)}, or drop what uses it"
-                yield self._finding("trial", "error", text, fix)
+                yield UpgradeFinding("trial", "error", text, fix)
 
-    def _check_access_rules(self, query: Query) -> Iterator[UpgradeFinding]:
+    def _check_access_rules(self, query: DatabaseQuery) -> Iterator[UpgradeFinding]:
         """Let the new version parse pg_hba.conf, because a server does not start with a line that it cannot parse.
 
         The view also reports lines that merely cannot match, such as each `hostssl` line on this server without TLS.
@@ -106,7 +101,7 @@ class Compatibility:
         if rules := self._server.query(sql):
             errors = "; ".join(f"line {line}: {error}" for line, error in rules[:_SHOWN])
             text = f"the new version cannot read {present}, and would not start with it: {errors}"
-            yield self._finding(
+            yield UpgradeFinding(
                 "trial", "error", text, "Correct these lines, in postgresql.pg_hba if they come from there"
             )
 
@@ -120,18 +115,18 @@ class Compatibility:
         for name, version in installed:
             if name == "citus":
                 fix = "Follow the Citus manual, because its metadata require additional upgrade steps"
-                yield self._finding("extensions", "error", "this is a Citus cluster", fix)
+                yield UpgradeFinding("extensions", "error", "this is a Citus cluster", fix)
             elif name not in newest:
                 text = f"the extension {name} {version} is not installed for the new version"
-                yield self._finding("extensions", "error", text, "Install it, or drop it")
+                yield UpgradeFinding("extensions", "error", text, "Install it, or drop it")
             elif (name, version) not in offered and not query(_UPDATE_PATH, (name, version, newest[name])):
                 text = f"the new version has the extension {name} {newest[name]}, but no update path from {version}"
                 fix = "Install another release of it, or update it to a version that both installations have"
-                yield self._finding("extensions", "error", text, fix)
+                yield UpgradeFinding("extensions", "error", text, fix)
         outdated = {name for name, version in installed if newest.get(name, version) != version}
         if later := sorted(outdated - {"pg_buffercache"}):  # `setup` creates it, and `warm_cache` needs no update.
             text = f"the new version comes with newer releases of {listed(later)}"
-            yield self._finding("extensions", "warning", text, "After the upgrade, run ALTER EXTENSION name UPDATE")
+            yield UpgradeFinding("extensions", "warning", text, "After the upgrade, run ALTER EXTENSION name UPDATE")
 
     def _check_stored_settings(self) -> Iterator[UpgradeFinding]:
         """pg_upgrade fails if it cannot restore a setting of a role, database or function, but `--check` passes."""
@@ -146,7 +141,7 @@ class Compatibility:
             except QueryError as error:
                 text = f"the new version refuses the setting {name} of {listed(owners)}: {error}"
                 fix = f"Remove it with ALTER ROLE, ALTER DATABASE or ALTER FUNCTION ... RESET {name}"
-                yield self._finding("settings", "error", text, fix)
+                yield UpgradeFinding("settings", "error", text, fix)
 
     def _check_collations(self) -> Iterator[UpgradeFinding]:
         """The new programs may use another ICU or C library than those that have built the indexes."""
@@ -154,7 +149,7 @@ class Compatibility:
         self.collations = collations.versions(self._server, (collation for _, collation in used))
         if without := sorted({name for name, one in used if one.provider == "i" and not self.collations[one.label]}):
             text = f"the new version is built without ICU, which the databases {listed(without)} use"
-            yield self._finding("collation", "error", text, "Install a build with ICU")
+            yield UpgradeFinding("collation", "error", text, "Install a build with ICU")
         for database, collation in used:
             new = self.collations[collation.label]
             if not (old := collation.outdated(new)):
@@ -163,18 +158,11 @@ class Compatibility:
             change = (
                 f"{name} ({collation.label}) of database {database} changes from version {' and '.join(old)} to {new}"
             )
-            for objects, effect, fix in (
-                (
-                    collation.indexes,
-                    "these indexes may miss rows",
-                    "After the upgrade, REINDEX them or the whole database",
-                ),
-                (
-                    collation.partitioned,
-                    "rows may be in the wrong partitions of",
-                    "After the upgrade, reload these tables",
-                ),
-            ):
-                if objects:
-                    finding = self._finding("collation", "accept", f"{change}, so {effect}: {listed(objects)}", fix)
-                    yield replace(finding, objects=tuple(objects))
+            if indexes := tuple(collation.indexes):
+                text = f"{change}, so these indexes may miss rows: {listed(indexes)}"
+                fix = "After the upgrade, REINDEX them or the whole database"
+                yield UpgradeFinding("collation", "accept", text, fix, objects=indexes)
+            if tables := tuple(collation.partitioned):
+                text = f"{change}, so rows may be in the wrong partitions of: {listed(tables)}"
+                fix = "After the upgrade, reload these tables"
+                yield UpgradeFinding("collation", "accept", text, fix, objects=tables)

@@ -19,10 +19,11 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 
 import psutil
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings
@@ -64,7 +65,9 @@ class ConversionError(Exception):
 
 
 class Conversion(Struct, frozen=True):
-    """One conversion, as its note records it. That is enough to undo it after the daemon has been killed."""
+    """One conversion, as its note records it. That is enough to undo it after the daemon has been killed.
+
+    The methods that change files raise OSError."""
 
     data_dir: str
     """The old data directory."""
@@ -115,8 +118,7 @@ class Conversion(Struct, frozen=True):
     # -- beginning
 
     def initialize(self, target: Target, options: Sequence[str], commands: Commands) -> None:
-        """Create an empty cluster of the new version. The old server may be running. Raises ConversionError,
-        OSError."""
+        """Create an empty cluster of the new version while the old server runs. Raises ConversionError, OSError."""
         self.begin()
         wal = [f"--waldir={self.wal_dir}"] if self.wal_dir else []
         argv = [target.program("initdb"), *options, *wal, "--auth=trust", "--no-sync", self.new_dir]
@@ -128,9 +130,7 @@ class Conversion(Struct, frozen=True):
         """Write the note, and clear the directories that the conversion uses. Raises ConversionError, OSError."""
         if taken := self.name_taken(self.data_dir, self.target_dir):
             raise ConversionError(f"{taken}. Rename it")
-        found = [
-            directory for directory in self._directories() if os.path.lexists(directory) and not _is_empty(directory)
-        ]
+        found = [path for path in self._directories() if os.path.lexists(path) and not _is_empty(path)]
         if found and Conversion.noted(self.data_dir) is None:
             raise ConversionError(
                 f"{found[0]} exists, but this daemon did not create it. Remove it if it is not needed"
@@ -150,12 +150,10 @@ class Conversion(Struct, frozen=True):
 
     def write_note(self, beside: str = "") -> None:
         """Record the conversion beside a data directory, by default the old one. Raises OSError."""
-        text = json.dumps({name: getattr(self, name) for name in self.__struct_fields__})
-        Note(beside or self.data_dir, note_names.UPGRADE).write(text)
+        Note(beside or self.data_dir, note_names.UPGRADE).write(json.dumps(asdict(self)))
 
     def completed(self) -> None:
-        """Flush the new data and record that they are complete, so that the next daemon may use them. Raises
-        OSError."""
+        """Flush the new data and record that they are complete, so that the next daemon can use them."""
         make_durable(self.new_dir)
         if self.config_dir:
             make_durable(self.config_dir)
@@ -170,10 +168,8 @@ class Conversion(Struct, frozen=True):
         parameters for the new server.
         """
         hba, conf = os.path.join(self.work_dir, "pg_hba.conf"), os.path.join(self.work_dir, "postgresql.conf")
-        with open(hba, "w", encoding="utf-8") as file:
-            file.write(_TRUST)
-        with open(conf, "w", encoding="utf-8") as file:
-            file.write(format_settings({**settings, **_quiet(target.major)}.items()))
+        Path(hba).write_text(_TRUST, "utf-8")
+        Path(conf).write_text(format_settings({**settings, **_quiet(target.major)}.items()), "utf-8")
         locks = 100 * int(settings.get("max_locks_per_transaction", 64)) // int(old.get("locks") or 64)
         others = _for_old_server(major_version(self.data_dir), locks)
         old_options = scratch_options({"config_file": old["config_file"], "hba_file": hba, **others})
@@ -257,8 +253,7 @@ class Conversion(Struct, frozen=True):
                         process.send_signal(signal.SIGINT)
 
     def _directories(self) -> Iterator[str]:
-        """Yield the directories that exist only during a conversion, including the new data's part of the
-        tablespaces."""
+        """Yield the directories that exist only during a conversion, including those in the tablespaces."""
         if self.back:
             return  # A rollback creates no directory. Those of its version hold the kept data.
         for directory in glob.glob(os.path.join(glob.escape(self.data_dir), "pg_tblspc", "*")):
@@ -290,8 +285,7 @@ class Conversion(Struct, frozen=True):
         return f"{self.data_dir}{REPLACED}" if self.target_dir == self.data_dir else self.data_dir
 
     def free_name(self) -> None:
-        """Remove an empty directory at the new data's final path, while the upgrade can still be undone. Raises
-        OSError."""
+        """Remove an empty directory at the new data's final path, while the upgrade can still be undone."""
         if self.replaced_dir == self.data_dir and os.path.lexists(self.target_dir):
             os.rmdir(self.target_dir)
 

@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ....domain import pg_versions as pg
 from ....domain.conf_syntax import format_settings, quoted
 from ....postgresql.server.child_programs import Completed
 from ....postgresql.server.connection import QueryError, run_once
@@ -15,49 +14,13 @@ from ....postgresql.server.temporary_server import ISOLATED, REPORTING, SMALL
 from .scratch_server import START_SECONDS, ScratchServer, ScratchServerError
 from .target import Target
 
-Query = Callable[[str], Sequence[tuple[Any, ...]]]
-
-_PROVIDERS = {"c": "libc", "i": "icu", "b": "builtin"}
 _OWN_FILES = ("config_file", "log_directory", "ssl_cert_file")
-
-
-def initdb_options(query: Query, major: int, to: int) -> list[str]:
-    """Return the initdb options for a cluster like the running one, as pg_upgrade requires. Raises QueryError."""
-    [(user, segment, mode, checksums)] = query(
-        "SELECT (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10), "
-        "(SELECT setting::bigint * CASE unit WHEN '8kB' THEN 8192 ELSE 1 END FROM pg_catalog.pg_settings"
-        " WHERE name = 'wal_segment_size'), pg_catalog.current_setting('data_directory_mode', true), "
-        "pg_catalog.current_setting('data_checksums')"
-    )
-    provider = "datlocprovider" if major >= pg.LOCALE_PROVIDERS else "'c'"
-    locale = "datlocale" if major >= pg.LOCALE_COLUMNS else "daticulocale" if major >= pg.LOCALE_PROVIDERS else "NULL"
-    rules = "daticurules" if major >= pg.ICU_RULES else "NULL"
-    [(encoding, collate, ctype, kind, name, icu_rules)] = query(
-        f"SELECT pg_catalog.pg_encoding_to_char(encoding), datcollate, datctype, {provider}::text, {locale}, {rules} "
-        "FROM pg_catalog.pg_database WHERE datname = 'template0'"
-    )
-    options = [f"--username={user}", f"--encoding={encoding}", f"--lc-collate={collate}", f"--lc-ctype={ctype}"]
-    options.append(f"--wal-segsize={int(segment) >> 20}")
-    if mode == "0750":
-        options.append("--allow-group-access")
-    if checksums == "on":
-        options.append("--data-checksums")
-    elif to >= pg.CHECKSUMS_BY_DEFAULT:
-        options.append("--no-data-checksums")  # they are the default there
-    if to >= pg.LOCALE_PROVIDERS:
-        options.append(f"--locale-provider={_PROVIDERS[kind]}")
-        if name and kind != "c":
-            options.append(f"--{'icu' if kind == 'i' else 'builtin'}-locale={name}")
-        if icu_rules:
-            options.append(f"--icu-rules={icu_rules}")
-    return options
 
 
 class EmptyServer(ScratchServer):
     """A context manager that stops the server and removes its directory on exit."""
 
     def __init__(self, target: Target, directory: str, run: Callable[..., Completed]) -> None:
-        """`directory` is the directory to create for it. For `run`, see `Commands.run`."""
         super().__init__(directory, os.path.join(directory, "data"))
         self.target, self._run, self._user = target, run, ""
 

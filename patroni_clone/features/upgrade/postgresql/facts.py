@@ -10,11 +10,12 @@ from msgspec import Struct, field
 
 from ....domain import pg_versions as pg
 from ....postgresql.configuration.recovery import as_configured
+from ....postgresql.server.connection import Query
 from ....postgresql.server.settings import PgSettings
 from .carry_over import base_settings
 from .collations import Collation, used
-from .empty_server import initdb_options
 
+_PROVIDERS = {"c": "libc", "i": "icu", "b": "builtin"}
 _PER_DATABASE = """
 SELECT (SELECT coalesce(sum(pg_catalog.pg_total_relation_size(oid)), 0)::bigint FROM pg_catalog.pg_class
          WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 't')
@@ -54,7 +55,7 @@ _ON_LEADER = {
 }
 
 
-class Query(Protocol):
+class DatabaseQuery(Protocol):
     """Runs a statement on the old server, by default in the daemon's database. Raises QueryError."""
 
     def __call__(self, sql: str, database: str = "") -> Sequence[tuple[Any, ...]]: ...
@@ -84,7 +85,7 @@ class Facts(Struct, frozen=True):
     commands: Mapping[str, str] = field(default_factory=dict)
     """The archive_command and restore_command in effect."""
     rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
-    """The results of `_ON_LEADER`."""
+    """The primary's prepared transactions, slots and subscriptions, by the keys of `_ON_LEADER`."""
     stored_settings: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """For each `name=value` in the catalogs, the roles, databases and functions that have it."""
     access_files: Sequence[str] = ()
@@ -101,7 +102,7 @@ class Facts(Struct, frozen=True):
             yield path, "\n".join(value for source, value in self.custom_settings if source == path)
 
 
-def gather(query: Query, settings: PgSettings, major: int, to: int) -> Facts:
+def gather(query: DatabaseQuery, settings: PgSettings, major: int, to: int) -> Facts:
     """Query the running server, which has version `major`. Raises QueryError."""
     [(recovery,)] = query("SELECT pg_catalog.pg_is_in_recovery()")
     names = [row[0] for row in query("SELECT datname FROM pg_catalog.pg_database WHERE datallowconn")]
@@ -134,7 +135,39 @@ def gather(query: Query, settings: PgSettings, major: int, to: int) -> Facts:
     )
 
 
-def _database(query: Query, name: str, major: int) -> Database:
+def initdb_options(query: Query, major: int, to: int) -> list[str]:
+    """Return the initdb options for a cluster like the running one, as pg_upgrade requires. Raises QueryError."""
+    [(user, segment, mode, checksums)] = query(
+        "SELECT (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10), "
+        "(SELECT setting::bigint * CASE unit WHEN '8kB' THEN 8192 ELSE 1 END FROM pg_catalog.pg_settings"
+        " WHERE name = 'wal_segment_size'), pg_catalog.current_setting('data_directory_mode', true), "
+        "pg_catalog.current_setting('data_checksums')"
+    )
+    provider = "datlocprovider" if major >= pg.LOCALE_PROVIDERS else "'c'"
+    locale = "datlocale" if major >= pg.LOCALE_COLUMNS else "daticulocale" if major >= pg.LOCALE_PROVIDERS else "NULL"
+    rules = "daticurules" if major >= pg.ICU_RULES else "NULL"
+    [(encoding, collate, ctype, kind, name, icu_rules)] = query(
+        f"SELECT pg_catalog.pg_encoding_to_char(encoding), datcollate, datctype, {provider}::text, {locale}, {rules} "
+        "FROM pg_catalog.pg_database WHERE datname = 'template0'"
+    )
+    options = [f"--username={user}", f"--encoding={encoding}", f"--lc-collate={collate}", f"--lc-ctype={ctype}"]
+    options.append(f"--wal-segsize={int(segment) >> 20}")
+    if mode == "0750":
+        options.append("--allow-group-access")
+    if checksums == "on":
+        options.append("--data-checksums")
+    elif to >= pg.CHECKSUMS_BY_DEFAULT:
+        options.append("--no-data-checksums")  # they are the default there
+    if to >= pg.LOCALE_PROVIDERS:
+        options.append(f"--locale-provider={_PROVIDERS[kind]}")
+        if name and kind != "c":
+            options.append(f"--{'icu' if kind == 'i' else 'builtin'}-locale={name}")
+        if icu_rules:
+            options.append(f"--icu-rules={icu_rules}")
+    return options
+
+
+def _database(query: DatabaseQuery, name: str, major: int) -> Database:
     [(size, relations, libraries, extensions)] = query(_PER_DATABASE, name)
     pairs = [(text.rpartition(" ")[0], text.rpartition(" ")[2]) for text in extensions]
     collations = used(lambda sql: query(sql, name), major)

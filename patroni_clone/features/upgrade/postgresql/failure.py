@@ -1,4 +1,4 @@
-"""Explain why pg_upgrade has failed, and keep its logs."""
+"""Explains why pg_upgrade has failed, and keeps its logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start the new version once with the configuration files that it will really get.
+"""Starts the new version once with the configuration files that it will really get.
 
 The converted cluster itself must not be started before the commit: with `pg_upgrade --link` it shares its table files
 with the old cluster, which is then no longer safe to use, and the standbys need it as pg_upgrade has left it. The trial
@@ -55,7 +55,7 @@ class Trial(ScratchServer):
         self._settings = self._relocate(section)
 
     def run(self, source: str, base: Mapping[str, str], *, converted: bool, linked: Collection[str] = ()) -> None:
-        """Start a copy of the stopped cluster in `source`, without its `linked` files. `base`: see `base_settings`.
+        """Start a copy of the stopped cluster `source` without its `linked` files. For `base`, see `base_settings`.
 
         A `converted` cluster gets its real amount of memory and must admit the daemon. Any other one is empty and has
         no passwords, and the old server still runs. Raises ScratchServerError, OSError."""

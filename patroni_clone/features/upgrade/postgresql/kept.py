@@ -64,8 +64,7 @@ def can_clone(directories: Iterable[str]) -> bool:
 
 
 def can_copy(directory: str, size: int) -> bool:
-    """Return True if `size` more bytes would not leave the disk so full that the old data are deleted. Raises
-    OSError."""
+    """Return True if `size` more bytes fit without causing the old data to be deleted. Raises OSError."""
     disk = disk_space(directory)
     return disk.free - size >= disk.reserve_beside(size)
 
@@ -91,9 +90,8 @@ def identifier(data_dir: str) -> str:
     """Return the system identifier of the data that are kept beside these, or '' if none are usable."""
     directory = location(data_dir)
     control = "pg_control.old" if replaced(directory) else "pg_control"
-    return (
-        read_head(directory, control).system_identifier if directory and not reused_links(directory, data_dir) else ""
-    )
+    usable = directory and not reused_links(directory, data_dir)
+    return read_head(directory, control).system_identifier if usable else ""
 
 
 def location(data_dir: str) -> str:

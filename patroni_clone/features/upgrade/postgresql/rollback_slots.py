@@ -1,4 +1,4 @@
-"""Drop the logical replication slots of the old cluster when it is brought back after an upgrade.
+"""Drops the logical replication slots of the old cluster when it is brought back after an upgrade.
 
 A consumer asks for the changes after the last position that it has received. After a rollback that position belongs to
 the WAL of the new version and lies ahead of the old cluster, so PostgreSQL would skip all commits up to it without an

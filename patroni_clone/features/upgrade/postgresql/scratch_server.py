@@ -7,6 +7,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import TypeVar
 
 from ....postgresql.server.child_programs import child_environment
@@ -27,7 +28,7 @@ class ScratchServerError(Exception):
 
 
 class ScratchServer:
-    """A context manager that creates the directory `directory`, and stops the server and removes it on exit."""
+    """A context manager that creates `directory`. On exit it stops the server and removes that directory."""
 
     def __init__(self, directory: str, data_dir: str) -> None:
         """`data_dir` is located below `directory`."""
@@ -46,8 +47,7 @@ class ScratchServer:
         except FileExistsError:
             text = f"{self._directory} exists, but this daemon did not create it. Rename it"
             raise ScratchServerError(text) from None
-        with open(self._mark, "w", encoding="utf-8"):
-            pass
+        Path(self._mark).touch()
         self._sockets = tempfile.mkdtemp(prefix="pg-")  # the path of a socket must be short
         return self
 

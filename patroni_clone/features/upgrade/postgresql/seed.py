@@ -16,17 +16,18 @@ import re
 import shutil
 import tarfile
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Any
 
-from msgspec import Struct, convert, to_builtins
+from msgspec import convert, to_builtins
 
 from ....domain.upgrading import Upgrade
 from ....domain.values import format_major
 from ....domain.wal_names import is_history, is_segment, without_timeline
 from ....postgresql.directory.removal import UPGRADE_WAL
 from ....postgresql.permissions import directory_mode
+from ....postgresql.server.connection import Query
 from ....postgresql.server.fsync import flush_disks
 from ....system.files import fsync_directory
 
@@ -45,18 +46,10 @@ _DISPENSABLE = ("_fsm", "_vm")
 VACUUM creates a visibility map with no bit set without writing WAL, for example if an open transaction holds it back. A
 server without the file treats no page as all-visible.
 """
-Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
 
 class SeedError(Exception):
     """This member cannot be upgraded with hard links, and must be cloned again."""
-
-
-class Link(Struct, frozen=True):
-    """A file that the new data share with the old data. The names are relative to the data directories."""
-
-    new: str
-    old: str
 
 
 def _roots(data_dir: str, version: str) -> Iterator[str]:
@@ -101,12 +94,11 @@ def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
 
 
 def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[int, int]:
-    """Write the seed into the new data before their first start. Return its size and the number of links. Raises
-    OSError."""
+    """Write the seed into the new data before they start. Return its size and the number of links. Raises OSError."""
     directory = os.path.join(new_dir, DIRECTORY)
     os.mkdir(directory, 0o700)
     known = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
-    found_links: list[Link] = []
+    found_links: list[tuple[str, str]] = []
     with tarfile.open(os.path.join(directory, "seed"), "w") as archive:
         for name in _directories(new_dir, format_major(new_major)):
             if not name.startswith(_PRIMARY_ONLY) and name != ".":
@@ -119,20 +111,17 @@ def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[in
                 continue
             old = known.get((found.st_dev, found.st_ino))
             if old is not None:
-                found_links.append(Link(name, old))
+                found_links.append((name, old))
                 continue
             with open(os.path.join(new_dir, name), "rb") as file:
                 info = tarfile.TarInfo(name)
                 info.size, info.mode = found.st_size, 0o600
                 archive.addfile(info, file)
     segments = [name for name in os.listdir(wal) if is_segment(name)]
-    with open(os.path.join(directory, "links"), "w", encoding="utf-8") as listed:
-        json.dump({"wal": min(segments, default=""), "links": [[link.new, link.old] for link in found_links]}, listed)
+    _write_json(directory, "links", {"wal": min(segments, default=""), "links": found_links})
     kept = os.path.join(new_dir, WAL_DIRECTORY)
-    with open(os.path.join(directory, "wal"), "w", encoding="utf-8") as listed:
-        json.dump(sorted(os.listdir(kept)) if os.path.isdir(kept) else [], listed)
-    for name in ("seed", "links", "wal"):
-        os.chmod(os.path.join(directory, name), 0o600)
+    _write_json(directory, "wal", sorted(os.listdir(kept)) if os.path.isdir(kept) else [])
+    os.chmod(os.path.join(directory, "seed"), 0o600)
     return os.path.getsize(os.path.join(directory, "seed")), len(found_links)
 
 
@@ -153,14 +142,22 @@ def copy_catalogs(data_dir: str, destination: str, version: str, linked: Collect
 
 def write_upgrade(new_dir: str, upgrade: Upgrade) -> None:
     """Store the upgrade's description for standby clusters, which cannot see the `/upgrade` key. Raises OSError."""
-    with open(os.path.join(new_dir, DIRECTORY, "about"), "w", encoding="utf-8", opener=_private) as file:
-        file.write(json.dumps(to_builtins(upgrade)))
+    _write_json(os.path.join(new_dir, DIRECTORY), "about", to_builtins(upgrade))
+
+
+def _write_json(directory: str, name: str, content: object) -> None:
+    with open(os.path.join(directory, name), "w", encoding="utf-8", opener=_private) as file:
+        json.dump(content, file)
 
 
 def read_upgrade(query: Query) -> Upgrade:
     """Read what `write_upgrade` has written on another server. Raises SeedError, QueryError."""
-    _expect(query, f"{DIRECTORY}/about")
-    return convert(json.loads(b"".join(_read(query, f"{DIRECTORY}/about"))), Upgrade)
+    return convert(_read_json(query, "about"), Upgrade)
+
+
+def _read_json(query: Query, name: str) -> Any:
+    _expect(query, f"{DIRECTORY}/{name}")
+    return json.loads(b"".join(_read(query, f"{DIRECTORY}/{name}")))
 
 
 def keep_for_standbys(fetched: str, new_dir: str, upgrade: Upgrade) -> None:
@@ -169,8 +166,7 @@ def keep_for_standbys(fetched: str, new_dir: str, upgrade: Upgrade) -> None:
     os.mkdir(directory, 0o700)
     for name in ("seed", "links"):
         os.link(os.path.join(fetched, name), os.path.join(directory, name))
-    with open(os.path.join(directory, "wal"), "w", encoding="utf-8", opener=_private) as listed:
-        json.dump([], listed)
+    _write_json(directory, "wal", [])
     write_upgrade(new_dir, upgrade)
 
 
@@ -214,8 +210,7 @@ def fetch_wal(query: Query, wal_dir: str, first: str) -> None:
 
     Local segments with these names may be incomplete, and are replaced. Raises SeedError, QueryError, OSError.
     """
-    _expect(query, f"{DIRECTORY}/wal")
-    for name in json.loads(b"".join(_read(query, f"{DIRECTORY}/wal"))):
+    for name in _read_json(query, "wal"):
         if is_history(name) or (is_segment(name) and without_timeline(name) >= without_timeline(first)):
             made = os.path.join(wal_dir, f"{name}.patroni")
             try:
@@ -299,8 +294,7 @@ def create_standby_data(
 
 
 def _unlogged(path: str) -> bool:
-    """Return True if the file belongs to an unlogged table. A standby has only its `_init` fork, which pg_upgrade
-    recreates."""
+    """Return True for a file of an unlogged table. A standby has only its `_init` fork, which pg_upgrade recreates."""
     relation = re.match(r".*/\d+", path)
     return relation is not None and os.path.exists(f"{relation[0]}_init")
 

@@ -23,13 +23,13 @@ SERVER_PROGRAMS = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebac
 
 
 class Target(Struct, frozen=True):
-    """The new version on this member. `renamed` is True if the data directory's path contains `{version}` and so
-    changes."""
+    """The new version on this member."""
 
     major: int
     bin_dir: str
     data_dir: str
     renamed: bool
+    """True if the data directory's path contains `{version}`, and therefore changes."""
     config_dir: str = ""
     """The configuration directory, if it is not the data directory."""
 

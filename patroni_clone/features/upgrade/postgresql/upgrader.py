@@ -27,7 +27,7 @@ from ....postgresql.directory.replaced_version import replaced
 from ....postgresql.directory.sidecar_notes import noted_place
 from ....postgresql.server import controldata
 from ....postgresql.server.child_programs import Commands, Script
-from ....postgresql.server.connection import LONG_ROLE_OPTIONS, QueryError, run_once
+from ....postgresql.server.connection import LONG_ROLE_OPTIONS, Query, QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
 from .. import port
 from ..port import UpgradeError
@@ -35,7 +35,7 @@ from . import archiving, carry_over, kept, layout, rollback_slots, seed
 from .checks import QUERY_SECONDS, Checker
 from .cleanup import remove_former
 from .conversion import FORMER, KEPT, Conversion, ConversionError
-from .empty_server import initdb_options
+from .facts import initdb_options
 from .first_start import Trial
 from .scratch_server import ScratchServerError
 from .target import SERVER_PROGRAMS, Target, version_in
@@ -316,12 +316,11 @@ class Upgrader(port.Upgrader):
         if target.missing:
             raise UpgradeError(f"{target.bin_dir} lacks {', '.join(target.missing)}")
         if target.config_dir and os.path.realpath(target.config_dir) == os.path.realpath(settings.config_dir):
-            # The check has tested this, but the configuration may have changed since, and the directory will be
-            # emptied.
+            # That directory will be emptied, and the configuration may have changed since the check.
             raise UpgradeError(f"postgresql.config_dir is {settings.config_dir} for both versions")
         conversion = Conversion.planned(settings.data_dir, target)
 
-        def work(query: seed.Query) -> None:
+        def work(query: Query) -> None:
             conversion.begin()
             seed.fetch(query, conversion.work_dir)
 
@@ -334,7 +333,7 @@ class Upgrader(port.Upgrader):
             self.undo()
         return reason
 
-    def _fetch_from(self, leader: Upstream, work: Callable[[seed.Query], None]) -> str:
+    def _fetch_from(self, leader: Upstream, work: Callable[[Query], None]) -> str:
         """Run `work` with a query function for the source. Return why this member must be cloned instead, or ''.
 
         Raises UpgradeError.

@@ -20,7 +20,7 @@ from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, kept, seed, settle
 from patroni_clone.features.upgrade.postgresql.carry_over import Directories, carry_over
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
-from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
+from patroni_clone.features.upgrade.postgresql.facts import initdb_options
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.directory import replaced_version
 from patroni_clone.postgresql.directory.kept_copies import kept_directories

@@ -12,7 +12,7 @@ import pytest
 from patroni_clone.domain.server import Role, StartResult
 from patroni_clone.features.upgrade.postgresql import Upgrader
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
-from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
+from patroni_clone.features.upgrade.postgresql.facts import initdb_options
 from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.postmaster import read_pid_file

@@ -213,7 +213,7 @@ LOWERED: dict[str, Any] = {
 def after_restart(name: str, seen: View) -> rolling.Rolling:
     """Return a run without a DCS that has just restarted this member for a lowered limit, and times out at once."""
     options = rolling.Options(wanted=Wanted(pending=True), timeout=-1)
-    run = rolling.Rolling(None, options, rolling.Report(False), 0, threading.Event())
+    run = rolling.Rolling(None, options, rolling.Report("pretty"), 0, threading.Event())
     run._note_lowered_limits(seen, seen.server(name), server(name, **LOWERED))
     return run
 
