@@ -54,7 +54,7 @@ ON_EVERY_VERSION = {
         "test_lost_slot_is_made_again",
         "test_xmin_of_a_slot_nobody_uses_here",
     },
-    "test_slots_logical": {
+    "test_logical_slots": {
         "test_client_goes_on_after_a_failover",
         "test_a_copy_has_the_snapshot_that_its_consumer_needs",
     },

@@ -42,7 +42,7 @@ def test_a_key_with_an_unknown_phase_is_still_read() -> None:
     assert parse_upgrade(RawKey(encode_upgrade(key), 1)) == (key, None)
 
 
-@pytest.mark.parametrize("module", ["ha", "api", "postgresql.facade", "ctl", "cli.members"])
+@pytest.mark.parametrize("module", ["ha", "api", "postgresql.facade", "ctl", "cli.member_table"])
 def test_importing_the_core_loads_no_feature(module: str) -> None:
     program = f"import sys, patroni_clone.{module}; sys.exit('patroni_clone.features' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -367,9 +367,9 @@ def test_a_reload_does_not_wait_for_a_writer_that_hangs(logs: Logs, output: Outp
 @pytest.mark.parametrize(
     ("configured", "module"),
     [
-        ("patroni", "daemon"),
+        ("patroni", "daemon.main"),
         ("patroni.ha", "ha"),
-        ("patroni.api", "rest.manual"),
+        ("patroni.api", "rest.operations"),
         ("patroni.dcs.etcd3", "dcs.etcd3.watch_cache"),
         ("patroni.postmaster", "postgresql.server.postmaster"),
         ("patroni.postgresql", "features.upgrade.postgresql.upgrader"),

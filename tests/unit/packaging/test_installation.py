@@ -30,8 +30,7 @@ def test_every_command_leads_to_a_function(name: str) -> None:
 
 def test_no_directory_of_tests_is_left_out() -> None:
     options = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
-    directories = {str(path.parent.relative_to(TOP)) for path in TOP.glob("tests/*/test_*.py")}
-    directories.add("tests/acceptance")  # Its tests are in subfolders, too.
+    directories = {"/".join(path.relative_to(TOP).parts[:2]) for path in TOP.glob("tests/*/**/test_*.py")}
     assert set(options["testpaths"]) == directories
     with_servers = re.findall(r"on_servers < <\(marked ([\w ]+)", (TOP / ".ci" / "run").read_text())[0].split()
     assert {f"tests/{name}" for name in (*with_servers, "simulation", "unit")} == directories

@@ -20,7 +20,13 @@ def test_the_manual_lists_the_other_files_and_none_that_the_source_lacks() -> No
     table = (ROOT / "docs/reference/data-directory.md").read_text().partition("\n## ")[0]
     paths = re.findall(r"`(.+?)`", " ".join(re.findall(r"^\| (.*?) \|", table, re.MULTILINE)))
     listed = {re.sub(r"^.*/|^NAME|^<\w+>(\.new(?=\.))?|<\w+>$|PG_\.\.\.", "", path) for path in paths}
-    places = ("postgresql/**/*", "features/backup/**/*", "features/upgrade/**/*", "watchdog/*", "config/versions")
+    places = (
+        "postgresql/**/*",
+        "features/backup/**/*",
+        "features/upgrade/**/*",
+        "watchdog/*",
+        "config/version_placeholder",
+    )
     source = "".join(path.read_text() for place in places for path in ROOT.glob(f"patroni_clone/{place}.py"))
     patterns = (
         r'^\w+ = "(patroni\.[a-z.-]+|\.[a-z-]+)"',  # a constant with a file name or a suffix
