@@ -92,7 +92,7 @@ class HaLoop:
         self._state = LoopState(
             parts,
             parts.runtime.lock(),
-            publish=self._lease_changed,
+            publish=self._state_changed,
             touch=self._write_member_key,
             note=self._note,
             wake=self.wake,
@@ -113,7 +113,7 @@ class HaLoop:
         self._state.apply(observed_memory.daemon_started(parts.runtime.monotonic()))
         self._state.load_notes()
         self._state.apply(
-            election_memory.peers_loaded(parts.known_peers.names if parts.known_peers is not None else frozenset())
+            election_memory.peers_loaded(frozenset(parts.known_peers.addresses if parts.known_peers else ()))
         )
         self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._scheduler.next_run, site=parts.site)
         self._changed = threading.Condition()
@@ -155,7 +155,10 @@ class HaLoop:
             with log_and_continue:
                 message = self._cycle()
             with log_and_continue:
-                self._record_outcome(message is not DEFECT and not self._observer.failed, began)
+                if message is DEFECT or self._observer.failed:
+                    self._failed_cycles.record_failure(began)
+                else:
+                    self._failed_cycles.record_success()
             self._enforce_lease()
         self._message = message
         logger.info("%s%s", "PAUSE: " if self._dynamic.pause else "", message)
@@ -196,12 +199,6 @@ class HaLoop:
                 return self._finish(obs, decision.message)
         raise RuntimeError(f"the rules did not reach a final decision: {decision}")
 
-    def _record_outcome(self, succeeded: bool, began: float) -> None:
-        if succeeded:
-            self._failed_cycles.record_success()
-        else:
-            self._failed_cycles.record_failure(began)
-
     def _dcs_deadline(self, *, in_cycle: bool = False) -> float:
         """Return the time by which a primary needs the DCS's response, because it must be demoted afterwards."""
         lease, last = self._state.lease, self._state.last
@@ -233,12 +230,8 @@ class HaLoop:
         logger.error("%s", text)
         confirmed = state.lease.confirmed_at
         age = round(self._parts.runtime.monotonic() - confirmed, 1) if confirmed else None
-        fence = done(
-            "fenced this primary",
-            Demote(),
-            reasons=(Reason(Code.LOCK, text, limit=self._parts.config.timing.ttl, age=age),),
-        )
-        state.note(fence)
+        reason = Reason(Code.LOCK, text, limit=self._parts.config.timing.ttl, age=age)
+        state.note(done("fenced this primary", Demote(), reasons=(reason,)))
         self._carry_out(Demote(), state.last)
 
     def _carry_out(self, step: Demote, obs: Observation) -> None:
@@ -431,10 +424,8 @@ class HaLoop:
             if refusal is None and leader_lsn > state.memory.election.failsafe_lsn:
                 state.apply(election_memory.failsafe_lsn_received(leader_lsn, ping.name))
         if refusal is None and first_request:
-            logger.info(
-                "%s cannot reach the DCS, and remains the primary in failsafe mode with the consent of this member",
-                ping.name,
-            )
+            text = "%s cannot reach the DCS, and remains the primary in failsafe mode with the consent of this member"
+            logger.info(text, ping.name)
             self.publish()
         elif refusal is not None:
             logger.warning("Refusing to let %s remain the primary in failsafe mode: %s", ping.name, refusal)
@@ -506,18 +497,17 @@ class HaLoop:
             return self._published.is_leader(self._parts.runtime.monotonic())
         leader = self._published.cluster.leader_name if self._published.cluster else None
         awaits_rewind = self._state.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED)
-        return name == leader and (
-            awaits_rewind or kind == "leaving" or self._published.server.data_dir is DataDir.EMPTY
-        )
+        awaits_clone = self._published.server.data_dir is DataDir.EMPTY
+        return name == leader and (awaits_rewind or awaits_clone or kind == "leaving")
 
     def server_changed(self) -> None:
         """Publish a new state or role of the server at once. Any thread may call this."""
         if self._parts.server.current()[0] is not PgState.STOPPING:
             self._state.drained = False
-        self._enforcer.look_again()
-        self.publish()
+        self._state_changed()
 
-    def _lease_changed(self) -> None:
+    def _state_changed(self) -> None:
+        """Pass a change of the lease or of the server to the lease enforcer and the REST API."""
         self._enforcer.look_again()
         self.publish()
 

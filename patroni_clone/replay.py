@@ -82,24 +82,19 @@ def replay(path: Path, damaged: Callable[[str], None] | None = None) -> Iterator
                 damaged(str(error))
                 continue
             decision = cycle.decide(obs, features=_RULES)
-            yield Replayed(
-                location, obs, decision, recorded, json.loads(json.dumps(encode(decision))), release != RELEASE
-            )
+            yield Replayed(location, obs, decision, recorded, _as_json(decision), release != RELEASE)
 
 
 def _parse_line(location: str, text: str) -> tuple[Observation, Any, object]:
     """Return the observation and the recorded decision of one line, and the release that has written it."""
     try:
         entry = json.loads(text)
-        journal = "observation" not in entry and "reasons" in entry
-        obs, recorded = (
-            (None, None)
-            if journal
-            else (decode(entry["observation"], features=_TYPES), _as_written_now(entry["decision"]))
-        )
+        is_decision_log = "observation" not in entry and "reasons" in entry
+        if not is_decision_log:
+            obs, recorded = decode(entry["observation"], features=_TYPES), _as_written_now(entry["decision"])
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise RecordingError(f"{location}: not a line of a flight recording ({error})") from error
-    if journal:
+    if is_decision_log:
         raise RecordingError(
             f"{location}: this is a decision log. To replay decisions, name the file *.flight.jsonl beside it"
         )
@@ -108,10 +103,14 @@ def _parse_line(location: str, text: str) -> tuple[Observation, Any, object]:
     return obs, recorded, entry.get("release")
 
 
+def _as_json(decision: Decision) -> Any:
+    return json.loads(json.dumps(encode(decision)))
+
+
 def _as_written_now(decision: Any) -> Any:
     """Encode a recorded decision again, so that former names and unknown fields do not count as differences."""
     try:
-        return json.loads(json.dumps(encode(decode(decision, features=_TYPES))))
+        return _as_json(decode(decision, features=_TYPES))
     except RecordingError:
         return decision
 
@@ -211,8 +210,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     count = different = 0
     damaged: list[str] = []
     try:
-        if told := journals(arguments.files):
-            for entry in told:
+        if entries := journals(arguments.files):
+            for entry in entries:
                 _print_entry(entry)
             return 0
         for path in arguments.files:

@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Literal
 
-from msgspec import Struct, ValidationError, convert, to_builtins
+from msgspec import Struct, ValidationError, convert
 
 from .values import format_lsn
 
@@ -68,11 +68,6 @@ class Demotion(Struct, frozen=True):
         if self.phase == "stopped" and self.missing:
             return f"The remote server lacks {self.shortfall} from this cluster. Do not promote it"
         return self.blocked_message if self.phase == "blocked" else ""
-
-
-def encode_demotion(demotion: Demotion) -> dict[str, Any]:
-    """Return the record as a JSON object."""
-    return dict(to_builtins(demotion))
 
 
 def parse_demotion(data: object) -> Demotion | None:

@@ -1,4 +1,7 @@
-"""The failover times that an operator can choose, and the steps from one to another."""
+"""The presets of `patronictl failover-time`, and the changes of the configuration that lead from one to another.
+
+A preset is called a *choice*, and is named after its failover time in seconds. 10 and 5 are the *short* choices.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ _FOR_FAULTS: Mapping[str, Any] = {
     "crash_failover_after": 10000,
     "unable_primary": {"after": 18, "count_switchovers": False},
 }
-"""The settings of the choices 10 and 5 for a primary whose machine keeps running. Both have the same, because the limit
-is a slow disk and not the DCS. A probe may have to wait for two fsyncs of 8 seconds."""
+"""The settings of the choices 10 and 5 for a primary whose machine keeps running. They are equal for both, because a
+slow disk limits them, not the DCS. A probe may have to wait for two fsyncs of 8 seconds."""
 _FORMER_CRASH_FAILOVER = 1500  # Release 1.2.0 chose this value.
 _FOR_REPLAY: Mapping[str, Any] = {"switchover_replay_wait": 60, "end_blocking_queries": True}
 _OPTIONAL = {**_FOR_FAULTS, **_FOR_REPLAY}

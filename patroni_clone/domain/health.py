@@ -93,7 +93,7 @@ class Vitals(Struct, frozen=True):
     """The probes that apply. `WAL` is missing unless pg_wal has its own file system, `COMMIT` is missing on a standby,
     and `COMMIT` and `CONNECT` are missing while no postmaster runs."""
     rooms: Mapping[str, DiskSpace] = field(default_factory=dict)
-    """The disk space of `data`, of `wal` (even on the same file system), and of each `tablespace PLACE` on another one.
+    """The disk space of `data`, of `wal` (even on the same file system), and of each `tablespace PATH` on another one.
     A full tablespace does not cause a failover, because everything else can still be written."""
     wal_segment: int = 16 * 1024 * 1024
     """The size of a WAL segment in bytes."""
@@ -127,6 +127,8 @@ class Watch(Struct, frozen=True):
 
 
 class Ability(StrEnum):
+    """Whether a server can serve clients. It is doubtful after a failed probe, and unable after the timeout."""
+
     ABLE = "able"
     DOUBTFUL = "doubtful"
     UNABLE = "unable"
@@ -134,16 +136,18 @@ class Ability(StrEnum):
 
 CRASH_LOOP = "the server crashes again and again"
 """What a member reports after too many recent crashes. Other members recognize this string, so it must not change."""
-_WORDS = {
+_FAULT_MESSAGES = {
     Fault.STOPPED: "the postmaster was stopped by a signal",
     Fault.CRASHES: CRASH_LOOP,
     Fault.UNREACHABLE: "no standby can connect to its port",
 }
-_SILENT = {Probe.COMMIT: "commits do not return", Probe.CONNECT: "the postmaster does not answer"}
+_TIMEOUT_MESSAGES = {Probe.COMMIT: "commits do not return", Probe.CONNECT: "the postmaster does not answer"}
 
 
 class Health(Struct, frozen=True):
-    """The assessment of a server. `since`, `proof` and `trouble` are None while the server is healthy."""
+    """The assessment of a server. `proof` is the failing probe, and `trouble` is its fault.
+
+    Both of them and `since` are None while the server is healthy."""
 
     ability: Ability = Ability.ABLE
     proof: Probe | None = None
@@ -165,8 +169,8 @@ class Health(Struct, frozen=True):
         if self.proof is None or self.trouble is None:
             return ""
         if self.trouble is Fault.SILENT:
-            return _SILENT.get(self.proof, f"the {self.proof} does not answer")
-        return _WORDS.get(self.trouble, f"{self.proof} {self.trouble}")
+            return _TIMEOUT_MESSAGES.get(self.proof, f"the {self.proof} does not answer")
+        return _FAULT_MESSAGES.get(self.trouble, f"{self.proof} {self.trouble}")
 
     @property
     def unable(self) -> bool:

@@ -23,8 +23,8 @@ class Disposal(Struct, frozen=True):
     shared_wal: tuple[tuple[int, int], ...] = ()
     """The timelines that the primary has too, each with the position up to which it has them."""
     superseded_at: tuple[int, int] | None = None
-    """If this timeline and position are set, it is an interim copy until the member follows a primary that has passed
-    them, and expendable afterwards. An interim copy is always required, and is not limited by a count."""
+    """A timeline and a position, which make the directory an interim copy. Such a copy is always required, and does
+    not count toward the limit. It becomes expendable once the member follows a primary that has passed them."""
 
 
 PROTECTED = Disposal()

@@ -60,7 +60,7 @@ class Member(Struct, frozen=True, dict=True):
         return value if isinstance(value, str) and value else None
 
     def _number(self, key: str) -> int | None:
-        return parse_int(self.data[key]) if self.data.get(key) is not None else None
+        return parse_int(self.data.get(key))
 
     @computed_once
     def conn_kwargs(self) -> Mapping[str, Any]:
@@ -104,6 +104,11 @@ class Member(Struct, frozen=True, dict=True):
         """The published role. Old members publish `master`, which is returned as `primary`."""
         role = self._text("role")
         return "primary" if role == "master" else role
+
+    @property
+    def is_primary(self) -> bool:
+        """True if the member has published the role of a primary, whether or not its server is running."""
+        return self.role == "primary"
 
     @computed_once
     def site(self) -> str | None:

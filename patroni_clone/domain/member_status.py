@@ -12,7 +12,8 @@ from .values import is_true, parse_int
 WAITING = "waiting"
 """The field in which a daemon reports its name while it waits for the DCS and does not manage PostgreSQL yet."""
 FAULT_TIMERS = "fault_timers"
-"""The capability without which `patronictl failover-time` of release 1.8.1 leaves the settings for faults alone."""
+"""A capability that members must report, because `patronictl failover-time` of release 1.8.1 otherwise does not change
+`crash_failover_after` and `unable_primary`."""
 
 
 class ReportedFault(Struct, frozen=True):
@@ -28,8 +29,8 @@ class MemberStatus(dict[str, Any]):
     """The status of a member that runs Patroni or any release of this daemon.
 
     Any JSON value is accepted. A field that is absent or malformed reads as empty, 0 or False, and the status itself is
-    false if there was no response. Read the attributes. The class is also the original mapping, for the few
-    callers that copy fields from it.
+    false if there was no response. Callers should use the attributes. The object is also the original mapping,
+    for the few callers that copy fields from it.
     """
 
     def __init__(self, document: object = None) -> None:

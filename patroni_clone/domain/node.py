@@ -66,6 +66,7 @@ class NodeStatus(Struct, frozen=True):
     health: Health = Health()
     outlook: Outlook = Outlook()
     gave_way: Mapping[str, int] = field(default_factory=dict)
+    """How often this member has stepped down since its daemon started, by reason."""
     site: str | None = None
     dcs_error: str = ""
     """Why the DCS did not answer in the last cycle."""
@@ -172,53 +173,41 @@ class Node(Protocol):
 
     def status(self) -> NodeStatus:
         """Return the last published status without blocking."""
-        ...
 
     def live_status(self) -> ServerSnapshot:
         """Query the server for its current state, for GET /patroni."""
-        ...
 
     def parameters(self) -> Catalogue:
         """Return the parameters of the local server, or an empty catalogue if it does not answer."""
-        ...
 
     def connections(self) -> tuple[int, int]:
         """Return the current and the maximum number of client connections, or zeros if the server does not answer."""
-        ...
 
     def examine_upgrade(self, to: int, bin_dir: str | None) -> Examination:
         """Check what prevents an upgrade to the major version `to`, such as 180000. This may take long.
 
         If `to` is 0, the version is that of `bin_dir`. See `features.upgrade.port`.
         """
-        ...
 
     def fresh_cluster(self) -> Cluster:
         """Read a new view from the DCS. Raises DcsError."""
-        ...
 
     def ask_members(self, members: list[Member], *, quiet: bool = False) -> dict[str, PeerAnswer]:
         """Send GET /patroni to the members in parallel. With `quiet`, their answers are not logged."""
-        ...
 
     def accept_failsafe(self, ping: FailsafePing) -> Consent:
         """Answer a primary that cannot reach the DCS and asks to remain the leader. Does not wait for the DCS or the
         loop."""
-        ...
 
     def request_vote(self, candidate: str) -> PeerAnswer | None:
         """Ask this standby to detach from the former primary. Return its final position, or None if it has not
         detached yet. Does not wait."""
-        ...
 
     def accept_wal(self, piece: WalPiece) -> WalReceipt:
         """Store a piece of the last WAL of the crashed primary. Waits for the server and its disk, but not the loop."""
-        ...
 
     def submit(self, request: Request) -> Future[Answer]:
         """Pass a request to the loop and wake the loop up."""
-        ...
 
     def wait_for_change(self, serial: int, timeout: float) -> NodeStatus:
         """Wait at most `timeout` seconds for a status that is newer than `serial`."""
-        ...

@@ -52,7 +52,7 @@ class PeerAnswer(Struct, frozen=True):
     recovery_seconds: float | None = None
     """A primary's estimate of its crash recovery, if it reports one."""
     vetoes: Mapping[str, str] = field(default_factory=dict)
-    """Why it leaves the free leader lock alone, as messages by reason code. Only `explain` reads this."""
+    """Why it does not acquire the free leader lock, as messages by reason code. Only `explain` reads this."""
     replay_blocked: bool = False
     replay_paused: bool = False
     replay_rate: int = 0
@@ -64,6 +64,7 @@ class PeerAnswer(Struct, frozen=True):
     unreadable: bool = False
     """Its server is down, and its daemon cannot read pg_control, so no recovery is running."""
     stored_commit_end: int = 0
+    """No commit in its `pg_wal` ends after this position; 0 if unknown."""
 
 
 class FailsafePing(Struct, frozen=True):

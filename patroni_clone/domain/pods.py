@@ -1,4 +1,4 @@
-"""How the leader lock of a replaced Kubernetes pod appears to the pod that has taken its name."""
+"""Names the holder of a leader lock that a Kubernetes pod has left to a new pod with the same name."""
 
 
 def predecessor_name(name: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import date, datetime, timedelta, timezone, tzinfo
 
 from .python310 import UTC
@@ -119,10 +120,8 @@ def _with_year_first(match: re.Match[str]) -> str:
 
 def _dates(orders: list[tuple[int, int, int]]) -> Iterator[date]:
     for year, month, day in orders:
-        try:
+        with suppress(ValueError):
             yield date(year, month, day)
-        except ValueError:
-            continue
 
 
 def _split_zone(text: str) -> tuple[str, tzinfo | str | None]:
@@ -156,12 +155,12 @@ def _in_named_zone(moment: datetime, name: str) -> datetime:
     from dateutil import tz
 
     here = moment.replace(tzinfo=tz.gettz(_UNAMBIGUOUS_ZONES[name]))
+    fixed = _with_fixed_offset(here)
     if here.tzname() == name:
-        return _with_fixed_offset(here)
-    other = _with_fixed_offset(here)
+        return fixed
     summer = (name.endswith("ST") and name not in ("NZST", "JST")) or name == "NZDT"
-    strict = other.replace(tzinfo=timezone((other.utcoffset() or timedelta()) + timedelta(hours=1 if summer else -1)))
-    raise TwoReadings(strict.isoformat(), other.isoformat())
+    strict = fixed.replace(tzinfo=timezone((fixed.utcoffset() or timedelta()) + timedelta(hours=1 if summer else -1)))
+    raise TwoReadings(strict.isoformat(), fixed.isoformat())
 
 
 def _localize(moment: datetime, zone: tzinfo | None) -> datetime:

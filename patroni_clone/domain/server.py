@@ -1,7 +1,6 @@
-"""The local server as the rest of the program sees it: its states, its roles, and an immutable snapshot.
+"""The values that describe the local server: its states and roles, a snapshot of it, its upstream and its slots.
 
-`postgresql` creates these values, `rules` bases its decisions on them, and `ha` publishes them. This module does no
-I/O.
+The package `postgresql` creates these values, `rules` bases its decisions on them, and `ha` publishes them.
 """
 
 from __future__ import annotations
@@ -155,7 +154,7 @@ class WalSender(Struct, frozen=True):
 
 
 class LocalCommitter(Struct, frozen=True, omit_defaults=True):
-    """Something whose synchronous_commit is `off` or `local`. The names are quoted for SQL.
+    """A place where synchronous_commit is set to `off` or `local`. The names are quoted for SQL.
 
     `kind` is `subscription`, `role`, `database`, `server` (a configuration file) or `system` (ALTER SYSTEM)."""
 
@@ -304,11 +303,11 @@ class ServerSnapshot(Struct, frozen=True):
     redo_lsn: int = 0
     """On a primary, the position at which crash recovery would begin."""
     local_committers: tuple[LocalCommitter, ...] = ()
-    """What does not wait for the synchronous standbys of this primary, according to the last successful check."""
+    """The settings that let commits on this primary skip the synchronous standbys, as of the last successful check."""
     stored_slots: tuple[str, ...] | None = ()
     """The replication slots in the data directory of a primary that is down or starting. None if unreadable."""
     archiving_stalled: bool = False
-    """Such a primary has WAL that has long been waiting to be archived."""
+    """A primary that is down or starting has WAL that has long been waiting to be archived."""
     replay_blocked: bool = False
     """The replay waits for a conflicting query."""
     replay_delayed: bool = False
@@ -551,7 +550,7 @@ class ServerOptions(Struct, frozen=True):
     keep_days: int = 0
     """How long a replaced data directory is kept; 0 means indefinitely."""
     standby_bootstrap: bool = False
-    """Unused. Recordings of earlier releases contain it."""
+    """Unused. It exists because stored recordings contain it."""
     founding_members: Mapping[str, str] = field(default_factory=dict)
     """The URL of the REST API of each member in `bootstrap.founding_members`, by name."""
     removed_members: tuple[str, ...] = ()

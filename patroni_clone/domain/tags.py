@@ -110,10 +110,8 @@ class Tags(Struct, frozen=True, dict=True):
         """Return the tags for the member key. A predefined boolean tag is included only if it has an effect."""
         result: dict[str, Any] = {}
         for name, value in self.raw.items():
-            if value is None and name in _FLAGS:
-                continue
             if name not in _FLAGS:
                 result[name] = value
-            elif is_true(value) or self.raw.get(_FLAGS[name]) is not None:
+            elif value is not None and (is_true(value) or self.raw.get(_FLAGS[name]) is not None):
                 result[name] = is_true(value)
         return result

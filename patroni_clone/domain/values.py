@@ -1,6 +1,6 @@
 """Parses and formats the values that people write: booleans, numbers with units, addresses, LSNs and member names.
 
-All functions are pure, and none depends on the rest of the program.
+The last functions compare and patch configurations. All functions are pure.
 """
 
 from __future__ import annotations
@@ -64,9 +64,7 @@ def parse_bool(value: object) -> bool | None:
     text = str(value).strip().lower()
     if text in _TRUE:
         return True
-    if text in _FALSE:
-        return False
-    return None
+    return False if text in _FALSE else None
 
 
 def lookup(data: object, path: str) -> Any:
@@ -91,9 +89,7 @@ def is_true(value: object) -> bool:
 
 def _unit_factor(unit: str, base_unit: str | None) -> float | None:
     """Return the number of base units in one ``unit``, or None if the units are incompatible."""
-    if not base_unit:
-        return None
-    match = _BASE_UNIT.match(base_unit)
+    match = _BASE_UNIT.match(base_unit or "")
     if not match:
         return None
     multiple, name = int(match.group(1) or 1), match.group(2)

@@ -8,8 +8,9 @@ from .state import LoopState
 
 
 def clone(state: LoopState, source: Upstream | None, *, basebackup_only: bool, creating: bool = False) -> bool:
-    """Return True on success. A source that has failed itself causes no pause, because commits may wait for this
-    member as soon as the source is back."""
+    """Clone `source` into the data directory, and return True on success.
+
+    A failure begins a pause, unless the source is down, because commits may wait for this member when it is back."""
     server = state.parts.server
     if server.clone(source, creating=creating, basebackup_only=basebackup_only):
         state.apply(bootstrap_memory.CLONE_SUCCEEDED)

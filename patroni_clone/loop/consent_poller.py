@@ -1,8 +1,8 @@
 """Failsafe mode with a short `ttl`: the primary asks the members for consent while the loop keeps trying the DCS.
 
-A short lease has no time for one after the other. If a member has failed together with the leader of the DCS, only the
-DCS can save the primary, and waiting for that member would use up the lease. If the network loses packets, only the
-members can, and they need all the time that is left.
+A short lease leaves no time to try the DCS first and the members afterwards. If a member has failed together with the
+leader of the DCS, only the DCS can extend the lease, and waiting for that member would use it up. If the network loses
+packets, only the members can extend it, and they need all the time that is left.
 
 The thread only collects answers. The rules judge them, and the loop grants the lease. An answer that has waited for the
 loop is still safe to use, because the lease counts from the moment at which its round began.

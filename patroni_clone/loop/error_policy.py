@@ -1,4 +1,4 @@
-"""What happens after an unexpected exception in a cycle. It should cost the affected task, not the leader lock.
+"""What happens after an unexpected exception in a cycle. The affected task fails, but the leader lock is kept.
 
 A full disk, a missing program or a bug can raise an exception anywhere. There are three levels of defence:
 

@@ -1,4 +1,4 @@
-"""Carries out the steps of a decision. The handlers are in `steps`, and neither contains any rule."""
+"""Carries out the steps of a decision. The handlers are in the package `steps`. They make no decisions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Starting the local server as a standby of the current leader, and preparing a standby for a stop."""
+"""Starts the local server as a standby of the current leader, and prepares a standby for a stop."""
 
 from __future__ import annotations
 

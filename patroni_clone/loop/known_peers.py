@@ -39,10 +39,6 @@ class KnownPeers:
             return {}
         return {str(name): str(url) for name, url in found.items()} if isinstance(found, dict) else {}
 
-    @property
-    def names(self) -> frozenset[str]:
-        return frozenset(self.addresses)
-
     def update(self, cluster: Cluster) -> None:
         """Save the members of a cluster that has a leader and this server's data.
 

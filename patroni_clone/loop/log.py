@@ -1,4 +1,4 @@
-"""The logger that all modules of the loop share."""
+"""The logger that all modules of the loop share, and `log_and_continue`, which keeps a bug from ending the loop."""
 
 from __future__ import annotations
 

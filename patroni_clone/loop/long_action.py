@@ -1,4 +1,7 @@
-"""The slot in which one long action at a time runs beside the loop."""
+"""Runs a long action, such as a clone, a start or a promotion, on a thread beside the loop.
+
+Only one runs at a time, so the code speaks of its *slot*. `procedures` has the actions themselves.
+"""
 
 from __future__ import annotations
 

@@ -66,13 +66,12 @@ class Observer:
         former = state.memory.election.last_led_view if cluster.unlocked else cluster
         position = state.last.server.position if state.last is not None else 0
         since = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()
-        found = state.view.leader_name == parts.name and (
-            state.memory.promotion.lock_inherited or state.lease.left <= 0
-        )
+        owner = state.view.leader_name == parts.name
+        inherited = owner and (state.memory.promotion.lock_inherited or state.lease.left <= 0)
         state.apply(
             election_memory.cycle_observed(former, position or None)
             | observed_memory.optime_moved(since)
-            | promotion_memory.lock_observed(inherited=found)
+            | promotion_memory.lock_observed(inherited=inherited)
         )
         state.last = replace(
             self._nothing_seen,
@@ -115,6 +114,5 @@ class Observer:
             self.failed = True
             unknown = ServerSnapshot(data_dir=DataDir.PRESENT, postmaster_alive=True)  # never assume it has no data
             before = last.server if last is not None else unknown
-            return replace(
-                with_current_state(before, *self._parts.server.current()), in_recovery=None, error=str(error)
-            )
+            current = with_current_state(before, *self._parts.server.current())
+            return replace(current, in_recovery=None, error=str(error))

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from ..dcs import DcsError
-from ..domain.cluster import Member, primary_role
+from ..domain.cluster import Member
 from ..domain.node import Answer
 from ..domain.ports import CriticalTask
 from ..domain.server import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
@@ -164,7 +164,7 @@ def _bootstrap_standby_leader(procedure: BootstrapStandbyLeader, state: LoopStat
 def _clone(procedure: Clone, state: LoopState, task: CriticalTask) -> bool:
     state.apply(rewind_memory.RESET)
     only = procedure.basebackup_only
-    if not _fill_data_directory(state, procedure.source, f"{procedure.label}", basebackup_only=only):
+    if not _fill_data_directory(state, procedure.source, procedure.label, basebackup_only=only):
         return False
     return follow_current_leader(state, task)
 
@@ -242,8 +242,8 @@ def _reinitialize_from_member(procedure: ReinitializeFromMember, state: LoopStat
     leader = procedure.leader
     leave_sync(state, task)
     try:
-        silent = state.parts.peers.ask([leader])[leader.name].error
-        if silent and state.parts.server.remote_position(upstream_of(leader)) is None:
+        unreachable = state.parts.peers.ask([leader])[leader.name].error
+        if unreachable and state.parts.server.remote_position(upstream_of(leader)) is None:
             # The DCS shows a dead leader until its lock expires, and this member may have to take over.
             logger.error("reinitialize: the leader %s does not answer, so nothing was removed", leader.name)
             return True
@@ -349,22 +349,16 @@ def restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> S
     if not procedure.detached:
         leave_sync(state, task)
     try:
-        return _restart_server(procedure, state, task)
+        obs, limit = state.last, procedure.timeout
+        if limit is None and obs is not None and obs.server.primary:
+            limit = obs.dynamic.primary_start_timeout or None
+        planned, hold = procedure.hold is not None, procedure.hold or ""
+        hand_over = HandOver(state, RESTART, planned=planned, hold=hold, withdrawn=lambda: task.cancelled)
+        hand_over.notify_hooks()
+        state.apply(recovery_memory.restart_begun(procedure.timeout))
+        return hand_over.restart(limit, task)
     finally:
         state.apply(handover_memory.SYNC_RELEASE_ENDED)
-
-
-def _restart_server(procedure: RestartServer, state: LoopState, task: CriticalTask) -> StartResult:
-    obs = state.last
-    limit = procedure.timeout
-    if limit is None and obs is not None and obs.server.primary:
-        limit = obs.dynamic.primary_start_timeout or None
-    hand_over = HandOver(
-        state, RESTART, planned=procedure.hold is not None, hold=procedure.hold or "", withdrawn=lambda: task.cancelled
-    )
-    hand_over.notify_hooks()
-    state.apply(recovery_memory.restart_begun(procedure.timeout))
-    return hand_over.restart(limit, task)
 
 
 def _restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> bool:
@@ -404,8 +398,7 @@ def _choose_role(state: LoopState, snapshot: ServerSnapshot) -> str:
     # A paused cluster does not depend on the DCS, so the members' answers suffice if this daemon saw the primary run.
     offline = obs.dcs_error is not None and snapshot.role is Role.PRIMARY
     obs = replace(obs, cluster=state.view if offline else parts.dcs.get_cluster())
-    others = [member for member in obs.cluster.members if member.name != obs.name]
-    answers = parts.peers.ask(others).values()
+    answers = parts.peers.ask(obs.others).values()
     if reason := paused_restart.reason_for_standby(obs, answers):
         logger.warning("PostgreSQL last ran as a primary, but is started as a standby because %s", reason)
         server.set_role(Role.DEMOTED)
@@ -441,10 +434,10 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
     parts, source = state.parts, procedure.source
     obs = state.latest_observation()
     leader = obs.cluster.leader_member if obs else None
-    known = leader is not None and leader.name == source.name and primary_role(leader.role or "")
+    known = leader is not None and leader.name == source.name and leader.is_primary
     if not source.remote and (leader is None or not known or leader.checkpoint_after_promote is False):
         # pg_rewind reads the timeline from the leader's pg_control, which is out of date until the checkpoint after the
-        # promotion. A leader whose member key does not say "primary" yet has not published that checkpoint either
+        # promotion. A leader whose member key does not say "primary" yet has not published that checkpoint either.
         logger.info("Waiting for checkpoint on %s before rewind", source.name)
         return False
     remote = parts.server.remote_position(source)

@@ -44,13 +44,14 @@ class RecordingError(ValueError):
 
 def clean(text: str) -> str:
     """Remove users and passwords from URLs, and secrets from connection strings and commands."""
-    return _clean_cached(text) if len(text) < _SHORT else without_secrets(_USER.sub("//***@", text))
+    return _clean_cached(text) if len(text) < _SHORT else _clean(text)
 
 
-@lru_cache(maxsize=512)
-def _clean_cached(text: str) -> str:
-    """Clean a short string. The result is cached, because consecutive observations share most of their strings."""
+def _clean(text: str) -> str:
     return without_secrets(_USER.sub("//***@", text))
+
+
+_clean_cached = lru_cache(maxsize=512)(_clean)  # Consecutive observations share most of their strings.
 
 
 @lru_cache(maxsize=1024)

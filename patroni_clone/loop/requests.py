@@ -34,7 +34,7 @@ from .state import LoopState
 
 _REINIT_STARTED = "reinitialize started"
 _ROUND_SECONDS = 1.0  # further requests wait for the next cycle, because the lock must be renewed
-_ARCHIVE_SECONDS = 5.0  # the reports name the wait only later, so that their advice is accepted
+_ARCHIVE_SECONDS = 5.0  # shorter than the wait after which the reports advise giving up the archive
 _QUICK = 1 / 3  # the share of retry_timeout that a write without retries gets
 
 
@@ -59,12 +59,7 @@ class RequestQueue:
     """The queue of requests. Every request gets a response, even when the daemon shuts down."""
 
     def __init__(
-        self,
-        state: LoopState,
-        action: LongAction,
-        wake: Callable[[], None],
-        *,
-        features: Iterable[Feature],
+        self, state: LoopState, action: LongAction, wake: Callable[[], None], *, features: Iterable[Feature]
     ) -> None:
         self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
         self._queue: deque[_Pending] = deque()
@@ -131,7 +126,7 @@ class RequestQueue:
             self._handle_next()
 
     def _resume_reinitialization(self) -> bool:
-        """Handle a forced reinitialization once the action that it has cancelled has ended. Return as `_handle`."""
+        """Handle a forced reinitialization once the action that it has cancelled has ended. See `_handle`."""
         if self._reinit is not None and self._action.current is None:
             pending, self._reinit = self._reinit, None
             if self._parts.runtime.monotonic() < self._reinit_until:
@@ -178,8 +173,8 @@ class RequestQueue:
         return next(filter(None, (feature.reason_to_stay_down(self._state) for feature in self._features)), "")
 
     def _restart(self, request: node.Restart, pending: _Pending) -> None:
-        if kept := self._reason_to_stay_down():
-            return pending.answer(503, kept)
+        if reason := self._reason_to_stay_down():
+            return pending.answer(503, reason)
         if self._action.current and isinstance(self._action.current.procedure, StartStandby):
             self._restarts.append(pending)  # this start is the restart
             return None
@@ -197,12 +192,15 @@ class RequestQueue:
             return pending.answer(503, "restart conditions are not satisfied")
         stopped = None if snapshot.postmaster_alive else snapshot
         step = Begin("restart", RestartServer(request.timeout, request.filters.get("hold", ""), stopped))
-        if not self._begin(step, lambda: pending.respond(self._state.restart_answer)):
+        if not procedures.begin(
+            step,
+            self._state,
+            self._action,
+            features=self._features,
+            ended=lambda: pending.respond(self._state.restart_answer),
+        ):
             pending.answer(503, self._action.busy or "restart failed")
         return None
-
-    def _begin(self, step: Begin, ended: Callable[[], None] | None = None) -> bool:
-        return procedures.begin(step, self._state, self._action, features=self._features, ended=ended)
 
     def _answer_restarts(self) -> None:
         snapshot = self._parts.server.observe()
@@ -238,8 +236,8 @@ class RequestQueue:
             return pending.answer(503, "I am the leader, can not reinitialize")
         else:
             procedure = ReinitializeFromMember(cluster.leader_member, request.from_leader, request.discard_data)
-        if kept := self._reason_to_stay_down():
-            return pending.answer(503, kept)
+        if reason := self._reason_to_stay_down():
+            return pending.answer(503, reason)
         busy = self._action.busy
         if busy and request.force and self._reinit is None:
             # begins as soon as the cancelled action has ended
@@ -347,8 +345,7 @@ class RequestQueue:
         return pending.answer(503, "failed to write failover key into DCS")
 
     def _cancel_switchover(self, _: node.CancelSwitchover, pending: _Pending) -> None:
-        cluster: Cluster = self._parts.dcs.get_cluster()
-        failover = handover_readiness.cancellable(cluster)
+        failover = handover_readiness.cancellable(self._parts.dcs.get_cluster())
         if failover is None:
             return pending.answer(404, "no switchover is scheduled")
         if self._parts.dcs.manual_failover(None, None, revision=failover.revision):

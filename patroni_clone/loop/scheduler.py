@@ -71,8 +71,8 @@ class Scheduler:
             renew_at = min(renew_at, max(lease.stop_at - timing.retry_timeout, now + timing.loop_wait / 2))
         self.next_run = min(self.next_run, max(renew_at, now + _HURRY_SECONDS))
         if lease.left < 2 * timing.retry_timeout:
-            silent = last is not None and last.dcs_error is not None
-            pause = min(_ASK_AGAIN_SECONDS, lease.stop_at - now) if silent else _HURRY_SECONDS
+            dcs_failed = last is not None and last.dcs_error is not None
+            pause = min(_ASK_AGAIN_SECONDS, lease.stop_at - now) if dcs_failed else _HURRY_SECONDS
             self.next_run = min(self.next_run, now + max(0.0, pause))  # renew before anything else
 
     def sleep(self) -> None:
@@ -80,12 +80,12 @@ class Scheduler:
         if now >= self.next_run:
             self._parts.runtime.sleep(_SHORTEST_SECONDS)
             return
-        self._woken = self._nap(min(self.next_run - now, self._until_next_event()))
+        self._woken = self._sleep_and_check_standbys(min(self.next_run - now, self._until_next_event()))
         now = self._parts.runtime.monotonic()
         self.next_run = now if self._woken else min(self.next_run, now)
         self._changed_members, self._joining = set(), frozenset()
 
-    def _nap(self, seconds: float) -> bool:
+    def _sleep_and_check_standbys(self, seconds: float) -> bool:
         """Sleep, and return True if there is a reason to run a cycle now.
 
         Meanwhile the primary checks its synchronous standbys, because one that is down blocks every commit."""
@@ -137,40 +137,39 @@ class Scheduler:
         """Return the seconds until the next event that cannot wait for the regular cycle."""
         times = [float(self._parts.config.timing.loop_wait)]
         obs = self._state.last
-        if obs is not None:
-            scheduled = leader_on_request.seconds_until_schedule(obs)
-            if scheduled is not None:
-                times.append(scheduled)
-            checking = self._state.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
-            if checking and not obs.owner and self._action.current is None:
-                times.append(self._recheck_delay)
-                self._recheck_delay = min(self._recheck_delay * 2, float(self._parts.config.timing.loop_wait))
-            else:
-                self._recheck_delay = _RECHECK_SECONDS
-            postponed = self._state.memory.promotion.postponed_since
-            if (obs.server.starting or postponed is not None) and self._action.current is None:
-                short = postponed is not None and obs.now < postponed + quorum_barrier.VOTER_TIMEOUT_SECONDS
-                times.append(_HURRY_SECONDS if short else _RECHECK_SECONDS)
-            if sync.awaits_standby_after_restore(obs):
+        if obs is None:
+            return min(times)
+        memory, no_action = self._state.memory, self._action.current is None
+        if (scheduled := leader_on_request.seconds_until_schedule(obs)) is not None:
+            times.append(scheduled)
+        checking = memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
+        if checking and not obs.owner and no_action:
+            times.append(self._recheck_delay)
+            self._recheck_delay = min(self._recheck_delay * 2, float(self._parts.config.timing.loop_wait))
+        else:
+            self._recheck_delay = _RECHECK_SECONDS
+        postponed = memory.promotion.postponed_since
+        if (obs.server.starting or postponed is not None) and no_action:
+            short = postponed is not None and obs.now < postponed + quorum_barrier.VOTER_TIMEOUT_SECONDS
+            times.append(_HURRY_SECONDS if short else _RECHECK_SECONDS)
+        if sync.awaits_standby_after_restore(obs):
+            times.append(_RECHECK_SECONDS)
+        recovery_left = crash_failover.seconds_left(obs)
+        if recovery_left is not None and no_action:
+            times.append(min(recovery_left, _HURRY_SECONDS) if recovery_left > 0 else _CRASH_SECONDS)
+        if obs.server.state is PgState.START_FAILED:
+            if memory.recovery.recovering:
                 times.append(_RECHECK_SECONDS)
-            recovery_left = crash_failover.seconds_left(obs)
-            if recovery_left is not None and self._action.current is None:
-                times.append(min(recovery_left, _HURRY_SECONDS) if recovery_left > 0 else _CRASH_SECONDS)
-            if obs.server.state is PgState.START_FAILED and self._state.memory.recovery.recovering:
-                times.append(_RECHECK_SECONDS)
-            if obs.server.state is PgState.START_FAILED:
-                retry_at = recovery.retry_at(replace(obs, memory=self._state.memory))
-                left = (retry_at or 0.0) - self._parts.runtime.monotonic()
-                times += [left] if left > 0 else []
-            health = self._state.memory.faults.health
-            if health.ability is not Ability.ABLE:
-                left = (health.unable_at or 0.0) - self._parts.runtime.monotonic()
-                times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)
-            if obs.cluster.unlocked:
-                backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.wait_left(obs)
-                if waiting > 0 >= backoff and not obs.pause:
-                    # No key changes when a standby gets the WAL that it lacks.
-                    times.append(_HURRY_SECONDS if precedence.slots_decide(obs) else _RECHECK_SECONDS)
-                races = (backoff, waiting, clean_stop.seconds_left(obs))
-                times += [max(race_in, _SHORTEST_SECONDS) for race_in in races if race_in > 0]
+            left = (recovery.retry_at(replace(obs, memory=memory)) or 0.0) - self._parts.runtime.monotonic()
+            times += [left] if left > 0 else []
+        if memory.faults.health.ability is not Ability.ABLE:
+            left = (memory.faults.health.unable_at or 0.0) - self._parts.runtime.monotonic()
+            times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)
+        if obs.cluster.unlocked:
+            backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.wait_left(obs)
+            if waiting > 0 >= backoff and not obs.pause:
+                # No key changes when a standby gets the WAL that it lacks.
+                times.append(_HURRY_SECONDS if precedence.slots_decide(obs) else _RECHECK_SECONDS)
+            races = (backoff, waiting, clean_stop.seconds_left(obs))
+            times += [max(race_in, _SHORTEST_SECONDS) for race_in in races if race_in > 0]
         return min(times)

@@ -86,10 +86,8 @@ class Shutdown:
                     parts.runtime.sleep(_REPEAT_SECONDS)
                     lease.release_again()
         if led:
-            gone = lease.handed_over and lease.released
-            message = (
-                f"the leader's daemon has shut down, and the leader lock is {'released' if gone else 'not released'}"
-            )
+            outcome = "released" if lease.handed_over and lease.released else "not released"
+            message = f"the leader's daemon has shut down, and the leader lock is {outcome}"
             state.note(done(message, ReleaseLock(), reasons=self._reasons))
         self._touch()
 
@@ -130,7 +128,7 @@ class Shutdown:
         """Stop the server on another thread, and renew the lock meanwhile."""
         parts, state = self._parts, self._state
         finished = parts.runtime.alarm()
-        reads = self._read_only_end()
+        read_only_end = self._read_only_end()
 
         def after_shutdown_checkpoint(lsns: ShutdownLsns) -> None:
             if self._hand_over.awaited_standby and not state.lease.handed_over and len(state.view.members) > 1:
@@ -166,7 +164,7 @@ class Shutdown:
                 with log_and_continue:
                     self._check_disk()
                     self._release_after_checkpoint()
-        self._end = self._end or self._hand_over.end or reads
+        self._end = self._end or self._hand_over.end or read_only_end
 
     def _release_after_checkpoint(self) -> None:
         """Release the lock once a standby has confirmed the shutdown checkpoint, or `ttl` seconds after it.

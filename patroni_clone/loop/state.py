@@ -92,8 +92,7 @@ class LoopState:
 
         A pause therefore survives a DCS that has lost its keys."""
         config = view.config
-        usable = config is not None and config.valid and config.data
-        data = config.data if usable and config is not None else self.parts.config.dynamic
+        data = config.data if config is not None and config.valid and config.data else self.parts.config.dynamic
         known = self._dynamic
         if known.data is not data:  # a Dynamic caches the values that it has parsed
             self._dynamic = known = Dynamic(data)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Mapping
 
-from ..domain.cluster import Cluster, Member, primary_role
+from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
 from ..domain.values import join_host_port, parse_int
 from .failover import history
@@ -63,12 +63,12 @@ def primaries_without_lock(cluster: Cluster) -> list[Member]:
     """Return the primaries without the leader lock. They must be asked for their system identifiers."""
     if not cluster.initialized:
         return []
-    return [m for m in cluster.members if m.name != cluster.leader_name and primary_role(m.role or "")]
+    return [m for m in cluster.members if m.name != cluster.leader_name and m.is_primary]
 
 
 def remaining_primary(cluster: Cluster, after: Mapping[str, object]) -> Member | None:
     """Return the leader if it remains a primary after the change, and may therefore need a watchdog."""
-    leads = cluster.leader_member is not None and primary_role(cluster.leader_member.role or "")
+    leads = cluster.leader_member is not None and cluster.leader_member.is_primary
     return cluster.leader_member if leads and Dynamic(after).standby_cluster is None else None
 
 
@@ -94,7 +94,7 @@ def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str
                 "is the leader, reinitialize the other members, and resume. To keep the old data, stop PostgreSQL on "
                 f"{name} and resume"
             )
-    primaries = [(m.timeline or 0, m.name) for m in cluster.members if m.running and primary_role(m.role or "")]
+    primaries = [(m.timeline or 0, m.name) for m in cluster.members if m.running and m.is_primary]
     (timeline, name), newest = max(primaries, default=(0, "")), history.newest(cluster)
     if cluster.unlocked and 0 < timeline < newest:
         return (

@@ -198,8 +198,9 @@ def _system_identifier(obs: Observation) -> Decision | None:
 
 def _restore_initialize(obs: Observation) -> Decision:
     """Write `/initialize` for a data directory that exists although the DCS does not know the cluster."""
-    # `/sync` was written after the DCS lost its keys. If it lists this member, no other may be promoted.
-    known = bootstrap.founded_here(obs) or obs.cluster.sync.lists(obs.name, with_leader=True)
+    # This member may have created the cluster, and been killed before it wrote the system identifier. Or `/sync` was
+    # written after the DCS lost its keys. If it lists this member, no other may be promoted.
+    known = bootstrap.may_own_empty_key(obs) or obs.cluster.sync.lists(obs.name, with_leader=True)
     if obs.server.running and obs.server.in_recovery and not known:
         return done(
             "no initialize key",
@@ -288,7 +289,7 @@ def _after_race(obs: Observation, won: bool) -> Decision:
     if not obs.answers.reloaded:
         steps: list[Step] = []
         request, now = obs.cluster.failover, requested(obs.cluster)
-        # It is scheduled and still possible.
+        # A scheduled switchover from this member is still possible.
         stays = now is None and request is not None and request.leader == obs.name
         if won and request and not stays:
             # While paused, only a named member is promoted.

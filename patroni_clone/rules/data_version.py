@@ -1,4 +1,4 @@
-"""Facts about which data the cluster uses, for the core rules that depend on them.
+"""Determine whether a member's data belong to the cluster's current major version.
 
 After a major upgrade or its rollback, data with an earlier system identifier are outdated. These functions only read
 the key `/upgrade`. The rules that act on it are in `features.upgrade`.

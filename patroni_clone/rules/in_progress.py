@@ -18,8 +18,10 @@ from .steps import (
     CancelAction,
     CheckRecovery,
     Clone,
+    CopySlots,
     Decision,
     Demote,
+    DemoteCluster,
     FollowInPlace,
     Reason,
     Reclone,
@@ -71,13 +73,13 @@ def _without_lock(obs: Observation, running: RunningAction) -> Decision | None:
     if running.is_promote:
         too_late = obs.server.role in PRIMARY_ROLES
         return _cancel(obs, "lost leader before promote") or (done(lost, Demote()) if too_late else None)
-    if running.is_slot_copy and obs.cluster.unlocked and obs.server.running:
+    if running.kind is CopySlots and obs.cluster.unlocked and obs.server.running:
         # Without a leader there is no source, and this member may have to be promoted.
         return _cancel(obs, SLOT_COPY_CANCELLED)
     if obs.primary_starts:
         return done(lost, CancelAction(), AbortStart(), Demote())
     # No member of a standby cluster can become a primary, so the clean stop of a cluster demotion may finish.
-    if obs.server.role is Role.PRIMARY and not (running.is_cluster_demotion and remote.configured(obs)):
+    if obs.server.role is Role.PRIMARY and not (running.kind is DemoteCluster and remote.configured(obs)):
         return done(lost, Demote())
     return None
 

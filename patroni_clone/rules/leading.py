@@ -74,20 +74,12 @@ def known_leader(obs: Observation) -> Decision:
 
 
 def _follow_leader(obs: Observation) -> Decision:
-    leader = obs.cluster.leader_name
     if remote.configured(obs):
-        return follow(
-            obs,
-            "cannot be a real primary in a standby cluster",
-            f"no action. I am ({obs.name}), a secondary, and following a standby leader ({leader})",
-            idle=True,
-        )
-    return follow(
-        obs,
-        "demoting self because I do not have the lock and I was a leader",
-        f"no action. I am ({obs.name}), a secondary, and following a leader ({leader})",
-        idle=True,
-    )
+        demote_message, role = "cannot be a real primary in a standby cluster", "standby leader"
+    else:
+        demote_message, role = "demoting self because I do not have the lock and I was a leader", "leader"
+    message = f"no action. I am ({obs.name}), a secondary, and following a {role} ({obs.cluster.leader_name})"
+    return follow(obs, demote_message, message, idle=True)
 
 
 def _paused_standby_with_lock(obs: Observation) -> Decision:
@@ -119,12 +111,8 @@ def _act_as_leader(obs: Observation) -> Decision:
         return decision
     if remote.configured(obs):
         return standby_cluster.lead_again(obs)
-    return enforce_primary(
-        obs,
-        f"no action. I am ({obs.name}), the leader with the lock",
-        "promoted self to leader because I had the session lock",
-        idle=True,
-    )
+    message = f"no action. I am ({obs.name}), the leader with the lock"
+    return enforce_primary(obs, message, "promoted self to leader because I had the session lock", idle=True)
 
 
 def _promote_while_paused(obs: Observation) -> Decision:
@@ -231,8 +219,8 @@ def _verify_found_lock(obs: Observation) -> Decision:
     A restarted server shows how much WAL it has only after replaying it. It gets `ttl` seconds for that and is then
     promoted, because it usually has the most."""
     since = obs.now if obs.memory.promotion.postponed_since is None else obs.memory.promotion.postponed_since
-    patient = obs.now < since + obs.dynamic.timing.ttl
-    if obs.server.known_position is None and patient:
+    in_time = obs.now < since + obs.dynamic.timing.ttl
+    if obs.server.known_position is None and in_time:
         return done(NO_POSITION, promotion_memory.postponed(since))
     if doubt := outdated_dcs.wait_reason(obs) or lost_wal.wait_reason(obs):
         if doubt.test == Code.LOST_WAL and obs.server.replaying:
@@ -244,7 +232,7 @@ def _verify_found_lock(obs: Observation) -> Decision:
         return done(text, *sync.restore_previous(obs), sync.release_step(obs))
     ahead = positions.check_lock_holder(obs)
     replays = ahead is not None and ahead.test == Code.POSITION and obs.server.replaying
-    if ahead is None or (replays and not patient):
+    if ahead is None or (replays and not in_time):
         return ask(promotion_memory.LOCK_VERIFIED | promotion_memory.POSTPONEMENT_ENDED)
     if replays:
         return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))
@@ -266,16 +254,14 @@ def _postpone(obs: Observation, decision: Decision) -> Decision:
     if obs.now - since < ttl:
         return decision
     text = f"Releasing the leader lock for another member, because the promotion did not complete within {ttl} seconds"
+    reason = Reason(Code.PROMOTION, text, value=round(obs.now - since), limit=ttl, warning=True)
     return done(
         decision.message,
         promotion_memory.POSTPONEMENT_ENDED | election_memory.yielded(obs.now),
         *_withdraw_as_candidate(obs),
         *sync.restore_previous(obs),
         ReleaseLock(voluntary=True),
-        reasons=(
-            *decision.reasons,
-            Reason(Code.PROMOTION, text, value=round(obs.now - since), limit=ttl, warning=True),
-        ),
+        reasons=(*decision.reasons, reason),
     )
 
 
@@ -321,10 +307,6 @@ def start_timed_out(obs: Observation, timeout: float) -> Decision:
     possible = check_candidates(obs)
     if possible.ok:
         return done("stopped PostgreSQL because of startup timeout", Demote(release=True), reasons=possible.reasons)
-    return done(
-        "primary start has timed out, but continuing to wait because failover is not possible",
-        reasons=(
-            *possible.reasons,
-            Reason(Code.START_TIMEOUT, f"PostgreSQL has not started within {timeout:g} s", limit=timeout),
-        ),
-    )
+    reason = Reason(Code.START_TIMEOUT, f"PostgreSQL has not started within {timeout:g} s", limit=timeout)
+    message = "primary start has timed out, but continuing to wait because failover is not possible"
+    return done(message, reasons=(*possible.reasons, reason))

@@ -1,4 +1,7 @@
-"""What the thread in `loop/lock_keeper.py` may do in place of an overdue loop."""
+"""Decide what the lock keeper may do.
+
+That thread (`loop.lock_keeper`) renews the leader lock while the loop waits for a slow disk or name server.
+"""
 
 from ..domain.server import PgState, Role
 from ..domain.timing import Timing

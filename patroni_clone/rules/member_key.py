@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec import Struct, to_builtins
@@ -38,7 +38,7 @@ class Identity(Struct, frozen=True):
     kept: tuple[KeptDirectory, ...] = ()
 
 
-def pending_restart(changes: dict[str, PendingChange] | Any) -> dict[str, dict[str, str]]:
+def pending_restart(changes: Mapping[str, PendingChange]) -> dict[str, dict[str, str]]:
     """Return the parameters that need a restart, in their published form."""
     return {name: {"old_value": c.old_value, "new_value": c.new_value} for name, c in changes.items()}
 
@@ -114,8 +114,7 @@ def _replaces_leader_pod(obs: Observation) -> bool:
     """Return True if an earlier pod of this member last held the leader lock, and the server has not failed since.
 
     The standbys wait for only one attempt, because a leader would release the lock after a failed start."""
-    led = obs.memory.election.last_led_view
-    if led is None or led.leader_name != predecessor_name(obs.name):
+    if obs.last_leader is None or obs.last_leader.name != predecessor_name(obs.name):
         return False
     return not (obs.memory.recovery.failed_once or assessment.crashes(obs))
 
@@ -136,12 +135,11 @@ def _add_health(data: dict[str, Any], obs: Observation) -> None:
         if obs.owner and obs.memory.faults.outlook.text:
             problem["outlook"] = obs.memory.faults.outlook.text
         data["unable" if health.unable else "doubtful"] = problem
-    seen = assessment.crashes(obs)
-    if seen:
-        data["crashes"] = list(seen)
-    gave_way = assessment.last_step_down(obs)
-    if 0 <= wall - gave_way < assessment.LOW_RANK_SECONDS:
-        data["gave_way"] = int(gave_way)  # Rounded up, the time would briefly be in the future and not count.
+    if crashes := assessment.crashes(obs):
+        data["crashes"] = list(crashes)
+    if assessment.has_stepped_down(obs):
+        # Rounded up, the time would briefly be in the future and not count.
+        data["gave_way"] = int(assessment.last_step_down(obs))
 
 
 def local_committer_fields(committers: Sequence[LocalCommitter]) -> dict[str, object]:

@@ -73,16 +73,8 @@ class RunningAction(Struct, frozen=True):
         return self.kind in (RestartServer, StartPrimary) or self.kind.restarts_primary
 
     @property
-    def is_cluster_demotion(self) -> bool:
-        return self.kind is DemoteCluster
-
-    @property
     def is_crash_recovery(self) -> bool:
         return self.kind is RecoverCrash
-
-    @property
-    def is_slot_copy(self) -> bool:
-        return self.kind is CopySlots
 
 
 class DivergenceFacts(Struct, frozen=True):
@@ -212,6 +204,22 @@ class Observation(Struct, frozen=True):
         return self.cluster.leader_name == self.name
 
     @property
+    def others(self) -> list[Member]:
+        """The other members that the view lists."""
+        return [member for member in self.cluster.members if member.name != self.name]
+
+    @property
+    def last_leader(self) -> Member | None:
+        """The leader in the last view that had one, or None if this daemon has seen no leader."""
+        view = self.memory.election.last_led_view
+        return view.leader_member if view else None
+
+    def known_member(self, name: str | None) -> Member | None:
+        """Return a member from the view or, if its key has expired, from the last view that had a leader."""
+        view = self.memory.election.last_led_view
+        return self.cluster.member(name) or (view.member(name) if view else None)
+
+    @property
     def primary_starts(self) -> bool:
         """True if the long action is starting a primary or is about to. A lost lock must prevent that."""
         if self.action is None or self.server.role is not Role.PRIMARY:
@@ -221,8 +229,7 @@ class Observation(Struct, frozen=True):
     @property
     def dcs_outdated(self) -> bool:
         """True if this or another member has found the DCS to be behind its election note."""
-        others = (member for member in self.cluster.members if member.name != self.name)
-        return self.memory.election.dcs_behind or any(member.dcs_outdated for member in others)
+        return self.memory.election.dcs_behind or any(member.dcs_outdated for member in self.others)
 
     @property
     def optime_age(self) -> float | None:

@@ -28,9 +28,9 @@ def slots_seen(obs: Observation) -> Mapping[str, float]:
     if not ttl:
         return {}
     known, retained = obs.memory.replication.slots_seen, obs.cluster.status.retain_slots
-    away = obs.now - known.get(slot_name(obs.name), obs.now)
-    if away > obs.dynamic.timing.ttl:  # The DCS was unreachable, not the members.
-        known = {name: at + away for name, at in known.items()}
+    elapsed = obs.now - known.get(slot_name(obs.name), obs.now)
+    if elapsed > obs.dynamic.timing.ttl:  # The DCS was unreachable, not the members.
+        known = {name: at + elapsed for name, at in known.items()}
     if retained is None:
         present = {slot_name(m.name) for m in obs.cluster.members}
         found = [name for name, slot in obs.server.slots.items() if slot.type == "physical" and name not in present]

@@ -87,7 +87,7 @@ class AskConsent(Step, frozen=True):
     slots: Mapping[str, int]
     seconds: float
     others: tuple[Member, ...] = ()
-    """Unused. Recordings of earlier releases contain it."""
+    """Unused. It exists because stored recordings contain it."""
 
 
 class RequestVotes(Step, frozen=True):
@@ -317,7 +317,7 @@ class Begin(Step, frozen=True):
 
 
 class RunScheduledRestart(Step, frozen=True):
-    """Begin the scheduled restart. The loop ignores `wait`, which exists for compatibility."""
+    """Begin the scheduled restart. `wait` is unused, and exists because stored recordings contain it."""
 
     wait: float = 0.0
 
@@ -486,13 +486,14 @@ class StepDown(Procedure, frozen=True):
     * `read-only`: the server is down and cannot start as a primary. Start it as a standby without an upstream server,
       so that the others can receive the rest of its WAL.
     * `fence`: freeze the server, let a candidate receive the WAL that was flushed, and kill the server.
+    * `abandon`: the server is down and does not start at all. Kill what is left of it, and release the lock.
     * `crashed`: kill what is left of a crashed server, so that one of `holders`, which have `position`, is promoted.
       The server's WAL must contain no commit beyond that position. With `sends_wal`, the rest of that WAL is sent to
       the standbys first, and each of `holders` must replay all of it.
     * `unreachable`: stop the server cleanly, and send its WAL to those of `holders` whose ports admit replication.
 
     `may_lag` accepts a candidate within `maximum_lag_on_failover`. `still` means that the fault prevents any WAL flush,
-    so a flush shows that the fault is over.
+    so a flush shows that the fault is over. `for_room` means that the fault is a full disk.
     """
 
     way: str

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from ..domain.cluster import primary_role, valid_system_identifier
+from ..domain.cluster import valid_system_identifier
 from ..domain.server import PgState, Role
 from .failover import (
     foreign_timeline,
@@ -66,18 +66,16 @@ def _pause(obs: Observation) -> Steps:
 
 def _rewind_in_pause(obs: Observation) -> Steps:
     """Withdraw the permission to rewind while paused once the rewind is settled."""
-    settled = (
-        obs.memory.divergence.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.FAILED, Rewind.FOREIGN)
-        or obs.server.primary
-    )
-    over = obs.memory.divergence.rewind_in_pause and obs.action is None and settled
+    memory = obs.memory.divergence
+    settled = memory.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.FAILED, Rewind.FOREIGN) or obs.server.primary
+    over = memory.rewind_in_pause and obs.action is None and settled
     return (rewind_memory.FORBIDDEN_IN_PAUSE,) if over else ()
 
 
 def _disarm_watchdog(obs: Observation) -> Steps:
     """Disarm the watchdog while the cluster is paused or another member is the leader, because it is not fed then."""
-    unfed = obs.watchdog_running if obs.pause else not obs.owner and needless_watchdog(obs)
-    return (WatchdogOff(),) if unfed else ()
+    needless = obs.watchdog_running if obs.pause else not obs.owner and needless_watchdog(obs)
+    return (WatchdogOff(),) if needless else ()
 
 
 def needless_watchdog(obs: Observation) -> bool:
@@ -88,11 +86,9 @@ def needless_watchdog(obs: Observation) -> bool:
 def _prepare_watchdog(obs: Observation) -> Steps:
     """Prepare the watchdog if a promotion may come soon, because that takes time."""
     wanted = _may_take_over(obs)
-    return (
-        ()
-        if obs.memory.promotion.watchdog_prepared is wanted
-        else (promotion_memory.watchdog_set(prepared=wanted), PrepareWatchdog(wanted))
-    )
+    if obs.memory.promotion.watchdog_prepared is wanted:
+        return ()
+    return promotion_memory.watchdog_set(prepared=wanted), PrepareWatchdog(wanted)
 
 
 def _may_take_over(obs: Observation) -> bool:
@@ -115,9 +111,8 @@ def _standby_cluster(obs: Observation) -> Steps:
     now = remote.configured(obs)
     if obs.memory.observed.was_standby_cluster is now:
         return ()
-    changed = observed_memory.cluster_kind_changed(standby_cluster=now) | bootstrap_memory.cluster_began(
-        as_leader=obs.owner and not now
-    )
+    changed = observed_memory.cluster_kind_changed(standby_cluster=now)
+    changed |= bootstrap_memory.cluster_began(as_leader=obs.owner and not now)
     return (changed,) if obs.server.primary else (changed, divergence.request_check(obs))
 
 
@@ -169,21 +164,17 @@ def _forget_former_sync(obs: Observation) -> Steps:
     """Forget the previous content of `/sync` on a primary. It may have acknowledged commits, so that must not be
     restored."""
     known = obs.memory.replication.sync
-    return (
-        (replication_memory.sync_changed(replace(known, former=None)),)
-        if obs.server.primary and known.former is not None
-        else ()
-    )
+    if not obs.server.primary or known.former is None:
+        return ()
+    return (replication_memory.sync_changed(replace(known, former=None)),)
 
 
 def _note_switchover_end(obs: Observation) -> Steps:
     """Note that a switchover which this member began is over, because the cluster has a primary again."""
     leader = obs.cluster.leader_member
-    role = leader.role if leader is not None and not obs.owner else None
-    over = obs.server.primary or primary_role(role or "") or remote.configured(obs)
-    return (
-        (handover_memory.SWITCHOVER_ENDED,) if obs.memory.handover.handing_over and obs.action is None and over else ()
-    )
+    replaced = leader is not None and not obs.owner and leader.is_primary
+    over = obs.action is None and (obs.server.primary or replaced or remote.configured(obs))
+    return (handover_memory.SWITCHOVER_ENDED,) if obs.memory.handover.handing_over and over else ()
 
 
 def _note_voter_addresses(obs: Observation) -> Steps:
@@ -222,14 +213,13 @@ def _note_streaming(obs: Observation) -> Steps:
 
 def _forget_failsafe_position(obs: Observation) -> Steps:
     """Forget the position from a failsafe request once it is published, or once another leader has been promoted."""
-    told, leader = obs.memory.election.failsafe_lsn, obs.cluster.leader_member
-    if not told:
+    lsn, leader = obs.memory.election.failsafe_lsn, obs.cluster.leader_member
+    if not lsn:
         return ()
     if leader is not None and leader.name != obs.memory.election.failsafe_leader:
-        role = leader.role or ""
-        over = primary_role(role) or role == Role.STANDBY_LEADER
+        over = leader.role in (Role.PRIMARY, Role.STANDBY_LEADER)
     else:
-        over = told <= obs.cluster.status.optime
+        over = lsn <= obs.cluster.status.optime
     return (election_memory.FAILSAFE_LSN_OUTDATED,) if over else ()
 
 
@@ -242,7 +232,6 @@ def _forget_promotion(obs: Observation) -> Steps:
 
 
 def _note_cluster_exists(obs: Observation) -> Steps:
-    """Note that the cluster exists."""
     exists = obs.cluster.initialized or obs.cluster.leader_name
     return (bootstrap_memory.CLUSTER_SEEN,) if exists and not obs.memory.bootstrap.cluster_seen else ()
 

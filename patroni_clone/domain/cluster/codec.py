@@ -41,9 +41,8 @@ def parse_member(name: str, raw: RawKey) -> tuple[Member, str | None]:
     data = parse_json(raw.value)
     if isinstance(data, dict):
         return Member(name, data, raw.revision, raw.session), None
-    return Member(
-        name, EMPTY, raw.revision, raw.session
-    ), f"members/{name}: not a JSON object, so it is treated as empty"
+    problem = f"members/{name}: not a JSON object, so it is treated as empty"
+    return Member(name, EMPTY, raw.revision, raw.session), problem
 
 
 def only_moved(before: str, now: str) -> bool:
@@ -57,13 +56,12 @@ def only_moved(before: str, now: str) -> bool:
 def parse_config(raw: RawKey) -> tuple[ClusterConfig, str | None]:
     data = parse_json(raw.value)
     if not isinstance(data, dict):
-        return ClusterConfig(
-            EMPTY, raw.revision, False
-        ), "config: not a JSON object, so the current settings stay in use"
-    if nested_deeper(data, MAX_DEPTH):
-        problem = f"config: more than {MAX_DEPTH} levels deep, so the current settings stay in use"
-        return ClusterConfig(EMPTY, raw.revision, False), problem
-    return ClusterConfig(data, raw.revision), None
+        problem = "not a JSON object"
+    elif nested_deeper(data, MAX_DEPTH):
+        problem = f"more than {MAX_DEPTH} levels deep"
+    else:
+        return ClusterConfig(data, raw.revision), None
+    return ClusterConfig(EMPTY, raw.revision, False), f"config: {problem}, so the current settings stay in use"
 
 
 def parse_datetime(text: object) -> datetime | None:
@@ -81,7 +79,7 @@ def parse_datetime(text: object) -> datetime | None:
 def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
     """Parse the failover key. `{}`, null, an empty string and invalid content all mean that there is no request."""
     text = raw.value.strip()
-    if not text:
+    if text in ("", "null"):
         return None, None
     data = parse_json(text)
     if isinstance(data, dict):
@@ -90,11 +88,8 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
             scheduled = parse_datetime(data["scheduled_at"])
             if scheduled is None or scheduled.tzinfo is None:
                 # Dropping the request is safer than acting at once on one that was meant for later.
-                return (
-                    None,
-                    f"failover: scheduled_at {data['scheduled_at']!r} is not a timestamp with a time zone, so it is "
-                    "ignored",
-                )
+                problem = f"scheduled_at {data['scheduled_at']!r} is not a timestamp with a time zone"
+                return None, f"failover: {problem}, so it is ignored"
         names = [data.get(k) if isinstance(data.get(k), str) else None for k in ("leader", "member", "site")]
         site = None if names[1] else names[2] or None
         hold = data["hold"] if data.get("hold") in HOLD_MODES else ""
@@ -105,12 +100,7 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
         leader, _, candidate = text.partition(":")
         request = Failover(leader.strip() or None, candidate.strip() or None, None, raw.revision)
         return (None if request.empty else request), None
-    return (
-        None,
-        None
-        if data is None and text == "null"
-        else f"failover: {text[:80]!r} is not a valid request, so it is ignored",
-    )
+    return None, f"failover: {text[:80]!r} is not a valid request, so it is ignored"
 
 
 def encode_failover(
@@ -139,17 +129,14 @@ def parse_sync(raw: RawKey) -> tuple[SyncState, str | None]:
         voters: Iterable[str] = (n.strip() for n in names.split(","))
     else:
         voters = (str(n) for n in names) if isinstance(names, list) else ()
-    quorum = parse_int(data.get("quorum") or 0)
-    return (
-        SyncState(
-            leader if isinstance(leader, str) and leader else None,
-            tuple(sorted(v for v in voters if v)),
-            max(quorum or 0, 0),
-            raw.revision,
-            str(data.get("cross_site_mode") or "any"),
-        ),
-        None,
+    state = SyncState(
+        leader if isinstance(leader, str) and leader else None,
+        tuple(sorted(v for v in voters if v)),
+        max(parse_int(data.get("quorum")) or 0, 0),
+        raw.revision,
+        str(data.get("cross_site_mode") or "any"),
     )
+    return state, None
 
 
 def encode_sync(leader: str | None, voters: Iterable[str], quorum: int, cross_site_mode: str = "any") -> str:
@@ -181,9 +168,8 @@ def parse_failsafe(raw: RawKey) -> tuple[Mapping[str, str] | None, str | None]:
 
 
 def parse_upgrade(raw: RawKey) -> tuple[Upgrade | None, str | None]:
-    data = parse_json(raw.value)
     try:
-        return replace(convert(data, Upgrade), revision=raw.revision), None
+        return replace(convert(parse_json(raw.value), Upgrade), revision=raw.revision), None
     except ValidationError as error:
         return None, f"upgrade: {error}, so the key is ignored"
 

@@ -6,9 +6,8 @@ from collections.abc import Mapping
 from typing import Any, TypeVar
 
 from msgspec import Struct, ValidationError, convert, to_builtins
-from msgspec.structs import replace
 
-from ..demotion import Demotion, encode_demotion, parse_demotion
+from ..demotion import Demotion, parse_demotion
 from ..values import parse_int
 from .raw import RawKey, encode_often, parse_json
 
@@ -75,7 +74,10 @@ class PublishedPrimary(Struct, frozen=True):
 
 
 class Status(Struct, frozen=True):
-    """What the leader publishes about its WAL. If a field is None, its last known value remains in effect."""
+    """What the leader publishes about its WAL.
+
+    Patroni writes only `optime`, `slots`, `retain_slots` and `current_site`. If a leader publishes None in a field
+    other than `clean_stop`, the last known value is kept; see `filled_from`."""
 
     optime: int = 0
     """The leader's last known position, in bytes."""
@@ -85,32 +87,30 @@ class Status(Struct, frozen=True):
     """The names of the slots that are kept for absent members."""
     announced: int | None = None
     """The newest timeline that a promotion was about to begin. It is written before the promotion and is kept, because
-    a leader may fail before it writes `/history`. Patroni does not write it."""
+    a leader may fail before it writes `/history`."""
     clean_stop: CleanStop | None = None
-    """None unless the most recent primary stopped cleanly. Patroni does not write it."""
+    """None unless the most recent primary stopped cleanly."""
     announced_by: str | None = None
     """The member that was about to begin the timeline `announced`."""
     followed: Followed | None = None
-    """How far the last standby leader has followed the remote server. It is kept. Patroni does not write it."""
+    """How far the last standby leader has followed the remote server."""
     demotion: Demotion | None = None
     """Where the last primary of this standby cluster stopped. It is kept until the cluster has a primary again."""
     current_site: str | None = None
     """The site of the last leader, which is the home site. Publishing an empty string removes the value."""
     lossless_since: int = 0
     """No promotion from this timeline up to `announced` was allowed to lose protected commits; 0 if the last one was.
-    See `rules.protected_commits`. It is kept. Patroni does not write it."""
+    See `rules.protected_commits`."""
     planned_stops: tuple[tuple[int, int], ...] | None = None
     """The timeline and Unix time of each recent stop of a primary that an operator has caused. It is written only if
-    `unable_primary.count_switchovers` is false. It is kept. Patroni does not write it."""
+    `unable_primary.count_switchovers` is false."""
     flushed: FlushedWal | None = None
-    """See `rules.failover.lost_wal`. It is kept until a value without positions is published. Patroni does not write
-    it."""
+    """See `rules.failover.lost_wal`. It is kept until a value without positions is published."""
     invalidated_slots: Mapping[str, int] | None = None
     """The logical slots that a later primary must not recreate, each with the leader's timeline, or with 0 if the
-    leader lacks the slot. See `keep_invalidated_slots`. It is kept. Patroni does not write it."""
+    leader lacks the slot. See `keep_invalidated_slots`."""
     primary: PublishedPrimary | None = None
-    """See `rules.failover.foreign_timeline`. It is kept until a value without a timeline is published. Patroni does not
-    write it."""
+    """See `rules.failover.foreign_timeline`. It is kept until a value without a timeline is published."""
 
     def encode(self) -> str:
         content: dict[str, Any] = {"optime": self.optime}
@@ -137,7 +137,7 @@ class Status(Struct, frozen=True):
         if self.followed:
             content["followed"] = [self.followed.timeline, self.followed.position, self.followed.begun]
         if self.demotion and self.demotion.timeline:
-            content["demotion"] = encode_demotion(self.demotion)
+            content["demotion"] = to_builtins(self.demotion)
         if self.clean_stop:
             stop = self.clean_stop
             content["clean_stop"] = {
@@ -198,27 +198,29 @@ def parse_status(raw: RawKey) -> tuple[Status, str | None]:
         return Status(data), None
     if not isinstance(data, dict):
         return Status(), "status: neither a JSON object nor a number, so it is treated as position 0"
-    optime = parse_int(data.get("optime") or 0)
-    slots, retain = data.get("slots"), data.get("retain_slots")
-    if isinstance(slots, str):
-        slots = parse_json(slots)
-    if isinstance(retain, str):
-        retain = parse_json(retain)
-    positions, invalid = _parse_numbers(slots), _parse_numbers(data.get("invalidated_slots"))
-    names, announced = tuple(map(str, retain)) if isinstance(retain, list) else None, data.get("announced_timeline")
-    known = parse_int(announced) if announced else None
-    stop, by = _parse_clean_stop(data.get("clean_stop")), data.get("announced_by")
-    by, followed = by if isinstance(by, str) else None, _parse_followed(data.get("followed"))
-    demotion, site = parse_demotion(data.get("demotion")), data.get("current_site")
-    site = site if isinstance(site, str) and site else None
-    lossless = parse_int(data.get("lossless_since") or 0) or 0
-    planned = _parse_planned_stops(data.get("planned_stops"))
-    flushed = _parse_struct(data.get("flushed"), FlushedWal)
+    slots, retain = (
+        parse_json(value) if isinstance(value, str) else value
+        for value in (data.get("slots"), data.get("retain_slots"))
+    )
+    announced, announced_by, site = data.get("announced_timeline"), data.get("announced_by"), data.get("current_site")
     primary = _parse_struct(data.get("primary"), PublishedPrimary)
     status = Status(
-        optime or 0, positions, names, known, stop, by, followed, demotion, site, lossless, planned, flushed, invalid
+        optime=parse_int(data.get("optime")) or 0,
+        slots=_parse_numbers(slots),
+        retain_slots=tuple(map(str, retain)) if isinstance(retain, list) else None,
+        announced=parse_int(announced) if announced else None,
+        clean_stop=_parse_clean_stop(data.get("clean_stop")),
+        announced_by=announced_by if isinstance(announced_by, str) else None,
+        followed=_parse_followed(data.get("followed")),
+        demotion=parse_demotion(data.get("demotion")),
+        current_site=site if isinstance(site, str) and site else None,
+        lossless_since=parse_int(data.get("lossless_since")) or 0,
+        planned_stops=_parse_planned_stops(data.get("planned_stops")),
+        flushed=_parse_struct(data.get("flushed"), FlushedWal),
+        invalidated_slots=_parse_numbers(data.get("invalidated_slots")),
+        primary=primary if primary and primary.timeline > 0 else None,
     )
-    return replace(status, primary=primary if primary and primary.timeline > 0 else None), None
+    return status, None
 
 
 def _parse_numbers(data: object) -> dict[str, int] | None:

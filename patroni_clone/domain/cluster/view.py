@@ -193,4 +193,4 @@ class Cluster(Struct, frozen=True, dict=True):
 
 def valid_system_identifier(text: str | None) -> bool:
     """Return True for ten or more digits. The system identifier in pg_control is a 64-bit timestamp."""
-    return bool(text) and text is not None and text.isdecimal() and len(text) >= 10
+    return text is not None and text.isdecimal() and len(text) >= 10

@@ -1,4 +1,4 @@
-"""Waiting until standbys have received WAL. All waits share one polling loop and differ in their condition."""
+"""Waits until standbys have received WAL. All waits share one polling loop and differ in their condition."""
 
 from __future__ import annotations
 
@@ -128,14 +128,12 @@ def wait_for_all_standbys(state: LoopState, lsn: int, seconds: float) -> list[st
 
 
 def _ask(state: LoopState, obs: Observation, lsn: int) -> Mapping[str, PeerAnswer]:
-    members = [*candidates.candidates(obs), *candidates.barred_voters(obs)]
-    return state.parts.peers.ask(members, enough=partial(_can_fail_over, obs, lsn))
+    return state.parts.peers.ask(candidates.candidates_and_voters(obs), enough=partial(_can_fail_over, obs, lsn))
 
 
 def _can_fail_over(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]) -> bool:
     full = assessment.full(obs.vitals) or obs.memory.faults.health.no_room
-    leaves = (
-        obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
-    )  # even if no member has more space
+    # A shutdown or an operator's request goes ahead even if no member has more disk space.
+    leaves = obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
     found = replace(obs, answers=Answers(peers=answers))
     return candidates.has_candidate(found, at_least=lsn, for_room=full and not leaves, last_resort=True)

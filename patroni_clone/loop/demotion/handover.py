@@ -122,7 +122,7 @@ class HandOver:
                 raise Refusal(reason)
 
     def _possible_winners(self, obs: Observation) -> list[str]:
-        answers = self._parts.peers.ask([member for member in obs.cluster.members if member.name != obs.name])
+        answers = self._parts.peers.ask(obs.others)
         rivals = handover_readiness.awaited(replace(obs, answers=Answers(peers=answers)))
         return [member.name for member in rivals if member.tags.failover_priority == rivals[0].tags.failover_priority]
 
@@ -130,11 +130,10 @@ class HandOver:
         """Wait up to `seconds` until a candidate has almost no WAL left to replay. Raises Refusal.
 
         Return the candidate that must go first because others lag, if there is one."""
-        first = None
         if seconds and self._planned and not self._reason_to_cancel():
             with self._refusable():
-                first = SwitchoverWait(self._state, seconds, self._reason_to_cancel).run(self._early_checkpoint)
-        return first
+                return SwitchoverWait(self._state, seconds, self._reason_to_cancel).run(self._early_checkpoint)
+        return None
 
     def _early_checkpoint(self) -> None:
         obs = self._state.latest_observation(reload=False)
@@ -378,11 +377,7 @@ def release_after_catchup(state: LoopState, lsns: ShutdownLsns, *, exited: bool 
 
 
 def start_as_primary(
-    state: LoopState,
-    task: CriticalTask,
-    before_start: Callable[[], None],
-    *,
-    paused: bool = False,
+    state: LoopState, task: CriticalTask, before_start: Callable[[], None], *, paused: bool = False
 ) -> bool:
     """Start the stopped server as the primary again. Return False, and do nothing, if that would not be safe.
 

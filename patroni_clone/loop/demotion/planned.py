@@ -47,10 +47,8 @@ def graceful_demote(
     try:
         if request is not None:
             switchover.check_successors(request.candidate)
-            first = switchover.await_replay(
-                handover_readiness.wait_seconds(state.dynamic(state.view), request.replay_wait)
-            )
-            if first:
+            seconds = handover_readiness.wait_seconds(state.dynamic(state.view), request.replay_wait)
+            if first := switchover.await_replay(seconds):
                 switchover.check_successors(first)
                 request = _name_candidate(state, request, first)
         if not switchover.prepare():
@@ -107,7 +105,7 @@ def _is_replaceable(state: LoopState) -> bool:
     obs = state.latest_observation()
     if obs is None or obs.pause or not sync.commits_are_replicated(obs):
         return False
-    answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
+    answers = Answers(peers=state.parts.peers.ask(candidates.candidates_and_voters(obs)))
     return candidates.has_candidate(replace(obs, server=state.parts.server.live_status(), answers=answers))
 
 

@@ -41,8 +41,7 @@ def _poll(state: LoopState, obs: Observation, recent_lsn: int) -> _Poll:
         ready = [member for member in awaited if handover_readiness.is_ready(answered, member, recent_lsn)]
         return _Poll(answered, recent_lsn, ready, [member for member in awaited if member not in ready])
 
-    others = [member for member in obs.cluster.members if member.name != obs.name]
-    return judge(state.parts.peers.ask(others, enough=lambda answers: len(judge(answers).ready) == len(wanted)))
+    return judge(state.parts.peers.ask(obs.others, enough=lambda answers: len(judge(answers).ready) == len(wanted)))
 
 
 def _polls(state: LoopState) -> Iterator[_Poll]:

@@ -1,8 +1,8 @@
-"""The long action of a primary that cannot serve clients. `rules.step_down` decides when, and in which way.
+"""The long action of a primary that cannot serve clients. `rules.step_down` decides when and how.
 
-Each way is a generator that first prepares the step-down, and yields before it stops or kills the server. Until then,
-it can be cancelled, and the server continues as if nothing had happened. `run_step_down` decides at that one point
-whether the step-down becomes final.
+Each method (`StepDown.way`) is a generator that prepares the step-down, and yields before it stops or kills the server.
+Until then, the step-down can be cancelled, and the server continues as if nothing had happened. At that point,
+`run_step_down` decides whether the step-down becomes final.
 
 The lock is released only when no commit can be acknowledged any more. Before that, another member has all flushed WAL,
 or the replication mode allows the loss.
@@ -38,7 +38,7 @@ from .wal_tail import TailSender
 
 _FROZEN_SECONDS = 3.0  # the longest time for which clients are frozen
 _RECEIVE_SECONDS = 60.0  # a standby that receives nothing for this long will not receive the rest
-_CRASHING_RECEIVE_SECONDS = 15.0  # the same if this server could serve meanwhile; standbys reconnect every 5 s
+_CRASHING_RECEIVE_SECONDS = 15.0  # the limit if this server could serve meanwhile; standbys reconnect every 5 s
 _POLL_SECONDS = 1.0
 _STOP_SECONDS = 10.0
 _CANCELLED = "the attempt was interrupted"
@@ -53,7 +53,7 @@ class _CancelledError(Exception):
 def run_step_down(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Step down, or cancel the attempt. Return True, so that the loop runs a cycle at once."""
     try:
-        with contextmanager(_WAYS[procedure.way])(procedure, state, task):
+        with contextmanager(_METHODS[procedure.way])(procedure, state, task):
             _make_final(state, task)
     except _CancelledError as error:
         _cancel(procedure, state, str(error))
@@ -179,13 +179,15 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
         starting, running = result is StartResult.STARTING, result is StartResult.UP
     if starting:
         running = _wait_for_replay(state, task)
-    if not running and not _failover_requested(state):  # The loop tries again, and abandons it if that fails, too.
+    if not running and not candidates.failover_requested(
+        state.view
+    ):  # The loop tries again, and abandons it if that fails, too.
         raise _CancelledError(_CANCELLED if task.cancelled else "the server does not start read-only either")
     seconds = _RECEIVE_SECONDS if procedure.for_room else _CRASHING_RECEIVE_SECONDS
     end, timeline, holders = wait_for_remaining_wal(
-        state, seconds, lambda: task.cancelled or _failover_requested(state)
+        state, seconds, lambda: task.cancelled or candidates.failover_requested(state.view)
     )
-    if _failover_requested(state):
+    if candidates.failover_requested(state.view):  # The loop handles the request when this action has ended.
         raise _CancelledError("a failover to another member was requested")
     if not holders and not _sync_standby_suffices(procedure, state):
         raise _CancelledError("no other member has received all WAL")
@@ -202,14 +204,6 @@ def _sync_standby_suffices(procedure: StepDown, state: LoopState) -> bool:
     return covered and procedure.for_room and not planned and _may_lag(procedure, state)
 
 
-def _failover_requested(state: LoopState) -> bool:
-    """Return True if an operator has requested a failover, accepting the loss of WAL that only this member has.
-
-    The loop handles the request when this action has ended."""
-    request = candidates.requested(state.view)
-    return request is not None and request.leader is None
-
-
 def _wait_for_replay(state: LoopState, task: CriticalTask) -> bool:
     """Wait for a starting server, and return True if it is up.
 
@@ -219,17 +213,14 @@ def _wait_for_replay(state: LoopState, task: CriticalTask) -> bool:
     parts = state.parts
     until = parts.runtime.monotonic() + state.dynamic(state.view).primary_start_timeout
     logger.info("Waiting for PostgreSQL to replay its WAL, so that it can send the rest to the standbys")
-    while not task.cancelled and not _failover_requested(state):
+    while not task.cancelled and not candidates.failover_requested(state.view):
         snapshot = parts.server.live_status()
         if not snapshot.starting:
             return snapshot.running
-        late = (
-            state.last is not None
-            and parts.runtime.monotonic() >= until
-            and unable_primary.replay_timed_out(state.last)
-        )
-        if state.last is not None and assessment.disk_lost(state.last):
+        last = state.last
+        if last is not None and assessment.disk_lost(last):
             return False
+        late = last is not None and parts.runtime.monotonic() >= until and unable_primary.replay_timed_out(last)
         if late and wait_for_catchup(state, 0, seconds=0.0):  # otherwise replay would only start over
             return False
         parts.runtime.sleep(_POLL_SECONDS)
@@ -275,7 +266,7 @@ def _may_lag(procedure: StepDown, state: LoopState) -> bool:
     obs = state.latest_observation() if procedure.may_lag else None
     if obs is None:
         return False
-    answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
+    answers = Answers(peers=state.parts.peers.ask(candidates.candidates_and_voters(obs)))
     return candidates.has_candidate(replace(obs, answers=answers), for_room=procedure.for_room, last_resort=True)
 
 
@@ -284,15 +275,15 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
 
     A process that is neither gone nor certain to exit may still acknowledge a commit. The lock is then kept, and only
     an operator or the watchdog can help."""
-    parts, told = state.parts, False
+    parts, logged = state.parts, False
     with task:
         task.complete(True)  # A later cancellation must not interrupt what follows the kill.
     if isinstance(task, _ParallelTask):
         task.begin_kill()
     while left := parts.health_checker.kill():
         state.killed_processes_left = True
-        if not told:
-            told = True
+        if not logged:
+            logged = True
             text = f"These processes cannot be killed, and may still accept writes: {', '.join(left)}"
             logger.error(
                 "%s. The leader lock is kept. Power this machine off so that another member can be promoted", text
@@ -371,7 +362,7 @@ def _replace_crashed(procedure: StepDown, state: LoopState, task: CriticalTask) 
         state.parts.server.archive_complete_segments()
 
 
-_WAYS: Mapping[str, Callable[[StepDown, LoopState, CriticalTask], Iterator[None]]] = {
+_METHODS: Mapping[str, Callable[[StepDown, LoopState, CriticalTask], Iterator[None]]] = {
     "clean": _stop_cleanly,
     "read-only": _restart_read_only,
     "fence": _freeze_and_kill,

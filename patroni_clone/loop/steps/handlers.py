@@ -1,4 +1,4 @@
-"""How the handler of a step is declared, and what it works with."""
+"""Declares the handlers that carry out the steps of a decision, and what happens if one of them fails."""
 
 from __future__ import annotations
 
@@ -58,6 +58,7 @@ _Run = TypeVar("_Run", bound=Callable[[Context, Any, Observation], Observation])
 
 
 def assume(**answers: object) -> Fallback:
+    """Return a fallback that gives the rules these answers."""
     return lambda step: answers
 
 

@@ -26,8 +26,7 @@ def _reload_view(loop: Context, _: s.ReloadView, obs: m.Observation) -> m.Observ
 
 @HANDLERS.add(s.AnnouncePromotion, on_error=assume(announced=False))
 def _announce_promotion(loop: Context, step: s.AnnouncePromotion, obs: m.Observation) -> m.Observation:
-    known = obs.cluster.status
-    server = obs.server
+    known, server = obs.cluster.status, obs.server
     position = server.position or known.optime
     if not loop.parts.dcs.announce_timeline(
         step.timeline, known.announced, position, server.replay_lsn, step.lossless_since
@@ -88,9 +87,8 @@ def _write_sync(loop: Context, step: s.WriteSync, obs: m.Observation) -> m.Obser
     new = loop.parts.dcs.write_sync_state(step.leader, step.voters, step.quorum, step.revision, cross_site.mode(obs))
     if new is None:
         retry_at = loop.parts.runtime.monotonic() + _SYNC_RETRY_SECONDS
-        obs = loop.apply(
-            obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, proven=None, retry_at=retry_at))
-        )
+        unproven = replace(obs.memory.replication.sync, proven=None, retry_at=retry_at)
+        obs = loop.apply(obs, replication_memory.sync_changed(unproven))
         logger.info("Synchronous replication key updated by someone else.")
         return answered(obs, sync_done=True)
     known = obs.memory.replication.sync.written(obs.cluster.sync, new, obs.name, obs.server.postmaster_start_time)

@@ -48,9 +48,8 @@ def _acquire(loop: Context, step: s.Acquire, obs: m.Observation) -> m.Observatio
     except DcsError as error:
         return loop.unavailable(obs, error)
     if acquired:
-        obs = loop.apply(
-            obs, replication_memory.sync_changed(quorum_barrier.remember_election(obs, unproven=step.unproven))
-        )
+        election = quorum_barrier.remember_election(obs, unproven=step.unproven)
+        obs = loop.apply(obs, replication_memory.sync_changed(election))
     return answered(obs, acquired=acquired, reloaded=False)
 
 

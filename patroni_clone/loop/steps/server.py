@@ -76,9 +76,8 @@ def _set_sync_names(loop: Context, step: s.SetSyncNames, obs: m.Observation) -> 
     if step.value is None:
         loop.state.apply(replication_memory.sync_names_read(None))
     retry_at = loop.parts.runtime.monotonic() + sync.RETRY_SECONDS
-    loop.state.apply(
-        replication_memory.sync_changed(replace(obs.memory.replication.sync, retry_at=retry_at))
-    )  # applies if the next line fails
+    # The delay stays in the memory only if the write fails.
+    loop.state.apply(replication_memory.sync_changed(replace(obs.memory.replication.sync, retry_at=retry_at)))
     loop.parts.server.set_synchronous_standby_names(step.value, prevail=True)
     asked = (step.value, loop.parts.runtime.monotonic())
     obs = loop.apply(obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, asked=asked)))
@@ -99,9 +98,8 @@ def _demote(loop: Context, step: s.Demote, obs: m.Observation) -> m.Observation:
     logger.info("Demoting self (%s)", kind)
     state.forget_checkpoint()
     obs = loop.apply(obs, divergence.request_check(obs))
-    obs = loop.apply(
-        obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, former=None))
-    )  # it may have served clients
+    # The server may have acknowledged commits, so the previous `/sync` must not be restored.
+    obs = loop.apply(obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, former=None)))
     left = state.lease.left
     if not step.release:
         state.lease.drop()
@@ -200,8 +198,7 @@ def _run_scheduled_restart(loop: Context, _: s.RunScheduledRestart, obs: m.Obser
     loop.state.scheduled_restart = None
     if scheduled is None:
         return obs
-    unmet = leader_on_request.unmet_restart_condition(scheduled.filters, obs.server)
-    if unmet:
+    if unmet := leader_on_request.unmet_restart_condition(scheduled.filters, obs.server):
         logger.info("Scheduled restart skipped: %s", unmet)
         return obs
     timeout = parse_int(scheduled.filters.get("timeout"), "s")  # stored as posted, such as `1min`

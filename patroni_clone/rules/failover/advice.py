@@ -22,7 +22,6 @@ def manual_failover(obs: Observation, holders: Sequence[str], loss: str) -> str:
     command = f"{first}run patronictl failover --candidate {shlex.quote(best)}"
     others = [name for name in holders if name not in (best, obs.name)]
     if unknown := [name for name in others if name not in ends or obs.answers.peers[name].replaying]:
-        return (
-            f"To accept the loss of any commits that are only on {' and '.join(unknown)} and promote {best}, {command}"
-        )
+        only_on = " and ".join(unknown)
+        return f"To accept the loss of any commits that are only on {only_on} and promote {best}, {command}"
     return f"{best} has the most WAL. If the wait does not end, {command}"

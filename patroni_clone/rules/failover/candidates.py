@@ -61,6 +61,12 @@ def requested(cluster: Cluster) -> Failover | None:
     return request if request is not None and request.scheduled_at is None else None
 
 
+def failover_requested(cluster: Cluster) -> bool:
+    """Return True if an operator has requested a failover for now. Unlike a switchover, that may lose WAL."""
+    request = requested(cluster)
+    return request is not None and request.leader is None
+
+
 def request_name(request: Failover) -> str:
     """Return what log messages call the request."""
     return "switchover" if request.leader else "manual failover"
@@ -85,7 +91,7 @@ def left_behind(obs: Observation, answer: PeerAnswer) -> bool:
 def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
     """Return the members that a failover may go to, judging only by their member keys."""
     request = requested(obs.cluster)
-    members = [m for m in obs.cluster.members if m.name != obs.name and m.api_url and not m.tags.nofailover]
+    members = [m for m in obs.others if m.api_url and not m.tags.nofailover]
     if request and request.candidate and request.candidate != exclude:
         members = [m for m in members if m.name == request.candidate]
     elif exclude:
@@ -197,8 +203,12 @@ def barred_voters(obs: Observation) -> list[Member]:
     sync = obs.cluster.sync
     if not obs.quorum_active or not sync.quorum:
         return []
-    barred = [m for m in obs.cluster.members if m.tags.nofailover and m.api_url and m.name != obs.name]
-    return [m for m in barred if sync.lists(m.name)]
+    return [m for m in obs.others if m.tags.nofailover and m.api_url and sync.lists(m.name)]
+
+
+def candidates_and_voters(obs: Observation) -> list[Member]:
+    """Return the members whose answers `has_candidate` needs."""
+    return [*candidates(obs), *barred_voters(obs)]
 
 
 def _exclude(
@@ -237,8 +247,7 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
     """Return why the member's tags, watchdog, position or timeline exclude it, or None."""
     problem = limitation(obs, member)
     if problem:
-        text = f"Member {member.name} is {problem}"
-        return Reason(Code.MEMBER, text, member.name, warning=True), f"{member.name} is {problem}"
+        return _exclude(Code.MEMBER, member, f"{member.name} is {problem}")
     answer = obs.answers.peers[member.name]
     # The WAL of a diverged member hides its lag, so nothing else would limit the loss.
     if left_behind(obs, answer) and (member.diverged or member.name != _forced_candidate(obs)):

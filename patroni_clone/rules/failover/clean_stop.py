@@ -40,9 +40,8 @@ def last(obs: Observation) -> CleanStop | None:
     """Return the clean stop of the last primary, unless another member has announced its promotion since."""
     status = obs.cluster.status
     stop, announced = status.clean_stop, status.announced or 0
-    own = (
-        announced == obs.memory.promotion.promoting_timeline
-    )  # it did not take place, because this server is a standby
+    # This member's own promotion has not taken place, because its server is a standby.
+    own = announced == obs.memory.promotion.promoting_timeline
     if (obs.sync_active or obs.quorum_active) and status.announced_by:
         # A member writes its name to /sync before it announces a promotion, and takes it back if that fails.
         own = own or (obs.cluster.sync.leader or "").lower() != status.announced_by.lower()
@@ -83,7 +82,7 @@ def check_commits(obs: Observation) -> Verdict | None:
     if stop is None or has_commits(obs, stop):
         return None
     names = dict.fromkeys((*stop.members, *obs.cluster.by_name))
-    others = [_known(obs, name) for name in names if name != obs.name]
+    others = [obs.known_member(name) or Member(name) for name in names if name != obs.name]
     require_peers(obs, others)
     holders = [m.name for m in others if _may_have_commits(obs, stop, m.name, obs.answers.peers.get(m.name))]
     if server.replaying:
@@ -127,12 +126,6 @@ def _has_all(obs: Observation, stop: CleanStop, timeline: int, position: int, be
     because a standby was promoted by hand while the primary ran."""
     aside = stop.timeline < timeline and 0 < begun < stop.needed and timeline > (obs.cluster.status.announced or 0)
     return stop.within(timeline, position, begun) and (not aside or remote.configured(obs))
-
-
-def _known(obs: Observation, name: str) -> Member:
-    """Return the member, also if its key has expired. One that this daemon has never seen has no address."""
-    former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
-    return obs.cluster.member(name) or former or Member(name)
 
 
 def _may_have_commits(obs: Observation, stop: CleanStop, name: str, answer: PeerAnswer | None) -> bool:

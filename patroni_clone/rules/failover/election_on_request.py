@@ -144,8 +144,7 @@ def _switchover_veto(obs: Observation, request: Failover) -> Verdict | None:
 
 def _was_awaited(obs: Observation) -> bool:
     """Return True if the last leader was waiting for this member's replay, which makes it a poor first choice."""
-    view = obs.memory.election.last_led_view
-    wait = published_wait(view.leader_member.data) if view and view.leader_member else None
+    wait = published_wait(obs.last_leader.data) if obs.last_leader else None
     return wait is not None and wait.member == obs.name
 
 

@@ -23,7 +23,7 @@ from ..reason_codes import Code
 from ..remote_cluster import remote
 from ..steps import AskConsent, Decision, LeadByConsent, Reason, ask, done
 from . import clean_stop
-from .candidates import Verdict, requested
+from .candidates import Verdict, refuse, requested
 from .precedence import wait_left
 
 CONTINUE = "continue to run as a leader because failsafe mode is enabled and all members are accessible"
@@ -100,7 +100,7 @@ def earlier_consent_ends(obs: Observation) -> float:
 
 
 def veto(obs: Observation) -> Verdict | None:
-    """Why a standby must not take the free lock. None: no objection.
+    """Return why this standby must not take the free leader lock, or None if it may.
 
     The primary may be running with the consent of the members in `/failsafe`. A member that is not listed must not
     race, and neither must one whose daemon has just started, because the previous daemon may have consented. That
@@ -118,7 +118,7 @@ def veto(obs: Observation) -> Verdict | None:
         complete = clean_stop.has_commits(obs, stop) if stop else obs.server.position >= obs.cluster.status.optime
         if not (request and request.candidate == obs.name) and (wait_left(obs) > 0 or not complete):
             detail = f"{wait_left(obs):.0f} seconds left" if complete else "and it lacks WAL of the last primary"
-            return Verdict(False, (Reason(Code.FAILSAFE, f"{why}, {detail}"),))
+            return refuse(Code.FAILSAFE, f"{why}, {detail}")
     elif obs.now < until:
         why = (
             f"{obs.subject} may have consented to a failsafe leader before its daemon started ({until - obs.now:.0f} "
@@ -141,7 +141,7 @@ def _check_listed_members(obs: Observation, listed: Mapping[str, str], why: str)
             text = f"{why}, and {member.name} may still be the primary"
             if obs.name not in listed:  # This wait does not end by itself.
                 text += ". If that server is certainly down, run patronictl edit-config -s failsafe_mode=false"
-            return Verdict(False, (Reason(Code.FAILSAFE, text, member.name),))
+            return refuse(Code.FAILSAFE, text, about=member.name)
     return None
 
 

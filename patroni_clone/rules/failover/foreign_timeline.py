@@ -24,15 +24,14 @@ def cluster_wal(obs: Observation) -> ClusterWal | None:
 
     Patroni announces no promotion. It removes `Status.primary` with its first write to the key, and until then the
     leader lock or `/sync` reveals it."""
-    cluster, memory = obs.cluster, obs.memory.election
-    primary, restore = cluster.status.primary, cluster.restore
+    cluster, primary, restore = obs.cluster, obs.cluster.status.primary, obs.cluster.restore
     if primary is None or obs.dcs_error is not None or obs.dcs_outdated or remote.configured(obs):
         return None
     if obs.server.system_identifier != cluster.initialize:
         return None  # A major upgrade begins again with timeline 1.
     if max(history.newest(cluster), restore.timeline if restore else 0) > primary.timeline:
         return None
-    leaders = (cluster.leader_name, memory.last_led_view and memory.last_led_view.leader_name, cluster.sync.leader)
+    leaders = (cluster.leader_name, obs.last_leader and obs.last_leader.name, cluster.sync.leader)
     if any(name and name.lower() != primary.name.lower() for name in leaders):
         return None
     return ClusterWal(primary.timeline, cluster.status.optime, _may_be_restored(obs, primary))

@@ -234,10 +234,8 @@ def _reason_to_ignore(obs: Observation, member: Member, answer: PeerAnswer) -> R
     synchronous, leader = obs.sync_active or obs.quorum_active, obs.cluster.sync.leader
     if synchronous and leader and member.name.lower() == leader.lower() and not foreign_timeline.branch_point(obs):
         # Every commit that the former leader acknowledged has also reached a member of /sync.
-        told = f"Ignoring the former leader being ahead of {obs.name}"
-        return Reason(
-            Code.POSITION, wording.either(obs, "Ignoring the former leader being ahead of us", told), member.name
-        )
+        text = f"Ignoring the former leader being ahead of {wording.either(obs, 'us', obs.name)}"
+        return Reason(Code.POSITION, text, member.name)
     if left_behind(obs, answer):
         text = f"Ignoring that {member.name} is ahead, because its timeline {answer.timeline} has ended"
     elif _lags_on_later_timeline(obs, member, answer):
@@ -277,13 +275,14 @@ def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | 
     mine, answers = assessment.own_rank(obs), obs.answers.peers
     if mine is assessment.Rank.HEALTHY or obs.memory.election.unlocked_since is None or wait_left(obs) <= 0:
         return None
-    last_view = obs.memory.election.last_led_view
-    standbys = [m for m in polled if last_view is None or m.name != last_view.leader_name]
-    silent = [m.name for m in standbys if m.name not in answers or missing_peers.may_report_position(answers[m.name])]
-    if not silent:
+    standbys = [m for m in polled if obs.last_leader is None or m.name != obs.last_leader.name]
+    unanswered = [
+        m.name for m in standbys if m.name not in answers or missing_peers.may_report_position(answers[m.name])
+    ]
+    if not unanswered:
         return None
-    text = f"{' and '.join(silent)} may be healthier than {obs.subject} ({precedence.WORSE[mine]})"
-    return Reason(Code.ABLE, f"{text}. Waiting for up to {wait_left(obs):.0f} seconds", silent[0])
+    text = f"{' and '.join(unanswered)} may be healthier than {obs.subject} ({precedence.WORSE[mine]})"
+    return Reason(Code.ABLE, f"{text}. Waiting for up to {wait_left(obs):.0f} seconds", unanswered[0])
 
 
 def _summarize_positions(obs: Observation, polled: Iterable[Member]) -> Reason:

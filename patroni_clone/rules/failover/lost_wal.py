@@ -13,7 +13,7 @@ other members have answered, and none of them has more WAL.
 
 from __future__ import annotations
 
-from ...domain.cluster import Member, primary_role
+from ...domain.cluster import Member
 from ..asking import AnswersNeeded, require_peers
 from ..memory import election_memory
 from ..observation import Observation
@@ -58,7 +58,7 @@ def update_note(obs: Observation) -> tuple[Step, ...]:
         return (election_memory.noted_lost_wal(note, lost=True),) if found else ()
     if not note.lost_wal or leader is None:
         return ()
-    follows = server.receiving and primary_role(leader.role or "") and server.timeline >= history.newest(obs.cluster)
+    follows = server.receiving and leader.is_primary and server.timeline >= history.newest(obs.cluster)
     leads = obs.owner and server.in_recovery is False
     return (election_memory.noted_lost_wal(note, lost=False),) if follows or leads else ()
 

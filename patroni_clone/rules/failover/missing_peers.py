@@ -59,22 +59,20 @@ def _wait_for_known_wal(obs: Observation, polled: Sequence[Member], left: float)
     That includes a standby that has published more WAL but cannot be asked, for example because a certificate has
     expired. If that standby is alive, it is promoted at once."""
     answers, position, published = obs.answers.peers, obs.server.position, obs.cluster.status.optime
-    silent = [m.name for m in polled if m.name not in answers or may_report_position(answers[m.name])]
+    unanswered = [m.name for m in polled if m.name not in answers or may_report_position(answers[m.name])]
     replaying = [m.name for m in polled if m.name in answers and answers[m.name].replaying]
-    ahead = [m for m in map(obs.cluster.member, silent) if m is not None and _published_more(obs, m)]
+    ahead = [m for m in map(obs.cluster.member, unanswered) if m is not None and _published_more(obs, m)]
     if ahead:
         most = max(m.lsn or 0 for m in ahead)
         who, value, limit = [m.name for m in ahead], format_lsn(position), format_lsn(most)
         test, text = Code.POSITION, f"{wording.position_behind(obs, value, limit)}, which another member has published"
-    elif silent and 0 < obs.server.timeline < obs.cluster.timeline:
-        who, value, limit = silent, str(obs.server.timeline), str(obs.cluster.timeline)
+    elif unanswered and 0 < obs.server.timeline < obs.cluster.timeline:
+        who, value, limit = unanswered, str(obs.server.timeline), str(obs.cluster.timeline)
         test, text = Code.TIMELINE, wording.timeline_behind(obs, obs.server.timeline, obs.cluster.timeline)
     elif replaying and position < published:
         who, value, limit = replaying, format_lsn(position), format_lsn(published)
-        test, text = (
-            Code.POSITION,
-            f"{wording.position_behind(obs, value, limit)}, the last published position of the leader",
-        )
+        test = Code.POSITION
+        text = f"{wording.position_behind(obs, value, limit)}, the last published position of the leader"
     else:
         return None
     text = f"{text}, and {' and '.join(who)} may have it. Waiting for up to {left:.0f} seconds"
@@ -139,6 +137,5 @@ def _published_more(obs: Observation, member: Member) -> bool:
 
 
 def may_report_position(answer: PeerAnswer) -> bool:
-    """Return True if a member without a position may report one soon. It will not if it has no data or failed
-    to start."""
+    """Return True if a member without a position may report one soon, so it has data and no failed start."""
     return answer.error is not None and not (answer.uninitialized or answer.start_failed)

@@ -1,4 +1,4 @@
-"""Decide whether a member's data are behind the keys because of a missed promotion, or by an operator's choice."""
+"""Decide why a member's data are older than the DCS says: it has missed a promotion, or an operator replaced them."""
 
 from __future__ import annotations
 

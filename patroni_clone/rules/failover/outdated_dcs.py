@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.cluster import Member, SyncState, primary_role
+from ...domain.cluster import Member, SyncState
 from ...domain.election_note import ElectionNote
 from ...domain.peer_messages import PeerAnswer
 from ...domain.server import DataDir
@@ -76,7 +76,7 @@ def _describes_cluster(obs: Observation, leader: Member) -> bool:
     if server.system_identifier != obs.cluster.initialize or obs.owner:
         return _leads(obs)
     rewound = server.receiving and leader.timeline == server.timeline < obs.memory.election.note.timeline
-    return primary_role(leader.role or "") and (rewound or has_left_history(obs) or not _behind_note(obs))
+    return leader.is_primary and (rewound or has_left_history(obs) or not _behind_note(obs))
 
 
 def update_contact(obs: Observation) -> tuple[Step, ...]:

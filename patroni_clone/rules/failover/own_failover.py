@@ -13,7 +13,7 @@ These rules do not affect which members may be promoted, and every promotion obe
 
 from __future__ import annotations
 
-from ...domain.cluster import CleanStop, primary_role
+from ...domain.cluster import CleanStop
 from ...domain.waiver import Waiver
 from ..asking import require_peers
 from ..memory import promotion_memory
@@ -29,7 +29,7 @@ def update_memory(obs: Observation) -> tuple[Step, ...]:
     """Remember whether this member was the last primary, and which members have tried to replace it."""
     memory, cluster = obs.memory.promotion, obs.cluster
     timeline, contenders = memory.primary_timeline, memory.contenders
-    replaced = not obs.owner and cluster.leader_member is not None and primary_role(cluster.leader_member.role or "")
+    replaced = not obs.owner and cluster.leader_member is not None and cluster.leader_member.is_primary
     if obs.pause or remote.configured(obs) or replaced:
         timeline, contenders = 0, None
     elif obs.server.in_recovery is False and obs.action is None:
@@ -58,7 +58,7 @@ def has_tried(obs: Observation, name: str) -> bool:
 
 
 def waiver_for_promotion(obs: Observation) -> Waiver:
-    """Return what the promotion of this standby may do without. This may raise `AnswersNeeded`."""
+    """Return whether the promotion of this standby may skip the archive. This may raise `AnswersNeeded`."""
     if obs.memory.election.note.lost_wal or obs.dcs_outdated:
         return Waiver.NONE
     if _is_last_primary(obs):

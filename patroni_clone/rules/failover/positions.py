@@ -1,4 +1,4 @@
-"""Which members may have WAL that this member lacks, and how two WAL positions compare."""
+"""Find the members that may have WAL which this member lacks, and compare their WAL positions with its own."""
 
 from __future__ import annotations
 
@@ -73,8 +73,8 @@ def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | No
         text = f"Timeline {answer.timeline} of {name} is ahead of {whose} timeline {mine.timeline}"
         return Reason(Code.TIMELINE, text, name, answer.timeline, mine.timeline)
     if answer.position > mine.position:
-        told = f"WAL position of {name} is ahead of {obs.name}'s WAL position"
-        text = wording.either(obs, f"Wal position of {name} is ahead of my wal position", told)
+        third_person = f"WAL position of {name} is ahead of {obs.name}'s WAL position"
+        text = wording.either(obs, f"Wal position of {name} is ahead of my wal position", third_person)
         return Reason(Code.POSITION, text, name, format_lsn(answer.position), format_lsn(mine.position))
     return None
 

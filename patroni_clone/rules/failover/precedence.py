@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from ...domain import pg_versions as pg
-from ...domain.cluster import Member, primary_role
+from ...domain.cluster import Member
 from ...domain.peer_messages import PeerAnswer
 from ...domain.server import Role
 from ..observation import Observation
@@ -81,9 +81,7 @@ def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
         return _NO_WAIT
     if own_failover.has_tried(obs, member.name):
         return _NO_WAIT  # It would win again, and fail again.
-    held_lock = (
-        obs.memory.election.last_led_view is not None and obs.memory.election.last_led_view.leader_name == member.name
-    )
+    held_lock = obs.last_leader is not None and obs.last_leader.name == member.name
     near = obs.cluster.status.optime - answer.position <= obs.dynamic.maximum_lag_on_failover
     can_catch_up = not held_lock and answer.timeline == obs.server.timeline and near
     rival = _Rival(member, answer, answer.position == obs.server.position, held_lock, can_catch_up)
@@ -153,9 +151,9 @@ def _priority(obs: Observation, rival: _Rival) -> Preference | None:
         return None
     if rival.held_lock or name == former_leader(obs):  # In the synchronous modes, /sync names the last primary.
         return Preference((Reason(Code.PRIORITY, f"Ignoring former leader {name} having priority {theirs}"),))
-    text = f"{name} has equally tolerable WAL position and priority {theirs}, while this node has priority {ours}"
-    told = f"{name} has equally tolerable WAL position and priority {theirs}, while {obs.name} has priority {ours}"
-    return Preference((Reason(Code.PRIORITY, wording.either(obs, text, told), name, theirs, ours),), other_first=True)
+    whose = wording.either(obs, "this node", obs.name)
+    text = f"{name} has equally tolerable WAL position and priority {theirs}, while {whose} has priority {ours}"
+    return Preference((Reason(Code.PRIORITY, text, name, theirs, ours),), other_first=True)
 
 
 def _logical_slots(obs: Observation, rival: _Rival) -> Preference | None:
@@ -224,13 +222,11 @@ def former_leader(obs: Observation) -> str | None:
     stop = clean_stop.last(obs)  # This member may have been cut off while that leader ran.
     if stop is not None:
         return stop.members[0]
-    return obs.memory.election.last_led_view.leader_name if obs.memory.election.last_led_view else None
+    return obs.last_leader.name if obs.last_leader else None
 
 
 def _not_promoted(obs: Observation, member: Member) -> bool:
     """Return True if the member held the lock last and was not promoted. Waiting for it would let it win again and
     again."""
-    last = obs.memory.election.last_led_view.leader_member if obs.memory.election.last_led_view else None
-    if last is None or last.name != member.name:
-        return False
-    return not primary_role(last.role or "") and last.role != Role.STANDBY_LEADER
+    last = obs.last_leader
+    return last is not None and last.name == member.name and last.role not in (Role.PRIMARY, Role.STANDBY_LEADER)

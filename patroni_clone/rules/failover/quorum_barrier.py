@@ -119,8 +119,7 @@ def _votes_needed(obs: Observation) -> int:
 def _member(obs: Observation, name: str) -> Member | None:
     """Find a voter, also if its member key has expired because it cannot reach the DCS."""
     url = obs.memory.election.voter_addresses.get(name)
-    former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
-    return obs.cluster.member(name) or former or (Member(name, {"api_url": url}) if url else None)
+    return obs.known_member(name) or (Member(name, {"api_url": url}) if url else None)
 
 
 def _is_final(obs: Observation, answer: PeerAnswer) -> bool:

@@ -19,9 +19,8 @@ def evaluate(obs: Observation) -> Verdict:
         return _while_paused(obs)
     newest = history.newest(obs.cluster)
     veto = _old_timeline(obs, newest) or _separate_server(obs, newest) or _replaced_in_sync(obs)
-    return veto or Verdict(
-        True, (Reason(Code.PRIMARY, "PostgreSQL is a running primary on the newest known timeline"),)
-    )
+    reason = Reason(Code.PRIMARY, "PostgreSQL is a running primary on the newest known timeline")
+    return veto or Verdict(True, (reason,))
 
 
 def _while_paused(obs: Observation) -> Verdict:
@@ -79,13 +78,8 @@ def _newer_primary(obs: Observation) -> Verdict | None:
 
     While the cluster is paused, a primary keeps running without the lock, even after another member was promoted. If
     the DCS has lost its keys since, only that member knows of the promotion."""
-    others = {
-        m.name: m
-        for view in (obs.memory.election.last_led_view, obs.cluster)
-        if view
-        for m in view.members
-        if m.name != obs.name
-    }
+    views = filter(None, (obs.memory.election.last_led_view, obs.cluster))
+    others = {m.name: m for view in views for m in view.members if m.name != obs.name}
     require_peers(obs, others.values())
     mine = obs.server.known_timeline
     for name in others:

@@ -8,7 +8,7 @@ from ..observation import Observation, upstream_of
 from ..reason_codes import Code
 from ..steps import CheckDivergence, Reason
 from . import clean_stop, positions
-from .candidates import Verdict
+from .candidates import Verdict, refuse
 
 
 def check_last_leader(obs: Observation) -> Verdict | None:
@@ -17,16 +17,15 @@ def check_last_leader(obs: Observation) -> Verdict | None:
     The DCS may have lost the lock before that leader has noticed. Tags and operator requests make no difference,
     because the result would be a split brain. After a pause, all members are asked, because an operator may have
     promoted any of them."""
-    memory = obs.memory.election
-    last = memory.last_led_view.leader_member if memory.last_led_view and clean_stop.last(obs) is None else None
+    last = obs.last_leader if clean_stop.last(obs) is None else None
     asked = [last] if last and last.name != obs.name else []
-    if memory.free_after_pause:
+    if obs.memory.election.free_after_pause:
         asked = positions.other_members(obs)
     require_peers(obs, asked)
     for member in asked:
         answer = obs.answers.peers.get(member.name)
         if answer and not answer.error and not answer.in_recovery:
-            return Verdict(False, (Reason(Code.PRIMARY, f"Primary ({member.name}) is still alive", member.name),))
+            return refuse(Code.PRIMARY, f"Primary ({member.name}) is still alive", about=member.name)
     return None
 
 
@@ -54,12 +53,8 @@ def check_unsupervised_server(obs: Observation) -> Verdict | None:
 def _unsupervised_server(obs: Observation) -> Upstream | None:
     """Return the server that may have been the last primary: the candidate of an unfinished switchover, the last
     leader, or else the server that this standby streams from."""
-    status, former = obs.cluster.status, obs.memory.election.last_led_view
-    if status.clean_stop is not None:
-        name = status.announced_by
-    else:
-        name = former.leader_name if former else None
-    member = obs.cluster.member(name) or (former.member(name) if former else None)
+    status, last_leader = obs.cluster.status, obs.last_leader.name if obs.last_leader else None
+    member = obs.known_member(last_leader if status.clean_stop is None else status.announced_by)
     if member is not None or obs.server.sender is None:
         return upstream_of(member) if member else None
     host, port = obs.server.sender
@@ -69,10 +64,9 @@ def _unsupervised_server(obs: Observation) -> Upstream | None:
 def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
     """Refuse the promotion while paused, unless the leader `name` of the switchover answers as a standby.
 
-    No daemon stops that leader while the cluster is paused. Patroni and releases before 1.0.0 publish no clean stop,
-    and become a standby a few seconds after it."""
-    former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
-    member = obs.cluster.member(name) or former
+    No daemon stops that leader while the cluster is paused. A member that runs Patroni publishes no clean stop, and
+    becomes a standby a few seconds after it."""
+    member = obs.known_member(name)
     require_peers(obs, [member] if member else [])
     answer = obs.answers.peers.get(name)
     if answer is not None and not answer.error and answer.in_recovery:
@@ -105,10 +99,7 @@ def switchover_under_way(obs: Observation) -> bool:
     if now and obs.cluster.unlocked and stop is not None and len(stop.members) > 1:
         # The leader has handed over, because its daemon stopped cleanly or for a failover. That does not count if it
         # happened before a reboot, after which the operator starts the servers.
-        return (
-            obs.memory.election.last_led_view is not None
-            and obs.memory.election.last_led_view.leader_name == stop.members[0]
-        )
+        return obs.last_leader is not None and obs.last_leader.name == stop.members[0]
     if request is None or request.leader is None or request.scheduled_at is not None or stop is None:
         return False
     return obs.cluster.unlocked and stop.members[0] == request.leader

@@ -42,9 +42,8 @@ def tally(obs: Observation, votes: int, other_ahead: bool, reasons: tuple[Reason
         votes -= 1  # `quorum` assumes that the candidate is in /sync and votes for itself.
     if votes >= sync.quorum:
         return Verdict(True, reasons)
-    short = Reason(
-        Code.QUORUM, f"{obs.subject} has {votes} of {sync.quorum} required votes", value=votes, limit=sync.quorum
-    )
+    text = f"{obs.subject} has {votes} of {sync.quorum} required votes"
+    short = Reason(Code.QUORUM, text, value=votes, limit=sync.quorum)
     if votes < 0:
         listed = [name for name in (sync.leader, *sync.voters) if name]
         text = f"{obs.subject} is not in /sync, and no member in /sync has voted for it ({', '.join(listed)})"
@@ -57,8 +56,8 @@ def tally(obs: Observation, votes: int, other_ahead: bool, reasons: tuple[Reason
 def _is_down(obs: Observation, name: str) -> bool:
     """Return True if a member of `/sync` needs a start. The leader's key decides, since `explain` assumes it failed."""
     member, answer = obs.cluster.member(name), obs.answers.peers.get(name)
-    silent = answer is not None and bool(answer.error) and name != obs.cluster.sync.leader
-    return member is None or not member.running or silent
+    unanswered = answer is not None and bool(answer.error) and name != obs.cluster.sync.leader
+    return member is None or not member.running or unanswered
 
 
 def _switchpoint(obs: Observation, timeline: int) -> int | None:

@@ -1,4 +1,4 @@
-"""How the owner of a group defines its transitions."""
+"""`assigner`, with which each `*_memory` module creates the steps that update its group of the loop's memory."""
 
 from __future__ import annotations
 

@@ -58,7 +58,8 @@ class ElectionMemory(Struct, frozen=True):
     vote: Vote | None = None
     """The vote that this member has given in the current election."""
     pre_promote_released_at: float | None = None
-    """When the lock was released after that failure. This member does not race for `ttl` seconds afterwards."""
+    """When this member released the lock after a failed `pre_promote` script or promotion. It does not race for `ttl`
+    seconds afterwards."""
     yielded_at: float | None = None
     """When this member released the lock because it could not be promoted or could not serve. It lets other candidates
     go first for `ttl` seconds."""

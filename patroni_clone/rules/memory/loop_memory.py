@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from msgspec import Struct, field
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from ...domain.upgrading import Upgrade
 from .bootstrap_memory import BootstrapMemory
@@ -48,33 +49,20 @@ class LoopMemory(Struct, frozen=True):
 
     def updated(self, values: Mapping[str, object]) -> LoopMemory:
         """Return a copy with the values of an `UpdateMemory` step. All other fields of their groups are kept."""
-        changes: dict[str, object] = {}
+        changes: dict[str, Any] = {}
         for name, value in values.items():
             group = GROUP_OF.get(name)
             if group is None:
                 changes[name] = value
             else:
-                before = changes.get(group)
-                changes[group] = replace(
-                    before if isinstance(before, Struct) else getattr(self, group), **{name: value}
-                )
+                changes[group] = replace(changes.get(group) or getattr(self, group), **{name: value})
         return replace(self, **changes)
 
 
 GROUP_OF: Mapping[str, str] = {
     name: group
-    for group in (
-        "bootstrap",
-        "recovery",
-        "divergence",
-        "election",
-        "promotion",
-        "handover",
-        "faults",
-        "replication",
-        "observed",
-        "restore",
-    )
-    for name in getattr(LoopMemory(), group).__struct_fields__
+    for group, memory in asdict(LoopMemory()).items()
+    if isinstance(memory, Struct)
+    for name in memory.__struct_fields__
 }
 """The group that contains each field."""

@@ -14,7 +14,7 @@ class LastPrimary(Struct, frozen=True):
 
     timeline: int
     commits_wait: bool
-    """Unused, like `settled`, `flushed` and `flushed_at`. The recordings of release 1.2.0 contain these fields."""
+    """Unused, like `settled`, `flushed` and `flushed_at`. These fields exist because stored recordings contain them."""
     local_slots: tuple[str, ...]
     """The slots that belong to no current member."""
     settled: int = 0

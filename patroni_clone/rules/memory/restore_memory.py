@@ -23,6 +23,7 @@ class RestoreMemory(Struct, frozen=True):
     had_backups: bool = False
     """An earlier daemon has seen backups enabled."""
     stanza_checked_at: float | None = None
+    """When this member last checked whether the pgBackRest stanza has backups."""
     initdb_obstacle: str = ""
     """Why that check forbids creating a new cluster, or '' if it does not."""
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.cluster import primary_role
 from ...domain.demotion import DISCARD_KEY, Demotion
 from ...domain.server import RemotePosition, Role
 from ...domain.values import is_true
@@ -81,5 +80,5 @@ def forbids_rewind(obs: Observation, theirs: RemotePosition | None) -> bool:
     if demotion is None:
         # A standby can see the new configuration before the primary has recorded anything.
         role = leader.role if leader is not None and not obs.owner else None
-        return primary_role(role or "") or role == Role.PROMOTED
+        return role in (Role.PRIMARY, Role.PROMOTED)
     return demotion.phase != "closed" and compare(obs, demotion, theirs).phase != "closed"

@@ -76,9 +76,13 @@ def lead_again(obs: Observation) -> Decision:
     if obs.server.role is Role.STANDBY_LEADER:
         decision = lead(obs, f"no action. I am ({obs.name}), the standby leader with the lock", idle=True)
         rows = obs.cluster.history
-        drilled = rows is not None and rows.timeline > obs.server.timeline > 0 and obs.server.receiving
+        was_promoted = rows is not None and rows.timeline > obs.server.timeline > 0 and obs.server.receiving
         # The cluster was a primary cluster for a while. With that history, no member could become the next leader.
-        return replace(decision, steps=(UpdateHistory(), *decision.steps)) if drilled and decision.message else decision
+        return (
+            replace(decision, steps=(UpdateHistory(), *decision.steps))
+            if was_promoted and decision.message
+            else decision
+        )
     return lead(obs, "promoted self to a standby leader because i had the session lock")
 
 

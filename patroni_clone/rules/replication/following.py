@@ -91,9 +91,8 @@ def _furthest(obs: Observation) -> Member | None:
 
 def _last_known(obs: Observation, name: str) -> Member | None:
     """Return the member with its server address, also if its member key has expired."""
-    former, url = obs.memory.election.last_led_view, obs.memory.election.wal_sources.get(name)
-    found = obs.cluster.member(name) or (former.member(name) if former else None)
-    return found or (Member(name, {"conn_url": url}) if url else None)
+    url = obs.memory.election.wal_sources.get(name)
+    return obs.known_member(name) or (Member(name, {"conn_url": url}) if url else None)
 
 
 def follow(

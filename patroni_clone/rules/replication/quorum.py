@@ -54,8 +54,8 @@ def counts(published: Published, required: Required | None) -> bool:
         return True
     if required is None:
         return False
-    everybody = len(published.voters | required.names)
-    return everybody <= published.quorum + (required.count if required.names else 0)
+    all_members = len(published.voters | required.names)
+    return all_members <= published.quorum + (required.count if required.names else 0)
 
 
 def settled(required: Required) -> Published:

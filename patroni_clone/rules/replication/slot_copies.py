@@ -119,12 +119,8 @@ def before_promotion(cluster: Cluster, dynamic: Dynamic, candidate: str | None, 
     found = [f"{result.text}. {result.remedy}" for result in _missing_copies(slots, candidates, dynamic)]
     if slots and (unknown := ", ".join(m.name for m in candidates if m.running and _published(m) is None)):
         found.append(f"the copies of {', '.join(slots)} on {unknown} are unknown. Check pg_replication_slots there")
-    known = {
-        *slots,
-        *dynamic.slots,
-        *(cluster.status.retain_slots or ()),
-        *(slot_name(m.name) for m in cluster.members),
-    }
+    members = (slot_name(m.name) for m in cluster.members)
+    known = {*slots, *dynamic.slots, *(cluster.status.retain_slots or ()), *members}
     return found + [
         f"replication slot {name} is not listed in the setting slots, so the daemon does not move it to the new primary"
         for name in sorted((cluster.status.slots or {}).keys() - known)

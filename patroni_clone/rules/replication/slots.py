@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
-from ...domain.cluster import Member, primary_role
+from ...domain.cluster import Member
 from ...domain.dynamic import kind_of_slot
 from ...domain.server import PgState, Role, SlotInfo, SlotPlan, Upstream
 from ...domain.tags import Tags
@@ -24,7 +24,7 @@ from . import cascade, slot_copies, upstream_choice
 _NAME = re.compile(r"[a-z0-9_]{1,63}")
 _CORRECT = "Correct it with patronictl edit-config. If the slot exists, it is kept until then"
 _DISK_SPACE_SHARE = 20  # Slots are dropped when less than a twentieth of the WAL file system is free.
-_LITTLE = 5  # Dropping a slot that retains less than a fifth of that share does not help.
+_NEGLIGIBLE_SHARE = 5  # Dropping a slot that retains less than a fifth of that share does not help.
 
 
 # -- who streams from whom
@@ -66,7 +66,7 @@ class _Permanent:
 
     physical: list[str] = field(default_factory=list)
     logical: dict[str, Mapping[str, Any]] = field(default_factory=dict)
-    wrong: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
 
 
 _NONE = _Permanent()
@@ -84,9 +84,9 @@ def _permanent(obs: Observation) -> _Permanent:
         kind = kind_of_slot(content)
         what = f"The permanent replication slot {name}"
         if not _NAME.fullmatch(name):
-            found.wrong.append(f"Invalid permanent replication slot name '{name}'")
+            found.errors.append(f"Invalid permanent replication slot name '{name}'")
         elif (value and not content) or kind not in ("physical", "logical"):
-            found.wrong.append(f"{what} must be a mapping with the type physical or logical. {_CORRECT}")
+            found.errors.append(f"{what} must be a mapping with the type physical or logical. {_CORRECT}")
             _keep_existing(obs, name, found)
         elif content.get("cluster_type") == elsewhere:
             continue
@@ -95,19 +95,19 @@ def _permanent(obs: Observation) -> _Permanent:
         elif remote.configured(obs):
             continue
         elif not content.get("database") or not content.get("plugin"):
-            found.wrong.append(f"{what} is logical and needs a database and a plugin. {_CORRECT}")
+            found.errors.append(f"{what} is logical and needs a database and a plugin. {_CORRECT}")
             _keep_existing(obs, name, found)
         elif name in withheld:
-            found.wrong.append(
+            found.errors.append(
                 f"{what} was dropped by the rollback of an upgrade. Reset its consumer, then create the slot or run "
                 "patronictl upgrade --finish"
             )
         elif name in members:
-            found.wrong.append(
+            found.errors.append(
                 f"{what} is logical, but has the name of the physical slot of member {members[name]}. Rename it"
             )
         elif 0 < obs.server.server_version < pg.SLOT_ADVANCE:
-            found.wrong.append(f"{what} is logical, which needs PostgreSQL 11 or newer")
+            found.errors.append(f"{what} is logical, which needs PostgreSQL 11 or newer")
         else:
             found.logical[name] = content
     return found
@@ -126,16 +126,13 @@ def complaints(obs: Observation) -> list[str]:
     """Return a message for each problem with the slots or their configuration."""
     end, disk_space = obs.server.position, obs.vitals.rooms.get("wal")
     given_up = [
-        (
-            f"Dropping the inactive replication slot {slot.name}, because it retains "
-            f"{end - (slot.restart_lsn or 0) >> 20} MB of WAL and only "
-            f"{disk_space.free >> 20} MB are free. Without a WAL "
-            "archive, its member will need patronictl reinit"
-        )
+        f"Dropping the inactive replication slot {slot.name}, because it retains "
+        f"{end - (slot.restart_lsn or 0) >> 20} MB of WAL and only {disk_space.free >> 20} MB are free. "
+        "Without a WAL archive, its member will need patronictl reinit"
         for slot in _slots_to_drop(obs)
         if disk_space
     ]
-    return [*(colliding_members(obs) if obs.owner else []), *_permanent(obs).wrong, *given_up, *_stale_copies(obs)]
+    return [*(colliding_members(obs) if obs.owner else []), *_permanent(obs).errors, *given_up, *_stale_copies(obs)]
 
 
 def _stale_copies(obs: Observation) -> list[str]:
@@ -153,7 +150,7 @@ def _stale_copies(obs: Observation) -> list[str]:
 
 
 def idle_slots(obs: Observation) -> Mapping[str, tuple[int, float]]:
-    """Return the new value of `Memory.slots_idle`. A slot that has moved was in use, or was advanced by this daemon."""
+    """Return the new `ReplicationMemory.slots_idle`. A slot that has moved was in use, or this daemon advanced it."""
     found = {}
     for name, slot in obs.server.slots.items():
         if slot.type == "physical" and slot.restart_lsn and not slot.active:
@@ -175,18 +172,21 @@ def _slots_to_drop(obs: Observation) -> list[SlotInfo]:
     if disk_space is None or obs.pause or disk_space.free >= (share := disk_space.total // _DISK_SPACE_SHARE):
         return []
     since = obs.now - obs.dynamic.timing.ttl * (1 if disk_space.free < share // 2 else 10)
-    members = {
-        *obs.memory.replication.slots_seen,
-        *(slot_name(m.name) for m in obs.cluster.members),
-    } - obs.dynamic.slots.keys()
-    later = members & _failover_only(obs)
-    unused = [name for name, (_, at) in idle_slots(obs).items() if name in later or (at <= since and name in members)]
-    much = min(share, max(disk_space.free, share // _LITTLE))  # A disk may normally have less than the share free.
+    members = {*obs.memory.replication.slots_seen, *(slot_name(m.name) for m in obs.cluster.members)}
+    members -= obs.dynamic.slots.keys()
+    failover_only = members & _failover_only(obs)
+    unused = [
+        name for name, (_, at) in idle_slots(obs).items() if name in failover_only or (at <= since and name in members)
+    ]
+    threshold = min(
+        share, max(disk_space.free, share // _NEGLIGIBLE_SHARE)
+    )  # A disk may normally have less than the share free.
     found = [obs.server.slots[name] for name in unused]
     kept = [
-        _retained_after_advance(obs, slot) if slot.name in later else end - (slot.restart_lsn or 0) for slot in found
+        _retained_after_advance(obs, slot) if slot.name in failover_only else end - (slot.restart_lsn or 0)
+        for slot in found
     ]
-    return [slot for slot, size in zip(found, kept, strict=True) if size > much]
+    return [slot for slot, size in zip(found, kept, strict=True) if size > threshold]
 
 
 def _failover_only(obs: Observation) -> set[str]:
@@ -326,11 +326,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
     given_up = {slot.name for slot in _slots_to_drop(obs)}
     for name in given_up:
         physical.pop(name, None)
-    retained = (
-        obs.memory.replication.slots_seen.keys() - physical.keys() - living - given_up
-        if can_advance(obs)
-        else frozenset()
-    )
+    absent = obs.memory.replication.slots_seen.keys() - physical.keys() - living - given_up
     expected = set(permanent.physical) if obs.owner else set()
     if expected:
         expected -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}
@@ -341,7 +337,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
         active=frozenset(followers | expected),
         cloning=frozenset(slot_name(m.name) for m in others if m.clone_lsn),
         members=frozenset(of_members),
-        retained=frozenset(retained),
+        retained=frozenset(absent if can_advance(obs) else ()),
         feedback=_feedback(obs, permanent.logical),
         leader=upstream_of(leader) if leader and leader.conn_kwargs and not obs.owner else None,
         tether=slot_name(path[-1][0]) if path else None,
@@ -354,7 +350,7 @@ def _replaced_as_primary(obs: Observation) -> bool:
     if remote.configured(obs):
         return obs.server.replication_state is not None and not obs.cluster.unlocked
     leader = obs.cluster.leader_member
-    return leader is not None and not obs.owner and primary_role(leader.role or "")
+    return leader is not None and not obs.owner and leader.is_primary
 
 
 def can_advance(obs: Observation) -> bool:
@@ -390,7 +386,7 @@ def _feedback(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> 
     indirectly does."""
     if not configured or remote.configured(obs):
         return False
-    others = [(m.name, m.tags) for m in obs.cluster.members if m.name != obs.name]
+    others = [(m.name, m.tags) for m in obs.others]
     paths = [_path(obs, name, tags) for name, tags in [(obs.name, upstream_choice.own_tags(obs)), *others]]
     return any(_keeps_logical(path) and any(name == obs.name for name, _ in path) for path in paths)
 
@@ -429,7 +425,7 @@ def copy(obs: Observation, wanted: SlotPlan, missing: frozenset[str]) -> Decisio
 
 
 def copy_due_since(obs: Observation, wanted: SlotPlan, missing: frozenset[str]) -> float | None:
-    """Return the new value of `Memory.copy_due_since`. `missing` is also empty while the slots are being examined.
+    """Return the new `ReplicationMemory.copy_due_since`. `missing` is also empty while the slots are being examined.
 
     The turns do not begin while no standby can copy: while paused, without the DCS, or if a slot is beyond the end of
     WAL, as after a restore."""

@@ -326,22 +326,18 @@ def before_promotion(obs: Observation) -> Decision | None:
     sync, memory = obs.cluster.sync, obs.memory.replication.sync
     mine = sync.active and sync.leader == obs.name
     if sync.active and not mine and memory.unproven:
-        return _prepare_forced_failover(obs)
+        # In a forced failover, acknowledged commits are lost only with the promotion. Until then `/sync` names the
+        # members that have them, so that one of those is promoted if this promotion does not complete. The server
+        # acknowledges nothing until `maintain` has written this member to `/sync` as the leader.
+        return _require(obs, BLOCKING)
     published, required = _taking_over(obs)
     up_to_date = Published(frozenset(sync.voters), sync.quorum) == published
     settled = mine and sync.revision == memory.proven and up_to_date
     if not settled:
         if sync.active and not mine and memory.raced != sync.revision:
             # The election was based on other standbys than those the former leader relied on last.
-            return done(
-                POSTPONED,
-                release_step(obs),
-                reasons=(
-                    Reason(
-                        Code.SYNC, "Releasing the leader lock, because the /sync key has changed since the election"
-                    ),
-                ),
-            )
+            text = "Releasing the leader lock, because the /sync key has changed since the election"
+            return done(POSTPONED, release_step(obs), reasons=(Reason(Code.SYNC, text),))
         return ask(WriteSync(obs.name, tuple(sorted(published.voters)), published.quorum, sync.revision))
     return _require(obs, required)
 
@@ -351,8 +347,9 @@ def release_step(obs: Observation) -> Step:
 
     If a later timeline was announced, the previous daemon may have signalled the server to promote. The server is then
     stopped first, because it would otherwise become a primary unnoticed."""
-    told = (obs.cluster.status.announced or 0) > obs.server.timeline and not obs.memory.promotion.promoting_timeline
-    return Demote(release=True) if told else ReleaseLock(voluntary=True)
+    announced_later = (obs.cluster.status.announced or 0) > obs.server.timeline
+    signalled = announced_later and not obs.memory.promotion.promoting_timeline
+    return Demote(release=True) if signalled else ReleaseLock(voluntary=True)
 
 
 def restore_previous(obs: Observation) -> tuple[Step, ...]:
@@ -383,15 +380,6 @@ def never_led(obs: Observation) -> tuple[Step, ...]:
     if not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
         return ()
     return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)
-
-
-def _prepare_forced_failover(obs: Observation) -> Decision | None:
-    """Prepare a requested failover to a member that may lack acknowledged commits.
-
-    Those commits are lost only with the promotion. Until then `/sync` names the members that have them, so that one of
-    those is promoted if this promotion does not complete. The server acknowledges nothing until `maintain` has written
-    this member to `/sync` as the leader."""
-    return _require(obs, BLOCKING)
 
 
 def _require(obs: Observation, required: Required) -> Decision | None:

@@ -80,7 +80,7 @@ class SyncMemory(Struct, frozen=True):
     former: Former | None = None
     """The `/sync` that this member replaced before its promotion."""
     demoted: bool = False
-    """Unused. Recordings of earlier releases contain it."""
+    """Unused. It exists because stored recordings contain it."""
     conflicts: Mapping[str, NameConflict] = field(default_factory=dict)
     """The suspected and the confirmed name conflicts, by member name."""
     silent_since: Mapping[str, float] = field(default_factory=dict)

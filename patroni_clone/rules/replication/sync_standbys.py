@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Set
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ...domain.cluster import Member, primary_role
+from ...domain.cluster import Member
 from ...domain.server import ServerSnapshot
 from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
@@ -18,7 +18,7 @@ from .sync_memory import Mark, Owing, SyncMemory
 SETTLE_SECONDS = 0.1  # All server processes have read a new configuration by then.
 ABSENT_SECONDS = 2.0  # A synchronous standby may be disconnected for this long, because it often reconnects at once.
 SILENT_SECONDS = 1.0  # If a standby does not confirm WAL for this long, its daemon is asked.
-_FAR = 2**64
+_MAX_LSN = 2**64
 _UNTAGGED = Tags()
 _COLUMNS = {"remote_apply": "replay_lsn", "remote_write": "write_lsn"}
 
@@ -49,7 +49,7 @@ class Sender(Struct, frozen=True):
         return Sender(lsn, min(self.state, other.state), max(ages, default=None))
 
 
-_NOBODY = Sender(None, "", None)
+_NOT_STREAMING = Sender(None, "", None)
 
 
 class Senders:
@@ -74,7 +74,7 @@ class Senders:
 
     def __getitem__(self, name: str) -> Sender:
         """Return the member's row, or an empty one if it does not stream."""
-        return self._rows.get(standby_name(name).lower(), _NOBODY)
+        return self._rows.get(standby_name(name).lower(), _NOT_STREAMING)
 
 
 def canonical(obs: Observation, names: Iterable[str]) -> frozenset[str]:
@@ -111,9 +111,9 @@ def _silent_since(obs: Observation, owing: Mapping[str, Owing], absent: Set[str]
     """Return since when each silent standby has not replied. It stays silent if its connection ends meanwhile, because
     the primary closes such a connection itself."""
     silent = {name: since for name, since in obs.memory.replication.sync.silent_since.items() if name in absent}
-    for name, debt in owing.items():
-        if debt.unanswered_since is not None or reply_is_overdue(debt, obs.now):
-            silent[name] = debt.since if debt.unanswered_since is None else debt.unanswered_since
+    for name, lag in owing.items():
+        if lag.unanswered_since is not None or reply_is_overdue(lag, obs.now):
+            silent[name] = lag.since if lag.unanswered_since is None else lag.unanswered_since
     return silent
 
 
@@ -123,10 +123,10 @@ def _present(obs: Observation, senders: Senders, name: str) -> bool:
 
 def _mark(obs: Observation) -> Mark:
     mark, server = obs.memory.replication.sync.mark, obs.server
-    text, incarnation = server.synchronous_standby_names, server.postmaster_start_time or ""
-    if mark is None or (mark.text, mark.server) != (text, incarnation):
-        bound = mark is not None and mark.server == incarnation and bool(mark.text) and mark.flushed is not None
-        return Mark(text, incarnation, obs.now, bound=bound)
+    text, start_time = server.synchronous_standby_names, server.postmaster_start_time or ""
+    if mark is None or (mark.text, mark.server) != (text, start_time):
+        bound = mark is not None and mark.server == start_time and bool(mark.text) and mark.flushed is not None
+        return Mark(text, start_time, obs.now, bound=bound)
     if mark.flushed is None and obs.now >= mark.since + SETTLE_SECONDS and (mark.bound or not unread(obs)):
         return replace(mark, flushed=obs.server.flush_lsn)
     return mark
@@ -174,15 +174,11 @@ def reply_is_overdue(owing: Owing | None, now: float) -> bool:
 
 def to_probe(obs: Observation, memory: SyncMemory, counting: Iterable[str]) -> tuple[Member, ...]:
     """Return the members whose daemons must be asked because their servers do not reply."""
-    return (
-        ()
-        if not memory.owing
-        else tuple(
-            m
-            for m in obs.cluster.members
-            if m.name in counting and m.api_url and m.name not in obs.answers.peers
-            if reply_is_overdue(memory.owing.get(m.name), obs.now) and not memory.owing[m.name].silent
-        )
+    return tuple(
+        m
+        for m in obs.cluster.members
+        if m.name in counting and m.api_url and m.name not in obs.answers.peers
+        if reply_is_overdue(memory.owing.get(m.name), obs.now) and not memory.owing[m.name].silent
     )
 
 
@@ -196,19 +192,19 @@ def candidates(obs: Observation, senders: Senders, memory: SyncMemory, counted: 
     for name in sorted(obs.cluster.by_name.keys() | counted):
         if name in memory.absent:
             lsn, state = None, senders.kind
-            away = obs.now >= memory.absent[name] + ABSENT_SECONDS or _has_failed(obs, senders, name)
+            unavailable = obs.now >= memory.absent[name] + ABSENT_SECONDS or _has_failed(obs, senders, name)
         else:
             sender = senders[name]
             lsn, state = sender.lsn, sender.state
-            away = lsn is None or _is_silent(memory.owing.get(name), name in counted, obs.now)
-        if (away and not _still_awaited(obs, memory, name)) or name.lower() == obs.name.lower():
+            unavailable = lsn is None or _is_silent(memory.owing.get(name), name in counted, obs.now)
+        if (unavailable and not _still_awaited(obs, memory, name)) or name.lower() == obs.name.lower():
             continue
         member = obs.cluster.by_name.get(name)
         if member is None or _is_eligible(obs, member, senders):
             tags = _UNTAGGED if member is None else member.tags
             mismatch = member is not None and member.collation_mismatch
             standby = Standby(name, lsn, state, tags.sync_priority, tags.nofailover, mismatch)
-            (silent if away else found).append(standby)
+            (silent if unavailable else found).append(standby)
     found.sort(key=_preference, reverse=True)
     if cross_site.mode(obs) == "any":
         found = _without_lagging(obs, found)
@@ -239,7 +235,7 @@ def _has_failed(obs: Observation, senders: Senders, name: str) -> bool:
     This is the failed primary after a promotion, or a member that failed with it. Its member key has expired, or is
     about to expire and still describes a primary."""
     member = obs.cluster.by_name.get(name)
-    return obs.dynamic.timing.short and name not in senders and (member is None or primary_role(member.role or ""))
+    return obs.dynamic.timing.short and name not in senders and (member is None or member.is_primary)
 
 
 def expects_connection(obs: Observation, memory: SyncMemory) -> bool:
@@ -254,7 +250,7 @@ def _still_awaited(obs: Observation, memory: SyncMemory, name: str) -> bool:
 
 
 def _preference(standby: Standby) -> tuple[bool, bool, int, str, int]:
-    lsn = _FAR if standby.lsn is None else standby.lsn
+    lsn = _MAX_LSN if standby.lsn is None else standby.lsn
     return not standby.nofailover, not standby.collation_mismatch, standby.priority, standby.state, lsn
 
 

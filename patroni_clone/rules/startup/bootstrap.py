@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.cluster import Member, primary_role, valid_system_identifier
+from ...domain.cluster import Member, valid_system_identifier
 from ...domain.server import DataDir, PgState, Role, Unfinished
 from .. import data_version
 from ..asking import asks, require_peers
@@ -123,10 +123,9 @@ def create(obs: Observation) -> Decision:
             source, label = leader, f"leader '{leader.name}'"
         else:
             return done(_waiting_message(obs))
-        return done(
-            f"trying to bootstrap from {label}",
-            Begin(f"bootstrap from {label}", _clone(obs, source, f"from {label}")),
-        )
+        upstream = remote.clone_source(obs, upstream_of(source))
+        clone = Clone(upstream, f"from {label}", data_version.only_by_basebackup(obs))
+        return done(f"trying to bootstrap from {label}", Begin(f"bootstrap from {label}", clone))
     if _must_clone_remote(obs):
         name, copy = "bootstrap from the remote member", Clone(remote.member(obs), "from the remote member")
         return done(f"trying to {name}", Begin(name, copy))
@@ -170,18 +169,11 @@ def _must_clone_remote(obs: Observation) -> bool:
     return clean_stop.volumes_awaited(obs) and follows and obs.cluster.initialized and not obs.tags.nofailover
 
 
-def _clone(obs: Observation, source: Member, label: str) -> Clone:
-    return Clone(remote.clone_source(obs, upstream_of(source)), label, data_version.only_by_basebackup(obs))
-
-
 def _keys_lost(obs: Observation) -> Reason | None:
     """Return a reason to wait if the DCS has lost the keys of an existing cluster. Members with its data go first."""
     ttl, since = obs.dynamic.timing.ttl, obs.memory.election.unlocked_since
-    existed = (
-        obs.memory.bootstrap.cluster_seen
-        or bool(obs.memory.election.known_peers)
-        or obs.server.unfinished is Unfinished.COPY
-    )
+    remembered = obs.memory.bootstrap.cluster_seen or obs.memory.election.known_peers
+    existed = remembered or obs.server.unfinished is Unfinished.COPY
     if not existed or since is None or obs.now >= since + ttl:
         return None
     text = (
@@ -241,22 +233,14 @@ def may_own_empty_key(obs: Observation) -> bool:
     The daemon may have been killed, or may never have learned that it had won the key."""
     if obs.cluster.initialize != "" or obs.server.unfinished not in (Unfinished.BOOTSTRAP, Unfinished.KEY):
         return False
-    others = [m for m in obs.cluster.members if m.name != obs.name]
-    return all(m.role in (None, Role.UNINITIALIZED) and m.state in _IDLE for m in others)
-
-
-def founded_here(obs: Observation) -> bool:
-    """Return True if this standby has the data with which this member created the cluster, but the DCS has no record of
-    them. The daemon was killed first, or the write of `/initialize` failed."""
-    return may_own_empty_key(obs)
+    return all(m.role in (None, Role.UNINITIALIZED) and m.state in _IDLE for m in obs.others)
 
 
 def wait_for_creator(obs: Observation) -> Decision | None:
     """Keep a stopped server with existing data down while another member creates the cluster.
 
     A running primary does not wait. It takes the lock, and the other member abandons its bootstrap."""
-    others = [m for m in obs.cluster.members if m.name != obs.name]
-    creating = [m.name for m in others if m.state in _CREATING or (m.running and primary_role(m.role or ""))]
+    creating = [m.name for m in obs.others if m.state in _CREATING or (m.running and m.is_primary)]
     if obs.cluster.initialize != "" or obs.server.postmaster_alive or not creating:
         return None
     return done(
@@ -289,31 +273,23 @@ def finish(obs: Observation) -> Decision:
     if state is PostBootstrap.NOT_BEGUN:
         if server.in_recovery is not False:
             return done("waiting for end of recovery after bootstrap", reasons=_why_in_recovery(obs))
-        message = "running post_bootstrap"
-        return done(
-            message,
-            SetRole(Role.PRIMARY),
-            bootstrap_memory.SETUP_BEGUN,
-            Begin("post_bootstrap", AfterBootstrap()),
-        )
+        begin = Begin("post_bootstrap", AfterBootstrap())
+        return done("running post_bootstrap", SetRole(Role.PRIMARY), bootstrap_memory.SETUP_BEGUN, begin)
     if obs.answers.watchdog is None and not obs.pause and server.role is not Role.STANDBY_LEADER:
         return ask(ActivateWatchdog())
     if obs.answers.watchdog is False:
         log = Log("Cancelling bootstrap because watchdog activation failed", "error")
         return done("failed to bootstrap the cluster", log, FailBootstrap())
-    born = sync.names_for_new_cluster(obs)
-    if born is not None:
+    set_sync_names = sync.names_for_new_cluster(obs)
+    if set_sync_names is not None:
         if obs.answers.sync_set or obs.answers.sync_done:  # A failed step sets `sync_done` too.
             return done(NOT_PUBLISHED)
-        return ask(born)
+        return ask(set_sync_names)
     if obs.answers.acquired is None:
         return ask(FinishBootstrap())
     if not obs.answers.acquired:
         return done("could not acquire the leader lock of the new cluster, trying again in the next cycle")
-    return done(
-        "initialized a new cluster",
-        bootstrap_memory.ENDED | promotion_memory.CHECKPOINT_NEEDED,
-    )
+    return done("initialized a new cluster", bootstrap_memory.ENDED | promotion_memory.CHECKPOINT_NEEDED)
 
 
 def _why_in_recovery(obs: Observation) -> tuple[Reason, ...]:

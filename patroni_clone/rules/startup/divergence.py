@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.cluster import primary_role
 from ...domain.server import LocalPosition, RemotePosition, Upstream
-from ...domain.values import format_lsn, parse_int
+from ...domain.values import format_lsn
 from .. import protected_commits
 from ..failover import foreign_timeline, history
 from ..memory import election_memory, recovery_memory, rewind_memory
@@ -217,19 +216,17 @@ def compared_with(obs: Observation) -> Upstream | None:
 
 
 def on_timeline_of_leader(obs: Observation) -> bool:
-    """Return True if another member is the primary on this server's timeline, so that there has been no promotion
-    since.
+    """Return True if another member is the primary on this server's timeline, so no promotion has happened since.
 
     If this server is or was a primary, its data are then a snapshot of the leader's disk, or have run as a separate
     server."""
     leader, timeline = obs.cluster.leader_member, obs.server.timeline
-    if leader is None or leader.name == obs.name or not primary_role(leader.role or ""):
+    if leader is None or leader.name == obs.name or not leader.is_primary:
         return False
     if not leader.checkpoint_after_promote:
         return False  # For a moment it may still publish the timeline from before its promotion.
     if not obs.server.postmaster_alive:
-        labels = obs.server.control.labels if obs.server.control else {}
-        timeline = parse_int(labels.get("Latest checkpoint's TimeLineID", "")) or 0
+        timeline = obs.server.control.number("Latest checkpoint's TimeLineID") if obs.server.control else 0
     return 0 < timeline == leader.timeline
 
 
@@ -238,7 +235,7 @@ def _leader_is_promoted(obs: Observation) -> bool:
         return True
     leader = obs.cluster.leader_member
     # Nothing can be concluded until the leader's promotion has finished.
-    return leader is not None and (leader.role is None or primary_role(leader.role))
+    return leader is not None and (leader.role is None or leader.is_primary)
 
 
 def _checkpoint_warning(facts: DivergenceFacts) -> str:
@@ -257,7 +254,7 @@ def _checkpoint_warning(facts: DivergenceFacts) -> str:
     )
 
 
-def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> Decision:
+def _conclude(obs: Observation, found: Rewind, why: str, warning: str) -> Decision:
     if found is Rewind.NOT_NEED:
         steps: tuple[Step, ...] = (rewind_memory.WAL_MATCHES,)
         if warning:

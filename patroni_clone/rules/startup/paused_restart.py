@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...domain import pg_versions as pg
-from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, primary_role
+from ...domain.cluster import STRICT_SYNC_PLACEHOLDER
 from ...domain.peer_messages import PeerAnswer
 from ...domain.server import Role
 from ...domain.syncnames import standby_name, standby_names
@@ -47,7 +47,7 @@ def reason_for_standby(obs: Observation, answers: Iterable[PeerAnswer]) -> str:
     newest = history.newest(cluster)
     for answer in answers:
         member = cluster.member(answer.name)
-        published = member is not None and member.running and primary_role(member.role or "")
+        published = member is not None and member.running and member.is_primary
         if published if answer.error else not answer.in_recovery:
             return f"{answer.name} is running as a primary"
         newest = max(newest, 0 if answer.error else answer.timeline)

@@ -51,11 +51,8 @@ def attempt_ended(obs: Observation) -> Decision | None:
             # The DCS has just started too, so let its quorum settle before the leader race.
             return done("started as a secondary", *steps)
         return ask(*steps)
-    if (
-        obs.memory.divergence.rewind is Rewind.NEED
-        and divergence.may_need_rewind(obs)
-        and divergence.compared_with(obs) is not None
-    ):
+    diverged = obs.memory.divergence.rewind is Rewind.NEED
+    if diverged and divergence.may_need_rewind(obs) and divergence.compared_with(obs) is not None:
         return ask(recovery_memory.START_WITHDRAWN)
     no_disk_space = unable_primary.start_failed(obs)
     if no_disk_space is not None:
@@ -83,9 +80,9 @@ def recover(obs: Observation) -> Decision:
     """Decide what to do about a server that has no postmaster."""
     if obs.server.state in (PgState.RUNNING, PgState.STARTING):
         return ask(SetState(PgState.CRASHED))
-    returned = sync.never_led(obs)
-    if returned:
-        return ask(*returned)
+    restore_sync = sync.never_led(obs)
+    if restore_sync:
+        return ask(*restore_sync)
     waiting = unable_primary.wait_for_disk(obs)
     if waiting is not None:
         return waiting
@@ -137,12 +134,8 @@ def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[
     # This member could then no longer stream, and would seem to have the most WAL if the leader failed.
     copied = divergence.on_timeline_of_leader(obs)
     if state in _UNCLEAN and not obs.memory.recovery.crash_recovery_done and recoverable and not copied:
-        return done(
-            CRASH_RECOVERY,
-            WatchdogOff(),
-            recovery_memory.CRASH_RECOVERY_TRIED,
-            Begin(CRASH_RECOVERY, RecoverCrash()),
-        )
+        begin = Begin(CRASH_RECOVERY, RecoverCrash())
+        return done(CRASH_RECOVERY, WatchdogOff(), recovery_memory.CRASH_RECOVERY_TRIED, begin)
     if _recovery_failed_after_pause(obs, state):
         # The server might still start as a standby and win the election. Counting two failures delays that start.
         text = "Crash recovery has failed, so the data may be damaged. The standbys need not wait for this member"
@@ -188,7 +181,7 @@ def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> D
 def retry_at(obs: Observation) -> float | None:
     """Return the monotonic time of the next attempt after a failed start, or None if there is no delay.
 
-    There is none if the cause of the failure may have been removed; see `Memory.failed_starts`."""
+    There is none if the cause of the failure may have been removed; see `RecoveryMemory.failed_starts`."""
     failed = obs.memory.recovery.failed_starts
     if obs.server.state is not PgState.START_FAILED or not failed:
         return None

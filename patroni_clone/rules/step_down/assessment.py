@@ -15,7 +15,7 @@ standby can reach (see `unreachable_primary`).
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from enum import IntEnum
 
 from msgspec.structs import replace
@@ -42,13 +42,13 @@ from ..observation import Observation
 from ..remote_cluster import remote
 from . import leader_changes, unreachable_primary
 
-_ROW, _ROW_SECONDS = 3, 30.0  # A server is able again after this many successes over this time.
+_SUCCESSES, _SUCCESS_SECONDS = 3, 30.0  # A server is able again after this many successes over this time.
 LOW_RANK_SECONDS = 600.0  # For this long after stepping down, a member is promoted only if no other can be.
 # The successor of a primary with a full disk needs this much free space on each disk.
 _AMPLE_SEGMENTS, _AMPLE_SHARE = 8, 0.02
 _RESERVE_SEGMENTS = 2
 _RETENTION = ("max_slot_wal_keep_size", "max_wal_size", "wal_keep_segments", "wal_keep_size")
-_FIRST_LOOK_SECONDS = 5.0
+_FIRST_PROBE_SECONDS = 5.0
 
 
 def probes_often(dynamic: Dynamic) -> bool:
@@ -89,8 +89,8 @@ def crashes(obs: Observation) -> tuple[float, ...]:
 
     Crashes from before the end of a pause are omitted, because an operator may have caused them."""
     member = obs.cluster.member(obs.name)
-    told = member.data.get("crashes") if member is not None else None
-    earlier = [t for t in told if isinstance(t, int | float)] if isinstance(told, list) else []
+    published = member.data.get("crashes") if member is not None else None
+    earlier = [t for t in published if isinstance(t, int | float)] if isinstance(published, list) else []
     if not earlier and not obs.vitals.crashes:
         return ()
     now = obs.wall.timestamp()
@@ -164,7 +164,7 @@ def _has_recovered(obs: Observation, before: Health) -> bool:
     if before.no_room and not _has_disk_space(obs, before):
         return False
     since = tried.row_since
-    return tried.row >= _ROW and since is not None and obs.now - since >= _ROW_SECONDS
+    return tried.row >= _SUCCESSES and since is not None and obs.now - since >= _SUCCESS_SECONDS
 
 
 def _has_disk_space(obs: Observation, before: Health) -> bool:
@@ -202,8 +202,8 @@ def promotable(vitals: Vitals) -> bool:
 
 def awaits_first_probe(obs: Observation) -> bool:
     """Return True if this daemon has just started, and its first probe of the WAL disk is about to finish."""
-    young = obs.now < obs.memory.observed.started_at + _FIRST_LOOK_SECONDS
-    return young and obs.dynamic.unable_mode != "off" and "wal" not in obs.vitals.rooms
+    just_started = obs.now < obs.memory.observed.started_at + _FIRST_PROBE_SECONDS
+    return just_started and obs.dynamic.unable_mode != "off" and "wal" not in obs.vitals.rooms
 
 
 def disk_fails(obs: Observation) -> str:
@@ -233,14 +233,12 @@ def has_ample_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     )
 
 
-def _some_disk_space(disk_spaces: Mapping[str, DiskSpace], wal_segment: int) -> bool:
-    """Return True if the disk space that a member reports lets it write for a while.
+def is_low_on_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
+    """Return True if a member reports so little disk space that it would soon run out as the primary.
 
-    This is weaker than `has_ample_space`, because 2% of a large disk is a lot, and a full tablespace leaves the
-    rest writable."""
-    return all(
-        disk_space.free >= _AMPLE_SEGMENTS * wal_segment for where, disk_space in disk_spaces.items() if where in PLACES
-    )
+    This demands less than `has_ample_space`, because 2% of a large disk is a lot, and a full tablespace leaves the rest
+    writable."""
+    return any(space.free < _AMPLE_SEGMENTS * wal_segment for where, space in rooms.items() if where in PLACES)
 
 
 def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_resort: bool = False) -> str | None:
@@ -252,12 +250,12 @@ def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_
     writes_between_crashes = health.trouble is Fault.CRASHES and server.running
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
-    choosy = server.running and not last_resort
+    selective = server.running and not last_resort
     unhealthy = health.ability is not Ability.ABLE  # A healthy leader may hand over to a busy member.
-    if choosy and unhealthy and answer.rooms and not answer.able and not answer.trouble:
+    if selective and unhealthy and answer.rooms and not answer.able and not answer.trouble:
         return "no probe of its disks has succeeded recently"
     member = obs.cluster.member(answer.name)
-    if choosy and member is not None and "gave_way" in member.data:
+    if selective and member is not None and "gave_way" in member.data:
         remedy = f"patronictl switchover --candidate {shlex.quote(member.name)}"
         return f"it has itself stepped down within the last 10 minutes (to promote it anyway, run {remedy})"
     return _lacks_disk_space(obs, answer, last_resort) if for_room else None
@@ -266,20 +264,12 @@ def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_
 def _lacks_disk_space(obs: Observation, answer: PeerAnswer, last_resort: bool) -> str | None:
     """Return why the member has too little disk space to replace a primary whose disk is full, or None."""
     segment = obs.vitals.wal_segment
-    if has_ample_space(answer.rooms, segment) or (last_resort and _some_disk_space(answer.rooms, segment)):
+    if has_ample_space(answer.rooms, segment) or (last_resort and not is_low_on_space(answer.rooms, segment)):
         return None
-    if (
-        last_resort
-        and obs.memory.faults.read_only
-        and all(segment_fits(disk_space.free, segment) for disk_space in answer.rooms.values())
-    ):
+    can_be_promoted = all(segment_fits(space.free, segment) for space in answer.rooms.values())
+    if last_resort and obs.memory.faults.read_only and can_be_promoted:
         return None
     return "it has too little free disk space" if answer.rooms else "it does not report its free disk space"
-
-
-def is_low_on_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
-    """Return True if a member reports so little disk space that it would soon run out as the primary."""
-    return not _some_disk_space(rooms, wal_segment)
 
 
 class Rank(IntEnum):
@@ -329,17 +319,11 @@ def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
 
 
 def _last_leader_was_full(obs: Observation) -> bool:
-    """Return True if the last leader's disk was full."""
-    former = obs.memory.election.last_led_view.leader_member if obs.memory.election.last_led_view else None
-    return former is not None and bool(former.trouble.get("room"))
+    return obs.last_leader is not None and bool(obs.last_leader.trouble.get("room"))
 
 
 def last_step_down(obs: Observation) -> float:
     """Return the Unix time at which this member last stepped down, even under an earlier daemon, or 0."""
     member = obs.cluster.member(obs.name)
-    told = member.data.get("gave_way") if member is not None else None
-    return max(obs.memory.faults.stepped_down_at, float(told) if isinstance(told, int | float) else 0.0)
-
-
-def listed(names: Iterable[str]) -> str:
-    return " or ".join(names)
+    published = member.data.get("gave_way") if member is not None else None
+    return max(obs.memory.faults.stepped_down_at, float(published) if isinstance(published, int | float) else 0.0)

@@ -142,7 +142,7 @@ def decide(obs: Observation) -> Decision | None:
     found = obstacles.find(obs, unable_primary.CRASHED) or _plan(obs, last)
     if isinstance(found, StepDown):
         took = f"is expected to take {estimate:.1f} s" if left > 0 else f"has not ended after {limit:g} s"
-        text = f"PostgreSQL has crashed, and its recovery {took}. Failing over to {assessment.listed(found.holders)}"
+        text = f"PostgreSQL has crashed, and its recovery {took}. Failing over to {' or '.join(found.holders)}"
         text += ", as soon as it has all WAL" if sends else ", unless the WAL shows that this would lose a commit"
         reason = Reason(Code.ABLE, text, value=round(estimate, 1), limit=limit, warning=True)
         return done("failing over instead of crash recovery", Begin("step-down", found), reasons=(reason,))
@@ -159,12 +159,12 @@ def _plan(obs: Observation, last: LastPrimary) -> StepDown | str:
         return "no standby can be promoted"
     answers = obs.answers.peers
     position = max(answers[member.name].position for member in candidates(obs))
-    foremost = [member for member in candidates(obs) if answers[member.name].position == position]
-    for member in foremost:
+    most_advanced = [member for member in candidates(obs) if answers[member.name].position == position]
+    for member in most_advanced:
         if not _has_replayed(answers[member.name]):
             return f"{member.name} still has WAL to replay"
     excluded = {reason.about for reason in possible.reasons}
-    ready = [member for member in foremost if member.name not in excluded and _is_ready(obs, member)]
+    ready = [member for member in most_advanced if member.name not in excluded and _is_ready(obs, member)]
     if not ready:
         return "the standby with the most WAL could not be promoted at once"
     for member in ready:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from ...domain.cluster import Member
 from ...domain.health import Fault
 from ...domain.values import slot_name
 from ..asking import require_peers
@@ -35,10 +34,6 @@ def foreign(obs: Observation, names: Iterable[str]) -> tuple[str, ...]:
     """Return the names of slots or WAL receivers that belong to no current member."""
     members = {slot_name(member.name) for member in obs.cluster.members}
     return tuple(sorted(name for name in names if slot_name(name) not in members))
-
-
-def _others(obs: Observation) -> list[Member]:
-    return [member for member in obs.cluster.members if member.name != obs.name]
 
 
 def _recovery_is_awaited(obs: Observation) -> bool:
@@ -68,13 +63,13 @@ def _consumers_ahead(obs: Observation) -> Sequence[str]:
 
 
 def _others_crash(obs: Observation) -> bool:
-    others = (member.data.get("crashes") for member in _others(obs))
+    others = (member.data.get("crashes") for member in obs.others)
     return sum(len(times) for times in others if isinstance(times, list)) >= obs.dynamic.unable_crashes
 
 
 def _successor_needs_this_member(obs: Observation) -> bool:
     """This member archives its last WAL before it rejoins, which can take much longer than a crash recovery."""
-    standbys = sum(member.running and not (member.tags.nosync or member.tags.nostream) for member in _others(obs))
+    standbys = sum(member.running and not (member.tags.nosync or member.tags.nostream) for member in obs.others)
     return obs.dynamic.strict and standbys == 1 and obs.server.archiving
 
 
@@ -93,7 +88,7 @@ def _still_connected(obs: Observation) -> list[str]:
 
 def _not_on_this_timeline(obs: Observation) -> list[str]:
     """A new timeline would disturb a member that is being cloned, rewound or started."""
-    others, last = _others(obs), obs.memory.recovery.last_primary
+    others, last = obs.others, obs.memory.recovery.last_primary
     require_peers(obs, others)
     timelines = {name: a.timeline for name, a in obs.answers.peers.items() if a.in_recovery and not a.error}
     return [member.name for member in others if last is None or timelines.get(member.name) != last.timeline]
@@ -129,7 +124,7 @@ OBSTACLES: Sequence[tuple[set[str], Callable[[Observation], object], str]] = (
     ({_UNREACHABLE}, assessment.has_stepped_down, "this member has already stepped down within the last 10 minutes"),
     ({_UNREACHABLE}, _failed_recently, "the last attempt failed and will be repeated"),
     ({_UNREACHABLE}, _still_connected, "{[0]} has not given up its replication connection yet"),
-    ({_CRASHED}, lambda obs: [member.name for member in _others(obs) if member.diverged or not member.running],
+    ({_CRASHED}, lambda obs: [member.name for member in obs.others if member.diverged or not member.running],
         "{[0]} is down or has not rejoined yet"),
     ({_CRASHED}, _not_on_this_timeline, "{[0]} is not known to be a standby on this server's timeline"),
 )  # fmt: skip

@@ -24,12 +24,14 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from ...domain.health import DISKS, PLACES, SCARCE, Ability, Fault, Health, Outlook, Probe
 from ...domain.node import NodeStatus
 from ...domain.server import PRIMARY_ROLES, DataDir, Role, ServerSnapshot
 from ..asking import asks
 from ..failover import leader_on_request
-from ..failover.candidates import Verdict, candidates, check_candidates, requested
+from ..failover.candidates import Verdict, candidates, check_candidates, failover_requested, requested
 from ..leading import NO_ROOM, is_renewed, renewal
 from ..memory import election_memory, health_memory, promotion_memory, recovery_memory
 from ..observation import Observation, RunningAction
@@ -136,10 +138,8 @@ def _report(obs: Observation, health: Health, previous: Health) -> Note:
     error = f" ({health.error})" if health.error else ""
     seconds = round(obs.now - health.since) if health.since is not None else None
     what = "cannot serve clients" if health.unable else "may be unable to serve clients"
-    return Note(
-        str(health.ability),
-        (Reason(Code.ABLE, f"this server {what}: {health.why}{error}", value=seconds, warning=True),),
-    )
+    reason = Reason(Code.ABLE, f"this server {what}: {health.why}{error}", value=seconds, warning=True)
+    return Note(str(health.ability), (reason,))
 
 
 # ------------------------------------------------------------------------------------------ the decision
@@ -153,8 +153,8 @@ def decide(obs: Observation) -> Decision | None:
         return None
     method = method_for(obs.server, health, standby_cluster=remote.configured(obs))
     # The server has not stopped cleanly, so it may have WAL that the standbys lack. Only a failover may discard that.
-    must_send_wal = method == READ_ONLY and health.no_room and not _failover_requested(obs)
-    if _change_requested(obs) and not (health.failing and method in (FENCE, ABANDON)) and not must_send_wal:
+    must_send_wal = method == READ_ONLY and health.no_room and not failover_requested(obs.cluster)
+    if requested(obs.cluster) is not None and not (health.failing and method in (FENCE, ABANDON)) and not must_send_wal:
         return None  # The operator's request replaces this primary, and its clean shutdown can finish.
     if not is_renewed(obs):
         return None
@@ -176,28 +176,13 @@ def decide(obs: Observation) -> Decision | None:
 def _step_down_or_wait(obs: Observation, health: Health, method: str, verdict: Verdict) -> Decision | None:
     """Step down if a better member exists. Otherwise keep a server with a full disk read-only."""
     # This also holds after a restart of the daemon, which forgets why the server runs read-only.
-    stays_read_only = (
-        health.no_room
-        and method == READ_ONLY
-        and obs.server.in_recovery is True
-        and obs.server.role is not Role.PROMOTED
-    )
+    in_recovery = obs.server.in_recovery is True and obs.server.role is not Role.PROMOTED
+    stays_read_only = health.no_room and method == READ_ONLY and in_recovery
     if stays_read_only and not obs.memory.faults.read_only:
         return Decision((health_memory.READ_ONLY_BEGUN | promotion_memory.POSTPONEMENT_ENDED,))
     if (health.failing or stays_read_only) and verdict.ok and not _recently_cancelled(obs):
         return _step_down(obs, health, method, verdict)
     return done(NO_ROOM) if stays_read_only else None
-
-
-def _change_requested(obs: Observation) -> bool:
-    """Return True if the operator has requested a switchover or failover that is due."""
-    return requested(obs.cluster) is not None
-
-
-def _failover_requested(obs: Observation) -> bool:
-    """Return True if the operator has requested a failover, which unlike a switchover may lose WAL."""
-    request = requested(obs.cluster)
-    return request is not None and request.leader is None
 
 
 def may_decide(obs: Observation) -> bool:
@@ -237,7 +222,7 @@ def _check_successor(obs: Observation, health: Health, method: str) -> Verdict:
         check_candidates,
         obs,
         # A member with little disk space is still better than a server that is down.
-        for_room=health.no_room and method != ABANDON and not _change_requested(obs),
+        for_room=health.no_room and method != ABANDON and requested(obs.cluster) is None,
         last_resort=health.unable_at is not None and obs.now >= health.unable_at + obs.dynamic.timing.ttl,
     )
     must_stream = method == CLEAN or (method == FENCE and not _may_lag(obs, health))
@@ -293,18 +278,16 @@ def _outlook(obs: Observation, verdict: Verdict) -> Outlook:
     """Return what the leader publishes about its successors: which can be promoted, or why none can."""
     if verdict.ok:
         rejected = {reason.about for reason in verdict.reasons}
-        names = [m.name for m in candidates(obs) if m.name not in rejected]
+        names = " or ".join(m.name for m in candidates(obs) if m.name not in rejected)
         unreachable = obs.memory.faults.health.trouble is Fault.UNREACHABLE  # Only an attempt shows its obstacles.
         if _recently_cancelled(obs) or (unreachable and obs.memory.faults.no_successor_at is not None):
-            return Outlook(
-                f"{assessment.listed(names)} could be promoted, but the last attempt failed and will be repeated"
-            )
+            return Outlook(f"{names} could be promoted, but the last attempt failed and will be repeated")
         # The text is published in the member key, and every release of patronictl looks for the ending "takes over".
         outcome = (
             "takes over" if obs.dynamic.unable_mode == "on" else "could take over, but unable_primary.mode is watch"
         )
         untried = "if its own port is open, " * unreachable
-        return Outlook(f"{untried}{assessment.listed(names)} {outcome}", True)
+        return Outlook(f"{untried}{names} {outcome}", True)
     objections = [r.text for r in verdict.reasons if r.test != Code.CANDIDATES] or [NO_CANDIDATES]
     return Outlook(f"no healthier member can be promoted: {', '.join(verdict.excluded or objections)}")
 
@@ -316,12 +299,8 @@ def _step_down(obs: Observation, health: Health, method: str, verdict: Verdict) 
     if method == RELEASE:
         # The others go first for ttl, even if this member has just taken a lock that no other member wanted.
         step = health_memory.stepped_down(obs.wall.timestamp()) | election_memory.yielded(obs.now)
-        return done(
-            "released the leader lock because this member cannot serve clients",
-            step,
-            ReleaseLock(voluntary=True),
-            reasons=reasons,
-        )
+        message = "released the leader lock because this member cannot serve clients"
+        return done(message, step, ReleaseLock(voluntary=True), reasons=reasons)
     return _begin(obs, health, method, reasons)
 
 
@@ -423,7 +402,7 @@ def start_failed(obs: Observation) -> Decision | None:
     """Decide after the leader's server has failed to start. Return None to release the lock as usual.
 
     On a full disk no start as a primary will succeed, and the other members may lack WAL that only this member has."""
-    if obs.dynamic.unable_mode != "on" or not may_decide(obs) or _failover_requested(obs):
+    if obs.dynamic.unable_mode != "on" or not may_decide(obs) or failover_requested(obs.cluster):
         return None
     if remote.configured(obs) or not obs.vitals.tried:
         return None
@@ -433,16 +412,14 @@ def start_failed(obs: Observation) -> Decision | None:
         return None
     previous = obs.memory.faults.health
     unable_at = min(obs.now, previous.unable_at) if previous.no_room and previous.unable_at else obs.now
-    health = Health(Ability.UNABLE, *_full_disk(obs), obs.server.state_since, unable_at)
+    health = Health(Ability.UNABLE, _full_disk(obs), Fault.NO_ROOM, obs.server.state_since, unable_at)
     method = ABANDON if obs.memory.faults.read_only else READ_ONLY  # A read-only start has just failed.
     verdict = _check_successor(obs, health, method)
     count_failure = recovery_memory.start_failed(obs.memory.recovery.failed_starts + 1)
     if verdict.ok and (method == ABANDON or not _recently_cancelled(obs)):
         reason = Reason(Code.ABLE, f"{health.why}: {WAYS[method]}", warning=True)
         decision = _begin(obs, health, method, (reason, *verdict.reasons))
-        return Decision(
-            (count_failure, health_memory.assessed(health), *decision.steps), decision.message, decision.reasons
-        )
+        return replace(decision, steps=(count_failure, health_memory.assessed(health), *decision.steps))
     text = (
         "the disk is full and no healthier member can be promoted, so the server starts read-only and this member "
         "keeps the leader lock"
@@ -497,11 +474,10 @@ def _wait_for_probes(obs: Observation) -> Decision | None:
     return ask(renewal(obs)) if obs.answers.renewed is None else done(PROBING_DISKS)
 
 
-def _full_disk(obs: Observation) -> tuple[Probe, Fault]:
-    """Return the probe that found its disk full, by default that of the data directory, and the fault."""
+def _full_disk(obs: Observation) -> Probe:
+    """Return the probe that found its disk full, by default that of the data directory."""
     disks = [probe for probe in DISKS if probe in obs.vitals.tried]
-    probe = next((p for p in disks if obs.vitals.tried[p].trouble is Fault.NO_ROOM), Probe.DATA)
-    return probe, Fault.NO_ROOM
+    return next((p for p in disks if obs.vitals.tried[p].trouble is Fault.NO_ROOM), Probe.DATA)
 
 
 def wait_for_disk(obs: Observation) -> Decision | None:
@@ -517,13 +493,10 @@ def wait_for_disk(obs: Observation) -> Decision | None:
 def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
     """Return what `explain` reports about this member's fault and its full tablespaces."""
     health, dynamic = status.health, status.dynamic
-    disk_spaces = {
-        location: disk_space for location, disk_space in status.vitals.rooms.items() if location not in PLACES
-    }
     full_tablespaces = [
         f"{location} of {status.name} is full, which does not cause a failover"
-        for location, disk_space in disk_spaces.items()
-        if disk_space.free < SCARCE
+        for location, disk_space in status.vitals.rooms.items()
+        if location not in PLACES and disk_space.free < SCARCE
     ]
     if health.ability is Ability.ABLE:
         return tuple(full_tablespaces)

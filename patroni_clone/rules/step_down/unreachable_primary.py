@@ -69,7 +69,7 @@ def _is_cut_off(obs: Observation) -> bool:
 
 def direct_standbys(obs: Observation) -> list[Member]:
     """Return the running members that should stream from this server."""
-    others = (m for m in obs.cluster.members if m.name != obs.name and m.running and not m.tags.nostream)
+    others = (m for m in obs.others if m.running and not m.tags.nostream)
     return [m for m in others if cascade.source(obs.cluster, m.name, m.tags) is None]
 
 
