@@ -74,12 +74,12 @@ def known_leader(obs: Observation) -> Decision:
 
 
 def _follow_leader(obs: Observation) -> Decision:
+    leader = obs.cluster.leader_name
     if remote.configured(obs):
-        demote_message, role = "cannot be a real primary in a standby cluster", "standby leader"
-    else:
-        demote_message, role = "demoting self because I do not have the lock and I was a leader", "leader"
-    message = f"no action. I am ({obs.name}), a secondary, and following a {role} ({obs.cluster.leader_name})"
-    return follow(obs, demote_message, message, idle=True)
+        message = f"no action. I am ({obs.name}), a secondary, and following a standby leader ({leader})"
+        return follow(obs, "cannot be a real primary in a standby cluster", message, idle=True)
+    message = f"no action. I am ({obs.name}), a secondary, and following a leader ({leader})"
+    return follow(obs, "demoting self because I do not have the lock and I was a leader", message, idle=True)
 
 
 def _paused_standby_with_lock(obs: Observation) -> Decision:

@@ -73,8 +73,8 @@ def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | No
         text = f"Timeline {answer.timeline} of {name} is ahead of {whose} timeline {mine.timeline}"
         return Reason(Code.TIMELINE, text, name, answer.timeline, mine.timeline)
     if answer.position > mine.position:
-        third_person = f"WAL position of {name} is ahead of {obs.name}'s WAL position"
-        text = wording.either(obs, f"Wal position of {name} is ahead of my wal position", third_person)
+        by_name = f"WAL position of {name} is ahead of {obs.name}'s WAL position"
+        text = wording.either(obs, f"Wal position of {name} is ahead of my wal position", by_name)
         return Reason(Code.POSITION, text, name, format_lsn(answer.position), format_lsn(mine.position))
     return None
 

@@ -11,7 +11,8 @@ def either(obs: Observation, first_person: str, third_person: str) -> str:
 
 
 def excessive_lag(obs: Observation) -> str:
-    return either(obs, "My wal", f"{obs.name}'s WAL") + " position exceeds maximum replication lag"
+    by_name = f"{obs.name}'s WAL position exceeds maximum replication lag"
+    return either(obs, "My wal position exceeds maximum replication lag", by_name)
 
 
 def position_behind(obs: Observation, position: str, other: str) -> str:
@@ -19,7 +20,8 @@ def position_behind(obs: Observation, position: str, other: str) -> str:
 
 
 def timeline_behind(obs: Observation, timeline: int, newest: int) -> str:
-    return either(obs, "My", f"{obs.name}'s") + f" timeline {timeline} is behind last known cluster timeline {newest}"
+    by_name = f"{obs.name}'s timeline {timeline} is behind last known cluster timeline {newest}"
+    return either(obs, f"My timeline {timeline} is behind last known cluster timeline {newest}", by_name)
 
 
 def unknown_timeline(obs: Observation) -> str:

@@ -40,9 +40,9 @@ EVENTS = {
 
 
 @pytest.mark.parametrize("event", EVENTS)
-@pytest.mark.parametrize("way", stepping_down._WAYS)
+@pytest.mark.parametrize("way", stepping_down._METHODS)
 def test_the_server_is_left_alone_after_an_event(way, event, monkeypatch, caplog):
-    (strike, reason), prepare, acts = EVENTS[event], stepping_down._WAYS[way], []
+    (strike, reason), prepare, acts = EVENTS[event], stepping_down._METHODS[way], []
     if (way, event) == ("read-only", "cancellation"):
         reason = None  # Its read-only start was the last step that the loop could cancel.
     with cluster("quorum", **for_new_cluster(10), synchronous_mode_strict=True) as (world, first):
@@ -54,7 +54,7 @@ def test_the_server_is_left_alone_after_an_event(way, event, monkeypatch, caplog
                 acts.extend(record_calls(monkeypatch, *port) for port in ports)
                 yield
 
-        monkeypatch.setitem(stepping_down._WAYS, way, interrupted)
+        monkeypatch.setitem(stepping_down._METHODS, way, interrupted)
         FAULTS[way](first)
         assert world.run_until(lambda: bool(acts), 60.0, 0.01)
         if reason is None:

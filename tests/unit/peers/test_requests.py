@@ -22,7 +22,7 @@ from patroni_clone.domain.server import PgState, Role
 from patroni_clone.peers.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from patroni_clone.peers.requests import Peers, daemon_answers, name_taken, parse_answer
 from patroni_clone.rest.waiting import WaitingApi
-from patroni_clone.rules.failover.missing_peers import comes_back
+from patroni_clone.rules.failover.missing_peers import may_report_position
 from testbed.dcs.etcd import wait_until
 from testbed.machine.certificates import CertificateAuthority
 from testbed.machine.ports import free_ports
@@ -85,7 +85,7 @@ def test_a_member_whose_start_has_failed_is_not_awaited(peers: Peers, state: PgS
         answer = peers.ask([at("n1", port)])["n1"]
     failed = state in (PgState.START_FAILED, PgState.RESTART_FAILED)
     assert "does not report a WAL position" in (answer.error or "")
-    assert (answer.start_failed, comes_back(answer)) == (failed, not failed)
+    assert (answer.start_failed, may_report_position(answer)) == (failed, not failed)
     assert answer.server_down
 
 

@@ -274,7 +274,7 @@ def test_an_endless_wait_for_the_stopped_primary_names_the_position_and_no_time(
 
 def test_a_stopped_primary_whose_key_has_expired_is_asked_at_its_last_address() -> None:
     obs = unlocked(memory={"last_led_view": LED_BY_N2}, members=(member("n1"),))
-    assert clean_stop._known(obs, "n2").api_url
+    assert obs.known_member("n2").api_url
     assert quorum_barrier._member(obs, "n2").api_url
 
 
