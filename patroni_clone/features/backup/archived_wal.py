@@ -38,10 +38,8 @@ def damaged_segment(tool: PgBackRest, data_dir: str, plan: RestorePlan, position
     with suppress(BackupError, OSError):
         archive, backup = _origin(tool, plan)
         size, segments = archive.segment_size, archive.segments_to(plan.timeline)
-        path, listing = (
-            f"archive/{tool.settings.stanza}/{archive.database.archive_id}",
-            cache(partial(stored_files, tool)),
-        )
+        path = f"archive/{tool.settings.stanza}/{archive.database.archive_id}"
+        listing = cache(partial(stored_files, tool))
         first, last = max(position, backup.start_lsn) // size, max(position, backup.stop_lsn) // size
         for number in range(first, last + _SEARCHED_SEGMENTS):
             if number not in segments:

@@ -160,11 +160,6 @@ def read_archives(pgbackrest: PgBackRest, repository: Repository) -> tuple[Archi
     return tuple(map(read, repository.databases))
 
 
-def file_times(pgbackrest: PgBackRest, path: str, *options: str) -> dict[str, float]:
-    """Return the time at which each file in a directory of the repository was written. Raises BackupError."""
-    return {file.path: file.time for file in stored_files(pgbackrest, path, *options)}
-
-
 def stored_files(pgbackrest: PgBackRest, path: str, *options: str) -> list[StoredFile]:
     """Return the files in a directory of the repository. Raises BackupError."""
     output = pgbackrest.run("repo-ls", *options, "--output=json", path)

@@ -35,7 +35,7 @@ _SEGMENT_STATUS = re.compile(rf"{SEGMENT}\.(ready|done)")
 
 
 class ArchiveWatch:
-    """`state` is the result of the last `update`, which waits for the server and its disk."""
+    """Watches the primary's archiver. `update` sets `state`, and may wait for the server and its disk."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ...postgresql.server.connection import QueryError
 from . import ownership
-from .archives import file_times
+from .archives import stored_files
 from .context import Context
 from .messages import Check, CheckRequest
 from .pgbackrest import PgBackRest
@@ -101,7 +101,8 @@ def _has_repository(settings: Settings) -> bool:
 
 def _fingerprint(tool: PgBackRest, repository: Repository) -> str:
     """Return the time at which the stanza was created or upgraded, and the label of its newest backup."""
-    created = file_times(tool, f"archive/{repository.stanza}").get("archive.info", 0) if repository.exists else 0
+    files = stored_files(tool, f"archive/{repository.stanza}") if repository.exists else []
+    created = next((file.time for file in files if file.path == "archive.info"), 0)
     return " ".join([f"{created:.0f}", *(backup.label for backup in repository.backups[-1:])])
 
 

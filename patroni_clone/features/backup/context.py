@@ -16,7 +16,7 @@ logger = logging.getLogger(__name__)
 
 
 class Context:
-    """Any thread may use it after `start`."""
+    """The configuration, the local server and the loop's state. Any thread may use them after `start`."""
 
     def __init__(self, config: Config, server: ServerRuntime) -> None:
         self.config, self.server = config, server

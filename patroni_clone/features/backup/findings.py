@@ -346,11 +346,8 @@ def needed_action(cluster: Cluster) -> Iterator[CheckResult]:
 
 
 def _outage(cluster: Cluster) -> str:
+    """Return why a restore leaves the cluster without a primary at the moment, or ''."""
     key = cluster.restore
-    if (
-        key is None
-        or key.phase not in (RestorePhase.READY, RestorePhase.COMMITTED)
-        or key.member not in cluster.by_name
-    ):
-        return ""
-    return f"The restore to {key.plan.target} is being committed, and {key.member} is about to be promoted"
+    if key and key.phase in (RestorePhase.READY, RestorePhase.COMMITTED) and key.member in cluster.by_name:
+        return f"The restore to {key.plan.target} is being committed, and {key.member} is about to be promoted"
+    return ""

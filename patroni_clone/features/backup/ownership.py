@@ -43,7 +43,7 @@ def other_owner(settings: Settings, repository: Repository) -> str:
     if last.successor and last.successor in as_reported(settings.scope):
         return ""
     if settings.stanza == settings.scope and _was_displaced(settings.scope, repository):
-        return ""  # A copy that has entered the stanza with release 1.2.0 must not lock out the original.
+        return ""  # A copy may have backed up before owners were checked. It must not lock out the original.
     return f"The stanza {settings.stanza} belongs to the cluster {last.cluster}. {_remedy(last.cluster)}"
 
 

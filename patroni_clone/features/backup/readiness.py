@@ -1,4 +1,4 @@
-"""Tries whether a standby could archive WAL after a promotion. The primary reports its state in its member key."""
+"""Tests whether a standby could archive WAL after a promotion. The primary reports its state in its member key."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 
 from ...domain.cluster import Cluster
 from ...domain.node import NodeStatus
-from ...domain.reporting.diagnosis import Effect, Topic, encode_finding
+from ...domain.reporting.diagnosis import CheckResult, Effect, Topic, encode_finding
 from ...domain.reporting.inspection import Inspection
 from ...domain.values import slot_name
 from ...reports.inspector.schedule import Check, Intervals
@@ -54,34 +54,41 @@ def checks(settings: Settings, major: Callable[[], int], status: NodeStatus, dat
 
 
 def inspect(settings: Settings, major: Callable[[], int], cluster: Cluster, name: str, data_dir: str) -> Inspection:
-    """Try the programs, read the stanza, and write into its archive."""
+    found = _problem(settings, major, cluster, name, data_dir)
+    return Inspection(findings=(encode_finding(found),) if found else ())
+
+
+def _problem(
+    settings: Settings, major: Callable[[], int], cluster: Cluster, name: str, data_dir: str
+) -> CheckResult | None:
+    """Try the programs, read the stanza, and write into its archive. Return the first problem, or None."""
     tool = PgBackRest(settings, timeout=_SECONDS)
     try:
         require_timeout()
     except BackupError as error:
-        return Inspection(findings=(encode_finding(_UNUSABLE(error=error, remedy=_TIMEOUT_REMEDY)),))
+        return _UNUSABLE(error=error, remedy=_TIMEOUT_REMEDY)
     try:
         require_backups(tool, major())
         state = stanza_state(tool.info(), cluster.initialize or "", cluster.upgrade, cluster.restore)
     except BackupError as error:
-        return Inspection(findings=(encode_finding(_UNUSABLE(error=error)),))
+        return _UNUSABLE(error=error)
     if state in ("missing", "foreign"):
-        return Inspection(findings=(encode_finding(_NO_STANZA(stanza=settings.stanza)),))
+        return _NO_STANZA(stanza=settings.stanza)
     if tool.is_stopped():
         remedy = _START_REMEDY.format(stanza=settings.stanza)
-        return Inspection(findings=(encode_finding(_UNUSABLE(error="pgBackRest has been stopped", remedy=remedy)),))
+        return _UNUSABLE(error="pgBackRest has been stopped", remedy=remedy)
     report = leader_report(cluster)
     for number in (each.repository for each in (report.further if report else ()) if each.last and not each.failure):
         try:
             if not PgBackRest(settings.of_repository(number), timeout=_SECONDS).info().exists:
                 raise BackupError(f"the stanza {settings.stanza} is missing")
         except BackupError as error:
-            return Inspection(findings=(encode_finding(_UNUSABLE(error=f"repo{number}: {error}")),))
+            return _UNUSABLE(error=f"repo{number}: {error}")
     # If the primary does not archive either, the cause is not on this machine, and the primary reports it.
     if state == "ready" and report and report.archiving and not (report.archiving.failing_since or report.excluded):
         try:
             with suppress(OSError):
                 tool.try_archiving(os.path.abspath(data_dir), f"probe-{slot_name(name)}")
         except BackupError as error:
-            return Inspection(findings=(encode_finding(_UNUSABLE(error=error, remedy=_WRITE_REMEDY)),))
-    return Inspection()
+            return _UNUSABLE(error=error, remedy=_WRITE_REMEDY)
+    return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct, ValidationError, convert
 
-from ...domain.cluster import Cluster, Member
+from ...domain.cluster import Cluster
 
 FIELD = "backup"
 """The field of the member key. Only the primary has it, and only while backups are enabled."""
@@ -111,16 +111,13 @@ class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return max(now - until, 0)
 
 
-def report_of(member: Member | None) -> Report | None:
-    """Return the report that a member publishes, or None if it has none or an invalid one."""
+def leader_report(cluster: Cluster) -> Report | None:
+    """Return the report that the leader publishes, or None if it has none or an invalid one."""
+    member = cluster.leader_member
     try:
         return convert(member.data[FIELD], Report) if member is not None and FIELD in member.data else None
     except ValidationError:
         return None
-
-
-def leader_report(cluster: Cluster) -> Report | None:
-    return report_of(cluster.leader_member)
 
 
 def damaged_labels(cluster: Cluster) -> frozenset[str]:

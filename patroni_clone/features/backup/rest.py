@@ -48,27 +48,28 @@ _INVALID = text("the request is invalid")
 _FAILED = text("pgBackRest is missing or has failed, or the repository cannot be used")
 
 
-def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
+def unattached(handlers: Handlers, request: HttpRequest) -> Response:
+    """The handler of an endpoint until the daemon attaches the real one."""
     return error_page(501)
 
 
 ENDPOINTS = (
     Endpoint(
-        "POST", "/backup", _unattached, "Take a backup on the primary", STATUS,
+        "POST", "/backup", unattached, "Take a backup on the primary", STATUS,
         guarded=True, forwarded=True, body=Body(_BACKUP, required=False),
         answers={202: Answer("the queued backup", OBJECT), 400: _INVALID, 409: text("no backup can begin now")},
     ),
     Endpoint(
-        "GET", "/backup", _unattached, "The state of the backup schedule, and of the recently requested backups",
+        "GET", "/backup", unattached, "The state of the backup schedule, and of the recently requested backups",
         STATUS,
         guarded=True, answers={200: Answer("the state", OBJECT)},
     ),
     Endpoint(
-        "GET", "/backups", _unattached, "The backups in the repository, and the periods that can be restored", FORWARD,
+        "GET", "/backups", unattached, "The backups in the repository, and the periods that can be restored", FORWARD,
         guarded=True, answers={200: Answer("the backups", OBJECT), 503: _FAILED},
     ),
     Endpoint(
-        "POST", "/repository", _unattached, "Check pgBackRest and its repository, or create the stanza", FORWARD,
+        "POST", "/repository", unattached, "Check pgBackRest and its repository, or create the stanza", FORWARD,
         guarded=True, body=Body(_CHECK, required=False),
         answers={200: Answer("what this member has found", OBJECT), 400: _INVALID, 503: _FAILED},
     ),
@@ -91,7 +92,7 @@ def endpoints(context: Context, scheduler: Scheduler) -> Sequence[Endpoint]:
 
     def post_backup(handlers: Handlers, request: HttpRequest) -> Response:
         try:
-            return json_response(202, to_builtins(scheduler.request(_parse(request, BackupRequest))))
+            return json_response(202, to_builtins(scheduler.request(parse_body(request, BackupRequest))))
         except Refused as refusal:
             refuse(409, str(refusal))
 
@@ -102,15 +103,16 @@ def endpoints(context: Context, scheduler: Scheduler) -> Sequence[Endpoint]:
         return from_repository(lambda: read_listing(context))
 
     def post_repository(handlers: Handlers, request: HttpRequest) -> Response:
-        wanted = _parse(request, CheckRequest)
+        wanted = parse_body(request, CheckRequest)
         return from_repository(lambda: check(context, wanted))
 
     handlers: tuple[Handler, ...] = (post_backup, get_backup, get_backups, post_repository)
     return [replace(endpoint, handler=handler) for endpoint, handler in zip(ENDPOINTS, handlers, strict=True)]
 
 
-def _parse(request: HttpRequest, kind: type[T]) -> T:
+def parse_body(request: HttpRequest, kind: type[T], *, required: bool = False) -> T:
+    """Decode the body of a request. Raises a Reply if it is invalid."""
     try:
-        return convert(json_object(request, required=False), kind)
+        return convert(json_object(request, required=required), kind)
     except ValidationError as error:
         refuse(400, f"The request is invalid: {error}")

@@ -72,9 +72,10 @@ class _Background:
 
 
 class _Term:
-    """What is known while one server is the primary of one timeline. A thread that outlives it can change no other.
+    """The schedule's state for one repository, while this server is the primary of one timeline.
 
-    Each further repository has a term of its own, with its own schedule and retries. `first` is then the main term."""
+    A thread that runs beyond that time changes only its own term. `first` is the term of the first repository, and
+    its `further` has those of the others, each with its own schedule and retries."""
 
     def __init__(
         self, context: Context, settings: Settings, inherited: LastBackup | None, first: _Term | None = None
@@ -308,7 +309,7 @@ class Scheduler:
             raise
 
     def _reported(
-        self, kind: BackupType, why: str, back_up: Callable[[], tuple[LastBackup, str]], where: str = ""
+        self, kind: BackupType, why: str, back_up: Callable[[], tuple[LastBackup, str]], where: str
     ) -> LastBackup:
         """Take a backup, and record its beginning and its end for `patronictl events`."""
         state, name = self._context.state, self._context.server.settings.name
@@ -341,7 +342,7 @@ class Scheduler:
             raise BackupError(why)
 
     def _annotate(self, term: _Term, tool: PgBackRest, repository: Repository) -> Repository:
-        """Record all damage, and this cluster's name on its last backup by release 1.2.0. Return the result."""
+        """Record all damage, and the cluster's name if its last backup lacks it. Return the updated repository."""
         state = schedule.stanza_state(repository, term.identifier, None)
         if state != "ready" or repository.locked:
             return repository

@@ -1,5 +1,4 @@
-"""Asks the member that would be cloned what it knows against a base backup. A question without an answer shows
-nothing, because the member may run Patroni."""
+"""Asks the member that would be cloned for the results of its probes, which may show that a base backup would fail."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from ...postgresql.server.logins import SECONDS
 
 
 def probes(config: Mapping[str, Any], member: Member) -> tuple[ProbeResult, ...]:
-    """Return the current results of the member's own probes."""
+    """Return the current results of the member's own probes. There are none if it does not answer or runs Patroni."""
     url = f"{endpoint_url(member.api_url or '', 'inspection')}?timeout={SECONDS}"
     try:
         with closing(ApiClient(among_members(config), authenticated=False)) as client:

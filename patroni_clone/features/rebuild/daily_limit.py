@@ -30,5 +30,5 @@ def was_interrupted(data_dir: str) -> bool:
 
 
 def record_rebuild(data_dir: str) -> None:
-    """Raises OSError."""
+    """Record that a rebuild begins now. Raises OSError."""
     Note(data_dir, note_names.REBUILD).write(stamp())

@@ -27,6 +27,8 @@ ArchiveDoubt = Callable[[str], str]
 
 
 class Examination:
+    """Collects the evidence on which `rules` decides. It queries servers, so the loop's thread must not use it."""
+
     def __init__(self, config: Config, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
         self._config, self._runtime, self._archive_doubt = config, runtime, archive_doubt
         self._logins = Logins(runtime, tuple)

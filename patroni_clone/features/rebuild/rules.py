@@ -43,7 +43,7 @@ class Step(Enum):
 
 
 class Evidence(Struct, frozen=True, kw_only=True):
-    """One finding about a standby whose upstream lacks a segment. No default prevents a rebuild."""
+    """One finding about a standby whose upstream lacks a segment. The defaults permit a rebuild."""
 
     apply_delay: str = ""
     restore_command: str = ""

@@ -261,7 +261,7 @@ def test_the_restored_server_is_restarted_if_its_wal_needs_higher_limits(later_w
 def test_no_login_is_attempted_while_the_restored_server_starts(tmp_path: Path) -> None:
     with stopped_private_server(tmp_path) as (private, data_dir):
         private.recover(_LATEST, "sleep 0.5 && false", again=False)
-        assert "FATAL" not in (data_dir / private_server.DIRECTORY / "server.log").read_text()
+        assert "FATAL" not in (data_dir / private_server.PRIVATE_DIRECTORY / "server.log").read_text()
 
 
 def test_a_verification_reports_that_the_standby_refuses_its_login(tmp_path: Path) -> None:

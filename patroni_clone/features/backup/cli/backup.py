@@ -17,10 +17,8 @@ from ..messages import BackupRequest, Job, Listing, Status
 from ..report import LastBackup, leader_report
 from ..repository import Backup, BackupType
 from ..target import format_time
-from . import polling
-from .requests import REPOSITORY_SECONDS, Refusal, ask, leader_of, open_cluster
+from .requests import REPOSITORY_SECONDS, Refusal, ask, leader_of, open_cluster, poll
 
-POLL_SECONDS = polling.POLL_SECONDS
 _COLUMNS = ("Backup", "Type", "Completed", "Size", "Stored", "Version", "TL", "Note")
 
 
@@ -50,7 +48,7 @@ def _follow(dcs: ClusterConnection, leader: Member, job: Job, timeout: float) ->
     """Poll the job until it has ended. The leader may be unreachable for `timeout` seconds."""
     progress = Progress()
     while job.state in ("waiting", "running"):
-        status = polling.poll(dcs, leader, "backup", Status, timeout)
+        status = poll(dcs, leader, "backup", Status, timeout)
         found = next((other for other in status.jobs if other.id == job.id), None)
         if found is None:
             raise click.ClickException(f"The daemon of {leader.name} has been restarted. Run patronictl backup list")

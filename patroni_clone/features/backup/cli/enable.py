@@ -20,8 +20,8 @@ from ..findings import archiver_is_left_on
 from ..messages import BackupRequest, Check, CheckRequest
 from ..report import Report, leader_report
 from ..settings import is_enabled, parse_time_of_day, read_settings, stanza_mistake
-from .backup import POLL_SECONDS, take_backup
-from .requests import REPOSITORY_SECONDS, ask, leader_of, open_cluster
+from .backup import take_backup
+from .requests import POLL_SECONDS, REPOSITORY_SECONDS, ask, leader_of, open_cluster
 
 RollingRestart = Callable[[Session, str, bool, bool], int]
 """Restarts the members that need it, and returns an exit code. Its arguments are the session, the cluster's name,
@@ -50,11 +50,11 @@ def enable(
     if settings.stanza != read_settings(dcs.name, {}, config).stanza:
         _check_no_restore(cluster)
     checks = _check_members(dcs, cluster, given.get("stanza", ""))
-    leader = leader_of(cluster)
+    first = checks[leader_of(cluster).name]
     _confirm_replacement(checks, force)
-    _create_stanza(dcs, cluster, checks[leader.name])
-    _check_shared(dcs, cluster, checks[leader.name].stanza)
-    stanzas = checks[leader.name].repositories or {}
+    _create_stanza(dcs, cluster, first)
+    _check_shared(dcs, cluster, first.stanza)
+    stanzas = first.repositories or {}
     if len(stanzas) > 1 or "repositories" in section:
         section["repositories"] = sorted(stanzas) if len(stanzas) > 1 else None
     _write(dcs, config, {"backup": section, **_without_placeholder(config)})
@@ -63,7 +63,6 @@ def enable(
         f"{settings.at // 3600:02}:{settings.at % 3600 // 60:02} UTC"
     )
     _restart_members(dcs, cluster, checks, restart, force)
-    first = checks[leader.name]
     _wait(dcs, lambda view: _is_archiving(view, first.stanza), "The primary does not archive its WAL yet")
     before = leader_report(cluster)
     if before is None or before.stanza != first.stanza or not before.standby_ready:  # Otherwise only the times change.
@@ -219,6 +218,7 @@ def _create_stanza(dcs: ClusterConnection, cluster: Cluster, found: Check) -> No
 
 
 def _without_placeholder(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the change that removes the `archive_command` which `disable` has set."""
     discards = mapping_at(config, "postgresql.parameters").get("archive_command") == DISCARD_WAL
     return {"postgresql": {"parameters": {"archive_command": None}}} if discards else {}
 

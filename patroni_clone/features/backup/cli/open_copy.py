@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Callable, Mapping, Sequence
 
 import click
+from msgspec import Struct
 
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.selection import confirm
@@ -13,61 +14,61 @@ from ....cli.session import ClusterConnection, Session, loop_seconds
 from ....cli.wrapping import escaped
 from ....domain.cluster import Cluster, Member
 from ....domain.values import parse_amount
-from ..target import TargetError, format_time, parse_target
+from ..target import format_time
 from ..verify.state import MOST_OPEN_SECONDS, Copy, State, live_copies, ranked_standbys, state_of
-from .polling import poll
-from .requests import Refusal, ask, open_cluster
-from .restore import archive_current_wal, choose_member
+from .requests import Refusal, ask, open_cluster, poll
+from .restore import archive_current_wal, choose_member, parse_target_option
 from .restore_texts import quoted, say
 
 _PATH = "/verification"
 _CLOSE = "patronictl backup inspect --close"
 
 
-def inspect(
-    session: Session,
-    name: str | None,
-    *,
-    to: str | None,
-    lifetime: str | None,
-    member: str | None,
-    backup: str | None,
-    timeline: int | None,
-    close: bool,
-    force: bool,
-) -> None:
-    if to is None and (lifetime is not None or backup or timeline):
+class InspectOptions(Struct, frozen=True):
+    """The options of the command. `lifetime` is the value of `--for`."""
+
+    to: str | None
+    lifetime: str | None
+    member: str | None
+    backup: str | None
+    timeline: int | None
+    close: bool
+    force: bool
+
+
+def inspect(session: Session, name: str | None, options: InspectOptions) -> None:
+    """Open or close a copy, or show how to connect to the open one. Raises ClickException."""
+    timeline, backup = options.timeline or 0, options.backup or ""
+    if options.to is None and (options.lifetime is not None or backup or timeline):
         raise click.UsageError("--for, --backup and --timeline require --to")
-    if to is not None and close:
+    if options.to is not None and options.close:
         raise click.UsageError("Give only one of --to and --close")
-    try:
-        target = None if to is None else str(parse_target(to))
-    except TargetError as error:
-        raise click.ClickException(str(error)) from None
-    seconds = 0 if lifetime is None else _parse_lifetime(lifetime)
+    target = None if options.to is None else str(parse_target_option(options.to))
+    seconds = 0 if options.lifetime is None else _parse_lifetime(options.lifetime)
     dcs, cluster = open_cluster(session, name)
-    named = choose_member(cluster, member) if member else None
+    named = choose_member(cluster, options.member) if options.member else None
     holders = [named] if named else [holder for holder, _ in live_copies(cluster)]
     copies = [(each, copy) for each in holders if (copy := ask(dcs, each, "GET", _PATH, State).live_copy)]
     if target:
-        same = [each for each, copy in copies if copy.serves(target, timeline or 0, backup or "")]
+        same = [each for each, copy in copies if copy.serves(target, timeline, backup)]
         if not same:
             for holder, copy in copies:
                 question = f"Close the copy on {holder.name}, which is restored to {escaped(copy.target)}?"
-                confirm(question, "That copy stays open. For a second one, name another standby with --member", force)
+                refusal = "That copy stays open. For a second one, name another standby with --member"
+                confirm(question, refusal, options.force)
                 _close(dcs, cluster, holder, copy)
             archive_current_wal(dcs, cluster, target)
-        body = {"to": target, "timeline": timeline or 0, "backup": backup or "", "seconds": seconds}
+        body = {"to": target, "timeline": timeline, "backup": backup, "seconds": seconds}
         _follow(dcs, cluster, *_begin(dcs, same or holders or _standbys(cluster), body))
     elif copies:
         for holder, copy in copies:
-            (_close if close else _follow)(dcs, cluster, holder, copy)
+            (_close if options.close else _follow)(dcs, cluster, holder, copy)
     else:
         _show_last(cluster, named)
 
 
 def _standbys(cluster: Cluster) -> list[Member]:
-    """Those with `nofailover` come last, because a delayed standby would refuse after a minute."""
+    """Return the streaming standbys. Those with `nofailover` come last, because a delayed one would refuse."""
     return sorted(ranked_standbys(cluster), key=lambda member: member.tags.nofailover)
 
 
@@ -79,6 +80,7 @@ def _parse_lifetime(text: str) -> int:
 
 
 def _other_way(target: object) -> str:
+    """Return the advice for a cluster in which no copy can be opened."""
     return (
         "Alternatively, restore over a standby's own data, which takes that standby out of the cluster until you "
         f"cancel the restore: patronictl restore --to {shlex.quote(str(target))}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TypeVar
 
 import click
@@ -9,8 +10,10 @@ from msgspec import DecodeError, json, to_builtins
 
 from ....cli.session import ApiError, ClusterConnection, Session, explain_denial
 from ....domain.cluster import Cluster, Member
+from ....domain.timing import Deadline
 
 T = TypeVar("T")
+POLL_SECONDS = 0.2
 REPOSITORY_SECONDS = 130.0
 """The timeout of a request that runs pgBackRest several times, each within the daemon's own time limit."""
 
@@ -67,3 +70,20 @@ def ask(
             "the current patroni_clone on every member first"
         )
     raise Refusal(member, answer.status, answer.text)
+
+
+def poll(dcs: ClusterConnection, member: Member, subject: str, kind: type[T], timeout: float) -> T:
+    """Pause briefly, and return the response to `GET /SUBJECT`. Raises ClickException.
+
+    A failed request is repeated for `timeout` seconds, unless access was denied, as after a change of the password."""
+    deadline = Deadline(timeout)
+    while True:
+        time.sleep(POLL_SECONDS)
+        try:
+            return ask(dcs, member, "GET", f"/{subject}", kind)
+        except click.ClickException as error:
+            if deadline.passed or (isinstance(error, Refusal) and error.status in (401, 403)):
+                raise click.ClickException(
+                    f"The result of the {subject} is unknown. It may still be running, so check patronictl status "
+                    f"later. {error.message}"
+                ) from None

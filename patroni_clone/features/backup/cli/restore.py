@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from typing import Any
 
 import click
 from msgspec import Struct
@@ -42,39 +42,47 @@ class _Impact(Struct, frozen=True):
     unlogged_tables: tuple[str, ...] | None = None
 
 
-def run(
-    session: Session,
-    name: str | None,
-    *,
-    to: str | None,
-    timeline: int | None,
-    member: str | None,
-    dry_run: bool,
-    commit: bool,
-    cancel: bool,
-    force: bool,
-    backup: str | None = None,
-    keep_config: bool = False,
-) -> None:
-    if (to is not None) + commit + cancel > 1:
+class RestoreOptions(Struct, frozen=True):
+    """The options of the command."""
+
+    to: str | None = None
+    timeline: int | None = None
+    member: str | None = None
+    backup: str | None = None
+    dry_run: bool = False
+    commit: bool = False
+    cancel: bool = False
+    force: bool = False
+    keep_config: bool = False
+
+
+def run(session: Session, name: str | None, **given: Any) -> None:
+    """Prepare, commit or cancel a restore, or show its progress. Raises ClickException."""
+    options = RestoreOptions(**given)
+    if (options.to is not None) + options.commit + options.cancel > 1:
         raise click.UsageError("Give only one of --to, --commit and --cancel")
-    if to is None and (timeline or member or dry_run or backup):
+    if options.to is None and (options.timeline or options.member or options.dry_run or options.backup):
         raise click.UsageError("--backup, --timeline, --member and --dry-run require --to")
-    if keep_config and to is None and not commit:
+    if options.keep_config and options.to is None and not options.commit:
         raise click.UsageError("--keep-config requires --to or --commit")
-    try:
-        target = None if to is None else parse_target(to)
-    except TargetError as error:
-        raise click.ClickException(str(error)) from None
+    target = None if options.to is None else parse_target_option(options.to)
     dcs, cluster = open_cluster(session, name)
     if target:
-        _restore(dcs, cluster, target, timeline, member, backup, dry_run=dry_run, force=force, keep_config=keep_config)
-    elif commit:
-        _commit(dcs, cluster, force, keep_config)
-    elif cancel:
-        _cancel(dcs, cluster, force)
+        _restore(dcs, cluster, target, options)
+    elif options.commit:
+        _commit(dcs, cluster, options.force, options.keep_config)
+    elif options.cancel:
+        _cancel(dcs, cluster, options.force)
     else:
         _show(dcs, cluster)
+
+
+def parse_target_option(text: str) -> Target:
+    """Parse the value of `--to`. Raises ClickException."""
+    try:
+        return parse_target(text)
+    except TargetError as error:
+        raise click.ClickException(str(error)) from None
 
 
 def _show(dcs: ClusterConnection, cluster: Cluster) -> None:
@@ -91,23 +99,11 @@ def _show(dcs: ClusterConnection, cluster: Cluster) -> None:
             texts.say(texts.undo(key))
 
 
-def _restore(
-    dcs: ClusterConnection,
-    cluster: Cluster,
-    target: Target,
-    timeline: int | None,
-    name: str | None,
-    backup: str | None,
-    *,
-    dry_run: bool,
-    force: bool,
-    keep_config: bool,
-) -> None:
+def _restore(dcs: ClusterConnection, cluster: Cluster, target: Target, options: RestoreOptions) -> None:
+    """Prepare the restore unless it is in progress, follow it, and offer to commit it."""
     key = cluster.restore
-    if dry_run or key is None or not is_repeated(cluster, key, target, timeline, name, backup, keep_config):
-        given = {"timeline": timeline, "backup": backup, "keep_config": keep_config and not cluster.initialized}
-        options = {field: value for field, value in given.items() if value}
-        key = _prepare(dcs, cluster, target, choose_member(cluster, name), options, dry_run=dry_run, force=force)
+    if options.dry_run or key is None or not is_repeated(cluster, key, target, options):
+        key = _prepare(dcs, cluster, target, options)
         if key is None:
             return
     if key.phase not in COMMITTING:
@@ -116,7 +112,7 @@ def _restore(
         follow_commit(dcs, key)
         return
     _show_impact(dcs, dcs.read(), key)
-    if not force and _wants_commit():
+    if not options.force and _wants_commit():
         follow_commit(dcs, _request(dcs, key, "commit"))
     else:
         texts.say(texts.NEXT_STEPS)
@@ -131,25 +127,18 @@ def _wants_commit() -> bool:
         return False
 
 
-def is_repeated(
-    cluster: Cluster,
-    key: Restore,
-    target: Target,
-    timeline: int | None,
-    name: str | None,
-    backup: str | None = None,
-    keep_config: bool = False,
-) -> bool:
+def is_repeated(cluster: Cluster, key: Restore, target: Target, options: RestoreOptions) -> bool:
     """Return True if the options describe the restore in progress, so that the command only has to follow it."""
     if key.phase in (RestorePhase.FAILED, RestorePhase.CANCELLED, RestorePhase.DONE) or not cluster.member(key.member):
         return False
     if target.kind == "latest" and key.phase == RestorePhase.PREPARED:  # The archive may have grown since.
         return False
-    if backup and backup != (key.reached.backup or key.plan.backup):
+    if options.backup and options.backup != (key.reached.backup or key.plan.backup):
         return False
-    if key.phase not in COMMITTING and not cluster.initialized and keep_config == key.plan.with_config:
+    if key.phase not in COMMITTING and not cluster.initialized and options.keep_config == key.plan.with_config:
         return False
-    return key.plan.target == str(target) and timeline in (None, key.plan.timeline) and name in (None, key.member)
+    same_target = key.plan.target == str(target) and options.timeline in (None, key.plan.timeline)
+    return same_target and options.member in (None, key.member)
 
 
 def choose_member(cluster: Cluster, name: str | None) -> Member:
@@ -182,27 +171,20 @@ def choose_member(cluster: Cluster, name: str | None) -> Member:
     return min(candidates, key=cost)
 
 
-def _prepare(
-    dcs: ClusterConnection,
-    cluster: Cluster,
-    target: Target,
-    member: Member,
-    options: Mapping[str, object],
-    *,
-    dry_run: bool,
-    force: bool,
-) -> Restore | None:
-    """Show the plan, and have the member begin. Return the new key, or None after a dry run."""
-    body = {"to": str(target), **options}
+def _prepare(dcs: ClusterConnection, cluster: Cluster, target: Target, options: RestoreOptions) -> Restore | None:
+    """Show the plan, and have a member begin. Return the new key, or None after a dry run."""
+    member, keep_config = choose_member(cluster, options.member), options.keep_config and not cluster.initialized
+    optional = {"timeline": options.timeline, "backup": options.backup, "keep_config": keep_config}
+    body = {"to": str(target), **{field: value for field, value in optional.items() if value}}
     seconds = LISTING_SECONDS + REPOSITORY_SECONDS + loop_seconds(cluster)
     choice = ask(dcs, member, "POST", _PATH, Choice, {"action": "plan", **body}, seconds)
     texts.say(texts.plan(cluster, member, target, choice))
-    if not cluster.initialized and "keep_config" not in options:
+    if not cluster.initialized and not keep_config:
         texts.say(texts.CONFIG_FOLLOWS)
-    if dry_run:
+    if options.dry_run:
         texts.say("This was a dry run, so nothing has changed.")
         return None
-    confirm(f"Prepare the restore on {member.name}?", "The restore was not started", force)
+    confirm(f"Prepare the restore on {member.name}?", "The restore was not started", options.force)
     archive_current_wal(dcs, dcs.read(), str(target))
     started = ask(dcs, member, "POST", _PATH, _Started, {"action": "prepare", **body}, seconds)
     if (started.choice.backup, started.choice.timeline) != (choice.backup, choice.timeline):

@@ -1,4 +1,4 @@
-"""The messages of `patronictl restore`."""
+"""The messages of `patronictl restore`. Each function returns the text for one step, and `say` prints it."""
 
 from __future__ import annotations
 

@@ -10,8 +10,7 @@ from ....cli.wrapping import escaped
 from ....domain.cluster import Member
 from ..target import format_time
 from ..verify.state import State, choose_standby, running_member
-from .polling import poll
-from .requests import ask, open_cluster
+from .requests import ask, open_cluster, poll
 from .restore import archive_current_wal, choose_member
 from .restore_texts import duration, say
 

@@ -49,7 +49,7 @@ def _member_fields(obs: Observation) -> dict[str, str]:
 
 
 class _Watcher:
-    """Brings what happens outside the rules to their attention."""
+    """Updates the loop's memory from the notes and the restored server, and cancels the work of an obsolete restore."""
 
     def __init__(self, port: Restorer) -> None:
         self._port = port

@@ -7,6 +7,7 @@ import json
 import logging
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -71,16 +72,13 @@ def copy_intact_backup(
             if refuses_corrupt_pages(error):
                 errors[-1] += ". To accept corrupt pages, set checksum-page-error=n in pgBackRest's configuration"
             logger.warning("%s", errors[-1])
-    others = (
-        f". The restore has also failed with {', '.join(label for label, _ in plan.fallbacks)}"
-        if plan.fallbacks
-        else ""
-    )
+    labels = ", ".join(label for label, _ in plan.fallbacks)
+    others = f". The restore has also failed with {labels}" if plan.fallbacks else ""
     raise RestoreError(f"{errors[0]}{others}. Choose another one from patronictl backup list with --backup")
 
 
 def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None:
-    """Raises RestoreError, BackupError or OSError. The server must be stopped."""
+    """Restore the plan's backup over the stopped server's data. Raises RestoreError, BackupError or OSError."""
     runtime, data_dir = server.runtime, os.path.abspath(server.settings.data_dir)
     removal.undo_interrupted(data_dir)
     if os.path.exists(os.path.join(data_dir, "global", "pg_control")) and not links.remembered(data_dir):
@@ -116,8 +114,7 @@ def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None
 
 
 def _remove(data_dir: str, name: str) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(os.path.join(data_dir, name))
+    Path(data_dir, name).unlink(missing_ok=True)
 
 
 def _place_links(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> list[str]:

@@ -1,4 +1,4 @@
-"""Pure functions that the rules, the procedures and the requests of the restore share."""
+"""Reads the state of a restore from an observation, and finds what prevents one. The functions are pure."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def restored_primary(obs: Observation, timeline: int) -> Member | None:
 
 
 def backups_enabled(obs: Observation) -> bool:
-    """See `settings.is_enabled`."""
+    """Return True if the dynamic configuration turns backups on, like `settings.is_enabled`."""
     return not KEYS.isdisjoint(mapping_at(obs.dynamic.data, "backup"))
 
 

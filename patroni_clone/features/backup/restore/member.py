@@ -13,6 +13,7 @@ from ....postgresql import Postgresql
 from ....reports.inspector.schedule import no_checks
 from ....rest.feature import RestFeature
 from ....rules.observation import Observation
+from ..report import DAMAGED_FIELD
 from ..settings import is_enabled
 from .attachments import restore_feature
 from .rest import RestoreApi
@@ -34,7 +35,7 @@ class Restores:
 
     def _member_fields(self, obs: Observation) -> dict[str, object]:
         damaged = self._restorer.damaged_backups
-        return {**self._feature.member_fields(obs), **({"damaged_backups": list(damaged)} if damaged else {})}
+        return {**self._feature.member_fields(obs), **({DAMAGED_FIELD: list(damaged)} if damaged else {})}
 
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
         self._feature.after_cycle(state, action)

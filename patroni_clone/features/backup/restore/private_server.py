@@ -18,6 +18,7 @@ import signal
 import tempfile
 import time
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Protocol
 
 from msgspec.structs import replace
@@ -45,13 +46,12 @@ from .record import PRIVATE_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
-DIRECTORY = PRIVATE_DIRECTORY
-_FROZEN, _MISSED = f"{DIRECTORY}/frozen", f"{DIRECTORY}/missed"
+_FROZEN, _MISSED = f"{PRIVATE_DIRECTORY}/frozen", f"{PRIVATE_DIRECTORY}/missed"
 """While the first file exists, nothing is fetched from the archive. The second shows that the last fetch has failed."""
-MARKERS = f"{DIRECTORY}/repo"
+MARKERS = f"{PRIVATE_DIRECTORY}/repo"
 """The beginning of the names of the files in which `restore_command` records what the repositories have answered."""
-_LOG = f"{DIRECTORY}/server.log"
-_SCRIPT, _LONGEST_COMMAND = f"{DIRECTORY}/restore_command", 700
+_LOG = f"{PRIVATE_DIRECTORY}/server.log"
+_SCRIPT, _LONGEST_COMMAND = f"{PRIVATE_DIRECTORY}/restore_command", 700
 _LONGEST_SOCKET_DIRECTORY = 90  # bytes; the whole path may have 107
 _SOCKET_PREFIX = "pitr-"  # of the temporary directory that replaces a longer one
 _OOM_FIRST = "1000"
@@ -100,7 +100,7 @@ class _Server(Protocol):
 
 
 class PrivateServer:
-    """The methods that act raise RestoreError, QueryError, ConfigError or OSError, also if the action is cancelled."""
+    """One such server. Its methods raise RestoreError, QueryError, ConfigError or OSError, also after a cancel."""
 
     def __init__(self, server: _Server, parameters: Mapping[str, str] | None = None, *, scratch: bool = False) -> None:
         """`parameters` override the server's configuration. A `scratch` server runs beside the member's own. It admits
@@ -148,20 +148,18 @@ class PrivateServer:
 
         `again` means that it has been started for this restore before, so that `latest` must keep its meaning."""
         target = parse_target(plan.target)
-        os.makedirs(self._path(DIRECTORY), 0o700, exist_ok=True)
+        os.makedirs(self._path(PRIVATE_DIRECTORY), 0o700, exist_ok=True)
         if not again:
             for name in (_FROZEN, *glob.glob(f"{glob.escape(self._path(MARKERS))}*")):
                 self._remove(name)
         restore_command = self._shortened(restore_command)
         reached = self._replay(plan, target, restore_command)
-        with open(self._path(_FROZEN), "wb"):
-            pass
+        Path(self._path(_FROZEN)).touch()
         if target.kind != "latest" and not self._query("SELECT pg_catalog.pg_is_wal_replay_paused()")[0]:
             # The timeline has ended first. PostgreSQL refuses a promotion before its target, so that is removed.
             self.stop()
-            reached = replace(
-                self._replay(plan, parse_target("latest"), restore_command), last_commit=reached.last_commit
-            )
+            at_end = self._replay(plan, Target("latest"), restore_command)
+            reached = replace(at_end, last_commit=reached.last_commit)
         return reached
 
     def _shortened(self, restore_command: str) -> str:
@@ -189,10 +187,9 @@ class PrivateServer:
         recovery.write_signal(settings, {**values, "standby_mode": "on" if standby else "off"}, major)
         configuration.recovery = None
         arguments = configuration.write_for_start(controldata.read_control_data(settings))
-        own, hba = self._path(DIRECTORY), self._path(f"{DIRECTORY}/pg_hba.conf")
+        own, hba = self._path(PRIVATE_DIRECTORY), self._path(f"{PRIVATE_DIRECTORY}/pg_hba.conf")
         admitted = identifier(settings.superuser.username or getpass.getuser()) if self._scratch else "all"
-        with open(hba, "w", encoding="utf-8") as file:
-            file.write(f"local all {admitted} trust\n")
+        Path(hba).write_text(f"local all {admitted} trust\n", "utf-8")
         fits = len(os.fsencode(own)) <= _LONGEST_SOCKET_DIRECTORY
         self._sockets = own if fits else tempfile.mkdtemp(prefix=_SOCKET_PREFIX)
         overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": identifier(self._sockets)}
@@ -338,7 +335,7 @@ class PrivateServer:
         statements.append(_DISABLE_SUBSCRIPTIONS)
         roles.execute_silently(self.conn(), ["SET default_transaction_read_only = off", *filter(None, statements)])
         self._stop_cleanly()
-        shutil.rmtree(self._path(DIRECTORY))
+        shutil.rmtree(self._path(PRIVATE_DIRECTORY))
 
     def reopen_read_only(self) -> None:
         """End recovery, and restart the server as a standby that receives no WAL.
@@ -349,11 +346,8 @@ class PrivateServer:
         workers = self._query("SHOW max_worker_processes")[0]
         self._stop_cleanly()
         self._parameters = {**self._parameters, "max_worker_processes": workers}
-        self._start(
-            _recovery_settings(
-                RestorePlan("latest", target_timeline="current"), Target("latest"), "false", self._runtime.major
-            )
-        )
+        plan = RestorePlan("latest", target_timeline="current")
+        self._start(_recovery_settings(plan, Target("latest"), "false", self._runtime.major))
         self._await_ready("The restored server could not be restarted")
 
     def _stop_cleanly(self) -> None:
@@ -385,8 +379,7 @@ class PrivateServer:
             self._process.send_signal(number)
 
     def _remove(self, name: str) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self._path(name))
+        Path(self._path(name)).unlink(missing_ok=True)
 
 
 def ends_with_wal(plan: RestorePlan, target: Target) -> bool:

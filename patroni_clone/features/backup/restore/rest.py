@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal, get_args
 
-from msgspec import Meta, Struct, ValidationError, convert, to_builtins
+from msgspec import Meta, Struct, to_builtins
 from msgspec.structs import replace
 
 from ....config import Config
@@ -17,11 +17,12 @@ from ....postgresql.server.connection import QueryError
 from ....postgresql.server.runtime import ServerRuntime
 from ....rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, text
 from ....rest.handlers import Handlers
-from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
+from ....rest.http import HttpRequest, Response, error_page, json_response, refuse
 from ....rest.schemas import OBJECT, TEXT, described, object_of
 from ..choice import choose
 from ..repository import BackupError
 from ..requirements import restore_limit
+from ..rest import parse_body, unattached
 from ..source import read_origin
 from ..target import TargetError, parse_target
 from ..timelines import Knowledge
@@ -64,10 +65,6 @@ _REQUEST = object_of(
 )
 
 
-def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
-    return error_page(501)
-
-
 def get_restore(handlers: Handlers, request: HttpRequest) -> Response:
     key = handlers.view(request).restore
     return error_page(404) if key is None else json_response(200, restore_document(key))
@@ -75,7 +72,7 @@ def get_restore(handlers: Handlers, request: HttpRequest) -> Response:
 
 ENDPOINTS = (
     Endpoint(
-        "POST", "/restore", _unattached, "Plan, prepare, commit or cancel a point-in-time restore", OPERATION,
+        "POST", "/restore", unattached, "Plan, prepare, commit or cancel a point-in-time restore", OPERATION,
         guarded=True, forwarded=True, body=Body(_REQUEST),
         answers={
             200: Answer("the result of `archive`, `impact`, `plan` or `config`", OBJECT),
@@ -89,23 +86,22 @@ ENDPOINTS = (
     Endpoint(
         "GET", "/restore", get_restore, "The current or last point-in-time restore", STORE,
         recalled=True,
-        answers={200: Answer("the state of the restore, as stored in the DCS",
-            OBJECT), 404: text("there has been no restore")},
+        answers={200: Answer("the state of the restore, as stored in the DCS", OBJECT),
+                 404: text("there has been no restore")},
     ),
 )  # fmt: skip
 """`RestoreApi.endpoints` adds the handler of the first one."""
 
 
 class RestoreApi:
+    """Handles `POST /restore`. Reading the repository may take long, so that is done here and not in the HA loop."""
+
     def __init__(self, config: Config, runtime: ServerRuntime, restorer: PgBackRestRestorer) -> None:
         self._config, self._runtime, self._restorer = config, runtime, restorer
         self.endpoints: Sequence[Endpoint] = (replace(ENDPOINTS[0], handler=self._post), *ENDPOINTS[1:])
 
     def _post(self, handlers: Handlers, request: HttpRequest) -> Response:
-        try:
-            body = convert(json_object(request, required=True), RestoreRequest)
-        except ValidationError as error:
-            refuse(400, f"The request is invalid: {error}")
+        body = parse_body(request, RestoreRequest, required=True)
         if body.action in ("commit", "cancel"):
             wanted = CancelRestore() if body.action == "cancel" else CommitRestore(body.id, body.keep_config)
             return json_response(202, _ask(handlers, wanted))

@@ -77,6 +77,7 @@ class PgBackRestRestorer:
         return RecordFile(self._server.settings)
 
     def _private_server(self) -> PrivateServer:
+        """Return the current server. The first call arranges that the one which is current at exit is stopped."""
         if self._private is None:
             self._private = PrivateServer(self._server)
             atexit.register(self._stop_at_exit)

@@ -141,8 +141,9 @@ def _finished(obs: Observation, key: Restore) -> bool:
 
 
 def _leader_upkeep(obs: Observation, key: Restore) -> Decision | None:
-    """Write a key that the DCS has lost. Withdraw a commit that would otherwise surprise the operator when its member
-    returns."""
+    """Write a key that the DCS has lost, or fail a commit whose member is down.
+
+    That commit would otherwise take effect unexpectedly when the member returns."""
     if not obs.owner or obs.memory.restore.restore_key_written_at == obs.now:
         return None
     if key is not obs.cluster.restore:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Annotated, Any
 
-from msgspec import Meta, Struct, ValidationError, convert, to_builtins
+from msgspec import Meta, Struct, to_builtins
 from msgspec.structs import replace
 
 from ....config import Config
@@ -17,13 +17,14 @@ from ....reports.inspector.schedule import no_checks
 from ....rest.endpoint import STATUS, Answer, Body, Endpoint, text
 from ....rest.feature import RestFeature
 from ....rest.handlers import Handlers
-from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
+from ....rest.http import HttpRequest, Response, json_response, refuse
 from ....rest.metrics import Metric
 from ....rest.schemas import OBJECT, TEXT, described, object_of
 from ....rest.status import Facts
 from ....rules.observation import Observation
 from ..context import Context
 from ..findings import shared_settings
+from ..rest import parse_body, unattached
 from ..target import TargetError, parse_target
 from .findings import contribution
 from .state import FIELD, MOST_OPEN_SECONDS, last_result
@@ -54,20 +55,15 @@ _REQUEST = object_of(
 )
 
 
-def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
-    return error_page(501)
-
-
 ENDPOINTS = (
     Endpoint(
-        "POST", "/verification", _unattached, "Verify a backup on this standby, or open a copy for inspection", STATUS,
+        "POST", "/verification", unattached, "Verify a backup on this standby, or open a copy for inspection", STATUS,
         guarded=True, forwarded=True, body=Body(_REQUEST, required=False),
-        answers={202: Answer("the state of the verification",
-            OBJECT), 400: text("the request is invalid"), 409: text("the verification "
-            "cannot begin")},
+        answers={202: Answer("the state of the verification", OBJECT), 400: text("the request is invalid"),
+                 409: text("the verification cannot begin")},
     ),
     Endpoint(
-        "GET", "/verification", _unattached, "The state of this member's verifications and copy for inspection", STATUS,
+        "GET", "/verification", unattached, "The state of this member's verifications and copy for inspection", STATUS,
         guarded=True, answers={200: Answer("the state of the verification", OBJECT)},
     ),
 )  # fmt: skip
@@ -98,10 +94,10 @@ class Verifications:
         return {FIELD: state} if state else {}
 
     def _post(self, handlers: Handlers, request: HttpRequest) -> Response:
+        body = parse_body(request, _Request)
         try:
-            body = convert(json_object(request, required=False), _Request)
             target = None if body.to is None else str(parse_target(body.to))
-        except (TargetError, ValidationError) as error:
+        except TargetError as error:
             refuse(400, f"The request is invalid: {error}")
         why = ""
         if body.cancel:

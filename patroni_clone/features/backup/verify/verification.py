@@ -53,7 +53,9 @@ ERRORS = (Refused, BackupError, ConfigError, OSError, QueryError, RestoreError, 
 
 
 class Verification:
-    """`obstacle` returns why the member must stop verifying, or ''. `on_damage` receives what is found damaged."""
+    """One restore into a scratch directory.
+
+    `obstacle` returns why the member must stop verifying, or ''. `on_damage` receives what is found damaged."""
 
     _AFTER_NEW_TABLESPACE = ". Run patronictl backup now first"
 

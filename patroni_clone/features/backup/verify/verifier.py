@@ -31,7 +31,7 @@ _KILLED, _UNEXPECTED = "The daemon was killed, or its machine has failed", "See 
 
 
 class Verifier:
-    """Any thread may use it."""
+    """The verifications and the copy for inspection of one member. Any thread may use it."""
 
     def __init__(self, context: Context, on_damage: Callable[[str], None]) -> None:
         self._context, self._on_damage = context, on_damage
@@ -173,15 +173,14 @@ class Verifier:
         outcome: dict[str, Result | None] = {"incomplete": Result(started=started, error=_UNEXPECTED)}
         try:
             result = replace(verification.run(started, label), retry=retry)
+            outcome = {"last": result, "incomplete": None}
             if not result.error:
                 logger.info("Verified the backup %s, whose restore took %.0f seconds", result.backup, result.seconds)
-                outcome = {"last": result, "incomplete": None}
             elif verification.stopped_because:
-                logger.warning("No backup was verified: %s", result.error)
                 outcome = {"incomplete": result}
+                logger.warning("No backup was verified: %s", result.error)
             else:
                 logger.error("The verification of a backup has failed: %s", result.error)
-                outcome = {"last": result, "incomplete": None}
         finally:
             self._publish(lambda state: replace(state, running_since=0.0, **outcome))
 

@@ -14,7 +14,7 @@ from patroni_clone.ctl import ctl
 from patroni_clone.domain.cluster import Cluster, Leader, Member, SyncState
 from patroni_clone.domain.restoring import CommittedRestore, Reached, Restore, RestorePlan
 from patroni_clone.features.backup.cli import restore_texts as texts
-from patroni_clone.features.backup.cli.restore import choose_member, is_repeated
+from patroni_clone.features.backup.cli.restore import RestoreOptions, choose_member, is_repeated
 from patroni_clone.features.backup.target import parse_target
 from tests.support.book import TOP
 
@@ -81,19 +81,19 @@ def test_a_missing_member_is_refused() -> None:
 
 def test_only_the_same_options_count_as_a_repetition() -> None:
     view = cluster(member("db2"), member("db3"), initialize="7000000000000000001")
-    assert is_repeated(view, KEY, TARGET, None, None)
-    assert is_repeated(view, KEY, TARGET, 2, "db3")
-    assert not is_repeated(view, KEY, TARGET, 1, None)
-    assert not is_repeated(view, KEY, TARGET, None, "db2")
-    assert not is_repeated(view, KEY, parse_target("latest"), None, None)
-    assert not is_repeated(view, replace(KEY, phase="failed"), TARGET, None, None)
-    assert not is_repeated(cluster(member("db2")), KEY, TARGET, None, None)
+    assert is_repeated(view, KEY, TARGET, RestoreOptions())
+    assert is_repeated(view, KEY, TARGET, RestoreOptions(timeline=2, member="db3"))
+    assert not is_repeated(view, KEY, TARGET, RestoreOptions(timeline=1))
+    assert not is_repeated(view, KEY, TARGET, RestoreOptions(member="db2"))
+    assert not is_repeated(view, KEY, parse_target("latest"), RestoreOptions())
+    assert not is_repeated(view, replace(KEY, phase="failed"), TARGET, RestoreOptions())
+    assert not is_repeated(cluster(member("db2")), KEY, TARGET, RestoreOptions())
 
 
 def test_declining_the_configuration_is_no_repetition() -> None:
     view, key = Cluster(members=(member("db3"),)), replace(KEY, plan=replace(KEY.plan, with_config=True))
-    assert is_repeated(view, key, TARGET, None, None)
-    assert not is_repeated(view, key, TARGET, None, None, keep_config=True)
+    assert is_repeated(view, key, TARGET, RestoreOptions())
+    assert not is_repeated(view, key, TARGET, RestoreOptions(keep_config=True))
 
 
 def test_a_copy_is_told_how_it_is_refreshed_and_that_it_takes_no_backups() -> None:
