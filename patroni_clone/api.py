@@ -25,13 +25,13 @@ from .rest.access import Access
 from .rest.endpoint import (
     ACCESS,
     ALL_EVENTS,
+    DCS,
     EVENTS,
     FORWARD,
     INSPECTION,
     OPERATION,
     OVERVIEW,
     STATUS,
-    STORE,
     WAL,
     Endpoint,
     Handler,
@@ -91,7 +91,7 @@ class RestApi:
         dcs_threads = self.settings.threads - STATUS_THREADS - 1
         self._pools = {
             STATUS: WorkerPool("api-status", STATUS_THREADS),
-            STORE: WorkerPool("api-store", dcs_threads),
+            DCS: WorkerPool("api-store", dcs_threads),
             OPERATION: WorkerPool("api-operation", OPERATION_THREADS, limit=8),
             FORWARD: WorkerPool("api-forward", FORWARD_THREADS, limit=16, rare=True),
             EVENTS: WorkerPool("api-events", 1, limit=16, rare=True),
@@ -219,9 +219,9 @@ class RestApi:
                 return error_page(501, "Server does not support this operation", f"Unsupported method ({method!r})")
             endpoint = CHECK
         if endpoint.handler in _LIVE_CHECKS and self._status_outdated():
-            endpoint = replace(endpoint, handler=_LIVE_CHECKS[endpoint.handler], lane=STATUS)
+            endpoint = replace(endpoint, handler=_LIVE_CHECKS[endpoint.handler], pool=STATUS)
         forwarded = endpoint.forwarded and self._forwarder.concerns_other(request)
-        pool = FORWARD if forwarded else endpoint.lane
+        pool = FORWARD if forwarded else endpoint.pool
         if pool == EVENTS and asks_all(request):
             pool = ALL_EVENTS
 
@@ -231,7 +231,7 @@ class RestApi:
                 self._record_operation(endpoint, request, response)
             return Response(response.status, bare=True) if status_only and not response.bare else response
 
-        if endpoint.recalled and request.query.get("view") == "last":
+        if endpoint.last_view and request.query.get("view") == "last":
             pool = ACCESS if endpoint.secrets else None
         if pool is None:
             return respond()

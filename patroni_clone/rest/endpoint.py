@@ -14,7 +14,7 @@ from .http import TEXT as TEXT_TYPE
 Handler = Callable[[Handlers, HttpRequest], Response]
 Schema = Mapping[str, Any]
 
-STATUS, STORE, OPERATION, FORWARD = "status", "store", "operation", "forward"
+STATUS, DCS, OPERATION, FORWARD = "status", "dcs", "operation", "forward"
 """The names of the worker pools, for queries to PostgreSQL, DCS requests, long operations and forwarded requests.
 
 A member that does not answer blocks only the last pool.
@@ -61,7 +61,7 @@ class Endpoint(Struct, frozen=True):
     path: str
     handler: Handler
     summary: str
-    lane: str | None = None
+    pool: str | None = None
     """The worker pool that runs the handler. With None, the I/O thread runs it, and it must answer from memory."""
     guarded: bool = False
     """If True, a request must pass the access checks."""
@@ -73,7 +73,7 @@ class Endpoint(Struct, frozen=True):
     """If True, `?member=` forwards the request to that member."""
     shared: bool = False
     """If True, concurrent requests with the same query may share one response (see `server.Deferred`)."""
-    recalled: bool = False
+    last_view: bool = False
     """If True, `?view=last` is answered from memory, with the last cluster state that this member has read."""
     query: tuple[str, ...] = ()
     """The accepted query parameters, as keys of `schemas.PARAMETERS`."""

@@ -45,7 +45,8 @@ def description(endpoints: Iterable[Endpoint]) -> dict[str, Any]:
 
 def _operation(endpoint: Endpoint) -> dict[str, Any]:
     result: dict[str, Any] = {"summary": endpoint.summary}
-    if names := endpoint.query + (("member",) if endpoint.forwarded else ()) + (("view",) if endpoint.recalled else ()):
+    implied = ("member",) * endpoint.forwarded + ("view",) * endpoint.last_view
+    if names := endpoint.query + implied:
         result["parameters"] = [_parameter(name) for name in names]
     if body := endpoint.body:
         result["requestBody"] = {"required": body.required, "content": {"application/json": {"schema": body.schema}}}
@@ -60,7 +61,7 @@ def _answers(endpoint: Endpoint) -> dict[int, Answer]:
     """Return the endpoint's own responses together with those that all endpoints of its kind can give."""
     return {
         **_MALFORMED,
-        **(_DEFERRED if endpoint.lane else {}),
+        **(_DEFERRED if endpoint.pool else {}),
         **(_GUARDED if endpoint.guarded else {}),
         **(_FORWARDED if endpoint.forwarded else {}),
         **(_WITH_BODY if endpoint.body else {}),

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 
 from . import schemas as s
-from .endpoint import ACCESS, EVENTS, INSPECTION, OPERATION, OVERVIEW, STATUS, STORE, WAL, Answer, Body, Endpoint, text
+from .endpoint import ACCESS, DCS, EVENTS, INSPECTION, OPERATION, OVERVIEW, STATUS, WAL, Answer, Body, Endpoint, text
 from .handlers import Handlers
 from .http import Response, json_response
 from .openapi import description
@@ -81,12 +81,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         ACCESS, guarded=True, routine=True, answers={200: text("the client has passed the access checks")},
     ),
     Endpoint(
-        "GET", "/cluster", Handlers.cluster, "The members, as currently recorded in the DCS", STORE,
-        recalled=True, shared=True, answers={200: Answer("the cluster", s.CLUSTER)},
+        "GET", "/cluster", Handlers.cluster, "The members, as currently recorded in the DCS", DCS,
+        last_view=True, shared=True, answers={200: Answer("the cluster", s.CLUSTER)},
     ),
     Endpoint(
         "GET", "/explain", Handlers.explain,
-        "Why the cluster is in its current state, and which members could be promoted", STORE,
+        "Why the cluster is in its current state, and which members could be promoted", DCS,
         query=("action", "leader", "candidate", "site", "replay_wait"),
         answers={200: Answer("the explanation", s.OBJECT), 400: text("the request is invalid")},
     ),
@@ -98,7 +98,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "GET", "/history", Handlers.history,
         "The timeline history. Each entry has a timeline's number, the WAL position at which it ended, the reason, "
-        "the time, and the member that was promoted", STORE, recalled=True,
+        "the time, and the member that was promoted", DCS, last_view=True,
         answers={200: Answer("the history entries", s.HISTORY)},
     ),
     Endpoint(
@@ -107,8 +107,8 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/config", Handlers.config,
-        "The dynamic configuration. Secrets and commands are hidden from a client that may not change them", STORE,
-        recalled=True, secrets=True,
+        "The dynamic configuration. Secrets and commands are hidden from a client that may not change them", DCS,
+        last_view=True, secrets=True,
         answers={200: Answer("the configuration", s.OBJECT), 502: text("the DCS has no dynamic configuration")},
     ),
     Endpoint(
@@ -125,7 +125,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "PATCH", "/config", Handlers.change_config,
-        "Merge the body into the dynamic configuration. A null value removes its key", STORE,
+        "Merge the body into the dynamic configuration. A null value removes its key", DCS,
         guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 409: text("another client changed the configuration at the same time"),
@@ -133,7 +133,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         },
     ),
     Endpoint(
-        "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
+        "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", DCS,
         guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
         answers={200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write")},
     ),
@@ -147,7 +147,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
-        "DELETE", "/switchover", Handlers.cancel_switchover, "Cancel a pending switchover", STORE, guarded=True,
+        "DELETE", "/switchover", Handlers.cancel_switchover, "Cancel a pending switchover", DCS, guarded=True,
         routine=True,
         answers={
             200: text("cancelled"), 404: text("no switchover is scheduled"),
@@ -169,12 +169,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         },
     ),
     Endpoint(
-        "DELETE", "/restart", Handlers.cancel_restart, "Cancel the scheduled restart", STORE,
+        "DELETE", "/restart", Handlers.cancel_restart, "Cancel the scheduled restart", DCS,
         guarded=True, routine=True, forwarded=True,
         answers={200: text("cancelled"), 404: text("no restart is scheduled")},
     ),
     Endpoint(
-        "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", STORE,
+        "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", DCS,
         guarded=True, routine=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
         answers={
             200: text("started"), 409: text("the old data may have the only copy of some commits, and cannot be kept "

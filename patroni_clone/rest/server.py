@@ -77,7 +77,7 @@ class Deferred(Struct, frozen=True):
     it arrived.
     """
 
-    lane: WorkerPool
+    pool: WorkerPool
     call: Callable[[], Response]
     shared: str | None = None
 
@@ -495,7 +495,7 @@ class HttpServer:
                 response = _UNEXPECTED
             self._call(lambda: self._finish(work, connections, response))
 
-        if not work.lane.submit(job):
+        if not work.pool.submit(job):
             self._call(lambda: self._finish(work, connections, _BUSY))
 
     def _finish(self, work: Deferred, connections: list[Connection], response: Response) -> None:

@@ -280,7 +280,7 @@ def purpose_of(endpoint: Endpoint) -> str:
 
 def is_health_check(same: list[Endpoint]) -> bool:
     answers = {status: answer.meaning for status, answer in same[0].answers.items()}
-    return same[0].lane is None and answers == {200: "yes", 503: "no"}
+    return same[0].pool is None and answers == {200: "yes", 503: "no"}
 
 
 def health_checks(groups: list[list[Endpoint]]) -> Iterator[str]:

@@ -87,4 +87,4 @@ def test_all_endpoints_are_described(base: str) -> None:
 
 def test_what_is_guarded_is_no_work_of_the_io_thread() -> None:
     """To look up the names of members takes its time. For POST /failsafe, which must not wait, they do not count."""
-    assert [e.path for e in ENDPOINTS if e.guarded and e.members_allowed and e.lane is None] == []
+    assert [e.path for e in ENDPOINTS if e.guarded and e.members_allowed and e.pool is None] == []

@@ -47,4 +47,4 @@ def endpoints(receive: Callable[[Event], None]) -> list[Endpoint]:
         return text(200, "OK")
 
     core = routes(())
-    return [replace(core["POST", name], handler=post_event, lane=FORWARD) for name in ("citus", "mpp")]
+    return [replace(core["POST", name], handler=post_event, pool=FORWARD) for name in ("citus", "mpp")]

@@ -86,6 +86,7 @@ class LeaderFollower:
                 self._follow()
 
     def _follow(self) -> None:
+        """Write the `target` files for the current leader, and start a thread for each pooler that must change."""
         context, settings = self._context, self._context.settings()
         promoted, self._promoted = self._promoted, False
         if (not promoted and self._is_current(settings)) or self.participant.fallback.holds_target:

@@ -49,6 +49,8 @@ class Order(Struct, frozen=True):
 
 
 class Holder:
+    """Carries out the steps of one hold. A signal sets `terminated`, which resumes the poolers."""
+
     def __init__(self, order: Order) -> None:
         self._order, self._occasion = order, order.occasion
         self._units: list[Unit] = []

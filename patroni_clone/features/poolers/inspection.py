@@ -192,9 +192,8 @@ class _Inspector:
             self._report(text, "Set server_login_retry = 0.5", blocks=False)
         remedy = f"Set query_wait_timeout to {seconds + _WAIT_MARGIN:g} or more"
         if not wait:
-            self._report(
-                "query_wait_timeout is 0, so clients wait forever if no member can resume them", remedy, blocks=False
-            )
+            text = "query_wait_timeout is 0, so clients wait forever if no member can resume them"
+            self._report(text, remedy, blocks=False)
         elif wait < seconds + _WAIT_MARGIN:
             text = f"query_wait_timeout is {wait:g}, which is too short for a hold of {seconds:g} s"
             self._report(text, remedy, blocks=False)
@@ -206,11 +205,8 @@ class _Inspector:
         hosts = {address.host for address in self._servers.members.values() if not is_local(address.host)}
         if self._pooler.shared and is_local(self._console.host) and len(hosts) > 1:
             text = "conn is a local address, so only the pooler on the leader's machine is paused"
-            self._report(
-                text,
-                "Move the entry of poolers.list from the dynamic configuration to each member's file",
-                blocks=False,
-            )
+            remedy = "Move the entry of poolers.list from the dynamic configuration to each member's file"
+            self._report(text, remedy, blocks=False)
 
     def _has_wildcard(self) -> bool:
         """The console does not show a `*` entry, so it is found only in files on this machine."""

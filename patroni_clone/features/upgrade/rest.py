@@ -9,7 +9,7 @@ from msgspec import to_builtins
 from ...domain.cluster import upgrade_document
 from ...domain.values import parse_int
 from ...rest import http
-from ...rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, Schema, text
+from ...rest.endpoint import DCS, OPERATION, Answer, Body, Endpoint, Schema, text
 from ...rest.feature import RestFeature
 from ...rest.handlers import Handlers
 from ...rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
@@ -130,8 +130,8 @@ ENDPOINTS = (
         },
     ),
     Endpoint(
-        "GET", "/upgrade", get_upgrade, "The current or last major upgrade", STORE,
-        recalled=True,
+        "GET", "/upgrade", get_upgrade, "The current or last major upgrade", DCS,
+        last_view=True,
         answers={200: Answer("the state of the upgrade, as stored in the DCS", OBJECT),
                  404: text("there has been no upgrade")},
     ),

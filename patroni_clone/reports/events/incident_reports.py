@@ -167,7 +167,7 @@ def _with_server(following: Tracker, tracker: Tracker, obs: Observation) -> Trac
 
 
 def _writes(tracker: Tracker, interruption: Incident | None, obs: Observation) -> _Writes:
-    """Return the new `Tracker.writes`."""
+    """Update what the primary knows about its commits."""
     before, now = tracker.writes, obs.now
     flushed = timers.oldest_unconfirmed(before.flushed, obs.server, now)
     if flushed is None:
@@ -385,7 +385,7 @@ def _caveat(writes: _Writes, obs: Observation, facts: outcome.Facts | None) -> s
 def _first_commit(
     tracker: Tracker, interruption: Incident | None, obs: Observation, summary: SummaryState
 ) -> tuple[_Blocked | None, list[Incident]]:
-    """Return the new `Tracker.blocked`, and the last report of an interruption whose commits no longer wait."""
+    """Keep an interruption open while commits wait for a standby. Return it, and its last report once they return."""
     blocked = tracker.blocked
     if interruption is not None or not tracker.serving:
         superseded = [replace(blocked.incident, ended=obs.wall)] if blocked else []

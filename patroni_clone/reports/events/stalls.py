@@ -26,6 +26,7 @@ class StallWatch(Struct, frozen=True):
     seen_at: float | None = None
     waiting_since: float | None = None
     caveat: str = _CONTINUED
+    """The sentence to append to the length of the outage if writes may have stopped earlier."""
     incident: Incident | None = None
 
 

@@ -58,7 +58,7 @@ def _probe(
     return Check(needs[0], lambda: Inspection(probes=tuple(run())), intervals, needs, target, intervals is _HOURLY)
 
 
-def _regular(stretch: float = 1.0) -> Intervals:
+def _every_minute(stretch: float = 1.0) -> Intervals:
     return Intervals(5.0, _MINUTE * stretch, _MINUTE * stretch)
 
 
@@ -99,7 +99,7 @@ class Plan:
     def checks(self, status: NodeStatus, leader_since: float) -> Iterator[Check]:
         """Yield all checks. `leader_since` is the monotonic time of the last change of the leader."""
         cluster = status.cluster or Cluster()
-        shared = _regular(_stretch(len(cluster.members) - 1))
+        shared = _every_minute(_stretch(len(cluster.members) - 1))
         yield Check("commits", self._commits, Intervals(0.2, 0.2, inf))
         yield Check("DCS servers", self._dcs_servers, Intervals(5.0, 5.0, shared.periodic))
         yield Check("certificates", self._certificates, Intervals(15.0, 15.0, 10 * _MINUTE))
@@ -113,7 +113,7 @@ class Plan:
         if leader is None or not leader.running:
             return  # A failover must not compete with probes.
         if is_true(lookup(self._config, "consul.register_service")):
-            yield _probe((Need.CONSUL_SERVICE,), partial(member.probe_service, self._dcs), _regular())
+            yield _probe((Need.CONSUL_SERVICE,), partial(member.probe_service, self._dcs), _every_minute())
         if leader.name != own.name:
             yield from self._of_commands(status)
         if leader.name != own.name and not (own.tags.nostream or successors.cascades(cluster, own, leader.name)):
@@ -121,7 +121,7 @@ class Plan:
         for successor, count, stretch in successor_load(cluster, own.name):
             needs = successors.needs(cluster, own, successor.name, self._runtime.settings)
             run = partial(successors.probe, self._logins, self._client, successor, needs, count)
-            yield _probe(needs, run, _regular(stretch), successor.name)
+            yield _probe(needs, run, _every_minute(stretch), successor.name)
 
     def of_missing_members(self, status: NodeStatus, last_keys: Mapping[str, Member]) -> Iterator[Check]:
         """Yield the primary's checks of the members whose keys have expired, or show a stopped server."""
@@ -160,7 +160,7 @@ class Plan:
         yield Check(Need.LOCALES, self._applications, _HOURLY, (Need.LOCALES, Need.LIBRARIES), expensive=True)
         if file := lookup(self._config, "virtual_ip.keepalived_config"):
             unit = str(lookup(self._config, "virtual_ip.keepalived_unit") or "")
-            yield _probe((Need.KEEPALIVED,), lambda: [self._keepalived.probe(str(file), unit)], _regular())
+            yield _probe((Need.KEEPALIVED,), lambda: [self._keepalived.probe(str(file), unit)], _every_minute())
 
     def _of_commands(self, status: NodeStatus) -> Iterator[Check]:
         settings = self._runtime.settings

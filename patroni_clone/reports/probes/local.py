@@ -27,7 +27,7 @@ _PASS_SECONDS = 3600.0
 
 
 def start(logins: Logins, configuration: Configuration) -> ProbeResult:
-    """Make the check that precedes a restart. Raises QueryError."""
+    """Check that the server could start with its current files, as before a restart. Raises QueryError."""
     if problem := unusable_directory(logins.runtime.settings.data_dir):
         return ProbeResult(Need.START).conclude(problem)
     running = dict(logins.runtime.restapi.query(next_start.RUNNING, timeout=SECONDS))
@@ -102,6 +102,7 @@ def applications(
 def _visit_databases(
     logins: Logins, databases: list[str], passed: dict[str, float], unlogged: dict[str, list[str]]
 ) -> ProbeResult:
+    """Check the extensions of each database. A `closed` one can never be queried, and a `late` one is tried again."""
     absent: list[str] = []
     late: list[str] = []
     closed = [name for name in databases if "\N{REPLACEMENT CHARACTER}" in name]

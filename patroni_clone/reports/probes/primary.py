@@ -91,7 +91,7 @@ def _writable(session: Connection) -> Inspection:
         if session.query("SHOW is_superuser", timeout=SECONDS) != [("on",)]:
             return Inspection(probes=(result.skip(f"the probe's session overrides {_READ_ONLY}", permanent=True),))
         default, file = (session.query(_IN_FILES, timeout=SECONDS) or [("off", "")])[-1]
-    origins: dict[str, str] = {}
+    origins: dict[str, str] = {}  # What makes each database read-only, or ''.
     for database, for_role, for_database, value in session.query(_OVERRIDES, timeout=SECONDS):
         origins.setdefault(database, (file or "the server's configuration") if parse_bool(default) else "")
         if value is not None and not parse_bool(value):

@@ -162,7 +162,7 @@ class Recorder:
         if scope:
             name = self._choose_prefix(Path(directory), name, re.sub(r"[^\w.-]", "_", scope))
         self._flight = Lines(Path(directory) / f"{name}.flight.jsonl", FLIGHT_BYTES, FLIGHT_FILES)
-        self._journal = Lines(Path(directory) / f"{name}.journal.jsonl", JOURNAL_BYTES, JOURNAL_FILES)
+        self._decision_log = Lines(Path(directory) / f"{name}.journal.jsonl", JOURNAL_BYTES, JOURNAL_FILES)
         self._idle = Path(directory) / f"{name}.idle.jsonl"
         self._lines_left = 0  # the number of lines that may still be appended to the idle file
         self._unwritten: deque[str] = deque(maxlen=_KEPT_LINES)
@@ -171,7 +171,7 @@ class Recorder:
         self._recent: deque[tuple[m.Observation, s.Decision]] = deque(maxlen=REMEMBERED)
         self._reasons: tuple[s.Reason, ...] = ()
         self._steps: tuple[s.Step, ...] = ()
-        self._resting: tuple[m.Observation, s.Decision] | None = None  # the last idle cycle
+        self._last_idle: tuple[m.Observation, s.Decision] | None = None
         self._repeated = False  # whether the last two idle cycles were equal
         self._leader: str | None = None
         self._cycle_time: datetime | None = None
@@ -188,16 +188,16 @@ class Recorder:
         Two clusters on one machine often name their members after the machine and keep their data side by side. The
         daemon that finds the files in use adds its scope to the prefix, and keeps using that prefix.
         """
-        apart = f"{scope}.{name}"
-        if (directory / f"{apart}.journal.jsonl").exists():
-            return apart
+        with_scope = f"{scope}.{name}"
+        if (directory / f"{with_scope}.journal.jsonl").exists():
+            return with_scope
         self._claim = Claim(str(directory / f"{name}.journal.jsonl"))  # `name` alone could be a data directory
-        return name if self._claim.holder is None else apart
+        return name if self._claim.holder is None else with_scope
 
     @property
     def paths(self) -> tuple[Path, Path]:
         """The paths of the flight recording and of the decision log."""
-        return self._flight.path, self._journal.path
+        return self._flight.path, self._decision_log.path
 
     def decided(self, obs: m.Observation, decision: s.Decision) -> None:
         """Record an observation and the decision that the rules made for it."""
@@ -219,7 +219,7 @@ class Recorder:
             self._written = None
             self._drop_redundant()
         else:
-            self._resting = None
+            self._last_idle = None
             if self._is_new(cycle):
                 self._on_entry(replace(cycle, kind="promotion") if obs.answers.acquired else cycle)
                 entry = _Entry(obs.wall, obs.name, obs.cluster.leader_name, cycle)
@@ -246,8 +246,8 @@ class Recorder:
         last = self._recent.pop()
         while self._recent and self._recent[-1][1].message is None:
             self._recent.pop()
-        before, self._resting = self._resting, (_without_times(last[0]), last[1])
-        if before != self._resting:
+        before, self._last_idle = self._last_idle, (_without_times(last[0]), last[1])
+        if before != self._last_idle:
             self._repeated = False
         elif not self._repeated:
             self._repeated = True
@@ -279,7 +279,7 @@ class Recorder:
         recent = [entry.line() for entry in self._entries.copy()]
         try:
             if not self._silent():
-                return event_reader.select(recent, self._journal.paths, selection), ""
+                return event_reader.select(recent, self._decision_log.paths, selection), ""
             problem = "its disk does not respond"
         except OSError as error:
             problem = f"its decision log cannot be read ({error.strerror})"
@@ -292,7 +292,7 @@ class Recorder:
         followed |= self._followed.copy()  # An incident may have begun meanwhile.
         with suppress(OSError):
             if not self._silent():
-                return event_reader.read_incidents(recent, self._journal.paths, followed)
+                return event_reader.read_incidents(recent, self._decision_log.paths, followed)
         return event_reader.read_incidents(recent, (), followed)
 
     def _is_new(self, decision: s.Decision) -> bool:
@@ -344,7 +344,7 @@ class Recorder:
         if entry is not None:
             self._unwritten.append(entry.line())
         if self._unwritten:
-            self._journal.append(self._unwritten)
+            self._decision_log.append(self._unwritten)
             self._unwritten.clear()
         if entry is None:
             self._save_idle(lines)

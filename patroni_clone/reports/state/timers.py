@@ -33,7 +33,9 @@ def advance(status: NodeStatus) -> Timers:
         joining = now
     elif not server.running:
         joining = now if joining is None else joining
-    elif leader.name == status.name or (server.receiving and server.timeline == leader.timeline and _counted(status)):
+    elif leader.name == status.name or (
+        server.receiving and server.timeline == leader.timeline and _has_synchronous_standby(status)
+    ):
         joining = None
 
     flushed = oldest_unconfirmed(before.flushed, server, now)
@@ -43,14 +45,14 @@ def advance(status: NodeStatus) -> Timers:
 def oldest_unconfirmed(
     before: tuple[int, float] | None, server: ServerSnapshot, now: float
 ) -> tuple[int, float] | None:
-    """Return the new `Timers.flushed`."""
+    """Return the primary's WAL position that its synchronous standbys must confirm next, and since when it waits."""
     if not server.primary:
         return None
     return (server.flush_lsn, now) if before is None or _awaited(server, server, before[0]) is None else before
 
 
 def _behind(status: NodeStatus, leader: Member | None) -> dict[str, tuple[int, float]]:
-    """Return the new `Timers.behind`. A WAL receiver that hangs continues to report that it is streaming."""
+    """Return each lagging standby's position, and since when it has not moved. That reveals a hung WAL receiver."""
     if leader is None or status.cluster is None or status.dcs_error:
         return {}
     behind = {}
@@ -61,7 +63,7 @@ def _behind(status: NodeStatus, leader: Member | None) -> dict[str, tuple[int, f
     return behind
 
 
-def _counted(status: NodeStatus) -> bool:
+def _has_synchronous_standby(status: NodeStatus) -> bool:
     """Return False while the primary has yet to choose its first synchronous standby."""
     return status.dynamic.synchronous_mode == "off" or bool(status.cluster and status.cluster.sync.voters)
 

@@ -15,7 +15,7 @@ from ....domain.node import ChangeConfig, Request
 from ....domain.restoring import RestorePhase, RestorePlan
 from ....postgresql.server.connection import QueryError
 from ....postgresql.server.runtime import ServerRuntime
-from ....rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, text
+from ....rest.endpoint import DCS, OPERATION, Answer, Body, Endpoint, text
 from ....rest.handlers import Handlers
 from ....rest.http import HttpRequest, Response, error_page, json_response, refuse
 from ....rest.schemas import OBJECT, TEXT, described, object_of
@@ -84,8 +84,8 @@ ENDPOINTS = (
         },
     ),
     Endpoint(
-        "GET", "/restore", get_restore, "The current or last point-in-time restore", STORE,
-        recalled=True,
+        "GET", "/restore", get_restore, "The current or last point-in-time restore", DCS,
+        last_view=True,
         answers={200: Answer("the state of the restore, as stored in the DCS", OBJECT),
                  404: text("there has been no restore")},
     ),
