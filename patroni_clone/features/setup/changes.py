@@ -114,10 +114,6 @@ class Changes:
             if not os.access(parent, os.W_OK | os.X_OK):
                 raise SetupError(f"This OS user cannot write to {parent}. Run the command as root")
 
-    def apply(self, *, dry_run: bool) -> None:
-        """Make the changes, or with `dry_run` only list them. Raises SetupError."""
-        (self.show if dry_run else self.make)()
-
     def show(self) -> None:
         self.check()
         for change in dict.fromkeys(self._pending):

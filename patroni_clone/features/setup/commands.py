@@ -229,30 +229,29 @@ COMMANDS = _setup.commands
 @option_dry_run
 def create(directory: Path, **given: Any) -> None:
     from . import repository
-    from .planning import directory as setup_directory
-    from .planning import options
+    from .planning import creation, options
+    from .planning.directory import Supplied, read_plan
 
     if "=" in (given["cluster_name"] or ""):
         raise click.UsageError("The name of the cluster must come before the members")
-    given = options.with_stored_modes(given, setup_directory.read_plan(directory))
+    given = options.with_stored_modes(given, read_plan(directory))
     if not given["members"]:
         if not sys.stdin.isatty():
             raise click.UsageError("Name the cluster and its members: batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3")
         given = options.ask(given)
-    flags = {name: given[name] for name in ("days", "bin_dir", "other_machine", "force", "dry_run")}
-    plan, secrets = options.to_plan(given), repository.read_secrets(given)
-    if os.path.isdir(given.get("follow") or ""):
-        from .planning.sites import create as second_site
+    control = creation.CreateOptions(**{name: given[name] for name in creation.CreateOptions.__struct_fields__})
+    plan, follow = options.to_plan(given), given["follow"]
+    supplied = Supplied(repository_secrets=repository.read_secrets(given), secrets=options.etcd_files(given))
+    if follow is None:
+        creation.create(directory, plan, supplied, control)
+    elif os.path.isdir(follow):
+        from .planning.sites import create as create_second_site
 
-        first = Path(os.path.abspath(given["follow"]))
-        second_site(first, directory, plan, options.etcd_files(given), given, repository_secrets=secrets, **flags)
-        return
-    if given.get("follow") is not None:
-        from .planning.follow import create as follow
+        create_second_site(Path(os.path.abspath(follow)), directory, plan, supplied, control, given)
+    else:
+        from .planning.follow import create as create_standby_cluster
 
-        follow(given["follow"], directory, plan, options.etcd_files(given), repository_secrets=secrets, **flags)
-        return
-    setup_directory.create(directory, plan, options.etcd_files(given), repository_secrets=secrets, **flags)
+        create_standby_cluster(follow, directory, plan, supplied, control)
 
 
 @_setup.command("apply", help="Install the pending bundles on all machines, through SSH.")
@@ -324,11 +323,11 @@ def _apply_step(step: str) -> None:
 @option_timeout
 @_option_force_bundle
 @option_dry_run
-def install(bundle: str, no_start: bool, **options: Any) -> None:
+def install(bundle: str, no_start: bool, dry_run: bool, **options: Any) -> None:
     from .bundle import read
-    from .installing.install import install as run
+    from .installing import installer, job
 
-    run(read(bundle), start=not no_start, **options)
+    installer.install(read(bundle), job.InstallOptions(start=not no_start, **options), dry_run=dry_run)
 
 
 @_setup.command("add-member", help="Add a member, and write new bundles.")
@@ -337,7 +336,7 @@ def install(bundle: str, no_start: bool, **options: Any) -> None:
 @_issues_certificates
 def add_member(directory: Path, member: str, **options: Any) -> None:
     from .plan import parse_member
-    from .planning.directory import add_member as run
+    from .planning.members import add_member as run
 
     run(directory, parse_member(member), **options)
 
@@ -346,7 +345,7 @@ def add_member(directory: Path, member: str, **options: Any) -> None:
 @click.argument("name", shell_complete=_complete_machine)
 @_issues_certificates
 def remove_member(directory: Path, name: str, **options: Any) -> None:
-    from .planning.directory import remove_member as run
+    from .planning.members import remove_member as run
 
     run(directory, name, **options)
 
@@ -355,7 +354,7 @@ def remove_member(directory: Path, name: str, **options: Any) -> None:
 @click.argument("member", metavar="NAME[=ADDRESS]", shell_complete=_complete_machine)
 @_issues_certificates
 def replace_member(directory: Path, member: str, **options: Any) -> None:
-    from .planning.replacement import replace_member as run
+    from .planning.members import replace_member as run
 
     run(directory, member, **options)
 
@@ -388,7 +387,7 @@ def move_to_etcd(directory: Path, etcd_port: int | None, etcd_peer_port: int | N
 @_setup.command("renew", help="Write bundles with new certificates.")
 @_issues_certificates
 def renew(directory: Path, **options: Any) -> None:
-    from .planning.directory import renew as run
+    from .planning.renewal import renew as run
 
     run(directory, **options)
 

@@ -52,7 +52,7 @@ def further_repositories(text: str, cluster: str) -> dict[int, str]:
     return {n: "" if n in remote else values.get(f"repo{n}-path", "") for n in sorted(numbers)}
 
 
-def publish(changes: Changes, directory: Path, plan: Plan, installed: str | None) -> dict[SecretName, str]:
+def add_files(changes: Changes, directory: Path, plan: Plan, installed: str | None) -> dict[SecretName, str]:
     """Return the options for the bundles. `installed` is a member's text, from which the directory is rebuilt.
 
     The copy in `secrets/` makes an edit count as a revision. Former texts are kept, because of their passphrases."""

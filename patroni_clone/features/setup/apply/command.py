@@ -20,7 +20,7 @@ from ..configuration import step_label
 from ..installing import company_certificate
 from ..plan import Member, Plan, SetupError
 from ..planning import follow, gitignore, rollout
-from ..planning.directory import DEFAULT_DAYS, publish, require_plan
+from ..planning.directory import require_plan, write_directory
 from ..settings import own_rules, validation
 from ..sites import link
 from . import order
@@ -128,7 +128,7 @@ def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
             return current
     if not repair:
         raise SetupError(f"The bundles in {directory} are incomplete. Repeat the command that has written them")
-    publish(directory, plan, plan, DEFAULT_DAYS, dry_run=False, quiet=True)
+    write_directory(directory, plan, plan, quiet=True)
     return _read_bundles(directory, repair=False)
 
 
@@ -344,7 +344,7 @@ class _Round:
     def carry_out(self) -> None:
         """Stop the departing members, install the bundles, and wait for all members. Raises SetupError."""
         if self.plan != self._stored:
-            publish(self._directory, self._stored, self.plan, DEFAULT_DAYS, dry_run=False, quiet=True)
+            write_directory(self._directory, self._stored, self.plan, quiet=True)
             self._bundles, self.plan = _read_bundles(self._directory, repair=False), require_plan(self._directory)
         for member in sorted(self._former, key=lambda member: self._former[member].leader):
             if not self._former[member].error:
@@ -398,7 +398,7 @@ class _Round:
         if require_plan(self._directory) != self.plan:
             raise SetupError(f"Another command has changed {self._directory}. Repeat this command")
         following = rollout.next_step(self.plan)
-        publish(self._directory, self.plan, following, DEFAULT_DAYS, dry_run=False, quiet=True)
+        write_directory(self._directory, self.plan, following, quiet=True)
         printing.say()
         rollout.announce_step(self._directory, following, self.plan)
 

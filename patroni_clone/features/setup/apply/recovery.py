@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,10 +24,11 @@ from .. import bundle, clients, fence, printing, revisions
 from ..bundle import Bundle, SecretName
 from ..configuration import Layout
 from ..host import running, service
-from ..installing.install import install
+from ..installing.installer import install
+from ..installing.job import InstallOptions
 from ..plan import Member, Plan, SetupError
 from ..planning import next_steps
-from ..planning.directory import new_password, publish, read_plan
+from ..planning.directory import Issuance, Supplied, new_password, read_plan, write_directory
 from ..record import Record
 
 
@@ -44,17 +44,16 @@ def recover(
     pending = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
     passwords: dict[SecretName, str] = {"raft": new_password()} if pending else {}
     plan = plan.of_existing_cluster()
-    if not publish(directory, stored, plan, days, dry_run=dry_run, passwords=passwords, quiet=not dry_run, lost=True):
+    issuance, supplied = Issuance(days), Supplied(passwords=passwords)
+    if not write_directory(directory, stored, plan, issuance, supplied, dry_run=dry_run, quiet=not dry_run, lost=True):
         return
     own = bundle.read(str(directory / f"{member.name}.bundle"))
-    run_install = partial(
-        install, config_dir=config_dir, data_dir=None, bin_dir=None, start=True, timeout=timeout, dry_run=False
-    )
+    options = InstallOptions(config_dir=config_dir, start=True, timeout=timeout, survivor=True)
     first = _without_password_change(own, record)
-    run_install(first, survivor=True)
+    install(first, options)
     _promote(own.plan, own.member, layout, timeout)
     if first != own:
-        run_install(own, survivor=True)
+        install(own, options)
     add_member = printing.setup_command("add-member NAME=ADDRESS", directory)
     printing.add_step("afterwards", "The cluster has no standby. Add two members:", add_member)
     next_steps.update_clients(directory, "Remove the lost machines from")

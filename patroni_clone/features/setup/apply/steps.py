@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import fcntl
 import hashlib
 import io
@@ -26,8 +27,9 @@ from .. import bundle, printing
 from ..bundle import Bundle
 from ..changes import Changes, read_text
 from ..host import installed_locales, machine, running, service
-from ..installing import buffercache, checks, company_certificate, install, installer, pgbackrest_file, trust
+from ..installing import buffercache, checks, company_certificate, installer, pgbackrest_file, trust
 from ..installing.etcd_servers import EtcdServers
+from ..installing.job import InstallOptions
 from ..installing.services import daemon, witness
 from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, SetupError
 from ..planning import rollout
@@ -138,30 +140,20 @@ def _is_running(record: Record | None) -> bool:
     return record is not None and bool(service.daemon_pids(record.layout.config_file))
 
 
-def _run_install(
-    request: Request,
-    before: Record | None,
-    warnings: list[str],
-    *,
-    dry_run: bool,
-    on_loss: Callable[[], None] = lambda: None,
-) -> bool:
-    wanted = _bundle(request)
-    new_member = not wanted.is_witness and (before is None or before.is_witness)
-    return install.install(
-        wanted,
+def _install_options(request: Request, before: Record | None, warn: Callable[[str], None]) -> InstallOptions:
+    assert request.bundle is not None
+    new_member = not request.bundle.is_witness and (before is None or before.is_witness)
+    return InstallOptions(
         config_dir=request.config_dir,
         data_dir=request.data_dir if new_member else None,
         bin_dir=request.bin_dir if new_member else None,
         start=True,
         timeout=request.timeout,
-        dry_run=dry_run,
         force=request.force,
         restart_etcd=request.restart_etcd,
         settle=False,
         certificate_step=request.certificate_step,
-        warn=warnings.append,
-        on_loss=on_loss,
+        warn=warn,
     )
 
 
@@ -176,8 +168,9 @@ def _check(request: Request) -> Report:
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
         report = replace(report, witness=wanted.is_witness, locale="" if record else installed_locales.default())
         warnings, loss = list(report.warnings), threading.Event()
+        options = dataclasses.replace(_install_options(request, record, warnings.append), on_loss=loss.set)
         try:
-            changes_files = _run_install(request, record, warnings, dry_run=True, on_loss=loss.set)
+            changes_files = installer.install(_bundle(request), options, dry_run=True)
         except SetupError as error:
             return replace(report, pending=True, error=error.message, needs_others=isinstance(error, NeedsOtherMembers))
     return replace(
@@ -227,7 +220,8 @@ def _install(request: Request) -> Report:
         if before and was_ready:  # If the bundle breaks the member, a repetition must stop here too.
             _write_receipt(request, before, _BEGUN)
         was_stuck = before is not None and _is_running(before) and not _has_begun(request, before)
-        _run_install(request, before, [], dry_run=False)  # The check has reported the warnings.
+        options = _install_options(request, before, warn=lambda _: None)  # The check has reported the warnings.
+        installer.install(_bundle(request), options)
         record = _record(request)
     assert record is not None
     has_leader = (not record.is_witness and running.runs_primary(record.layout)) or any(

@@ -1,4 +1,7 @@
-"""Installs a member or a witness. It checks all services, and then shows or makes their changes."""
+"""`patronictl setup install`: turns a bundle into a running member or witness, or updates one.
+
+All services are checked before anything is changed. A dry run shows the actions instead of carrying them out.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,16 @@ from dataclasses import replace
 from pathlib import Path
 
 import click
+from msgspec import structs
 
 from .. import certificates, clients, fence
-from ..bundle import encode, generated_secrets, repository_secrets
+from ..bundle import Bundle, encode, generated_secrets, repository_secrets
 from ..changes import Action, Changes, read_text
 from ..host import machine, service
 from ..record import Record
-from . import trust
-from .job import Job
+from ..sites import link
+from . import checks, company_certificate, trust
+from .job import InstallOptions, Job
 from .services import witness
 from .services.backup_server import BackupServer
 from .services.base import Service
@@ -28,9 +33,17 @@ _MEMBER: tuple[type[Service], ...] = (Daemon, Keepalived, PgBouncer, BackupServe
 _WITNESS: tuple[type[Service], ...] = (witness.Witness, Etcd)
 
 
-def run(job: Job, *, dry_run: bool) -> bool:
+def install(bundle: Bundle, options: InstallOptions, *, dry_run: bool = False) -> bool:
     """Carry out or show an installation, and return True if it changes a file. Raises SetupError."""
-    job, changes = _observe(job), Changes()
+    user = machine.os_user()
+    if options.new_cluster:
+        link.check_new_cluster(bundle.plan)
+    before, record = checks.check_machine(
+        bundle, options.config_dir, options.data_dir, options.bin_dir, user, force=options.force
+    )
+    layout = company_certificate.after_step(bundle, record.layout, options.certificate_step)
+    job = _observe(Job(bundle, before, structs.replace(record, layout=layout), user, **vars(options)))
+    changes = Changes()
     if dry_run:
         for action in _actions(replace(job, announce=click.echo), changes):
             action.show()
@@ -46,6 +59,7 @@ def unfinished(record: Record) -> list[str]:
 
 
 def _observe(job: Job) -> Job:
+    """Return the job with the fields that describe what runs on this machine."""
     before, member = job.before, job.bundle.member
     if job.bundle.is_witness:
         running = before is not None and not job.new_dcs and witness.is_running(before)

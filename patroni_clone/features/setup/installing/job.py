@@ -1,39 +1,56 @@
-"""One installation, as all services see it."""
+"""The options and the state of one run of `install`, which all services read."""
 
 from __future__ import annotations
 
 import os
 import pwd
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from functools import cached_property
 
 import click
 
 from ..bundle import Bundle
 from ..changes import UNCHANGED, Owner
+from ..host.machine import CONFIG_DIR
 from ..record import Record
+from . import company_certificate
 from .etcd_servers import EtcdServers
 
 
-@dataclass(frozen=True)
-class Job:
-    """A bundle that suits this machine, with the operator's options and the state of the machine."""
+@dataclass(frozen=True, kw_only=True)
+class InstallOptions:
+    """The options of `patronictl setup install`, followed by those that only `apply` and `recover` set."""
 
-    bundle: Bundle
-    before: Record | None
-    """None on a new machine, and on a witness that becomes a member."""
-    record: Record
-    user: pwd.struct_passwd
-    _: KW_ONLY
+    config_dir: str = CONFIG_DIR
+    data_dir: str | None = None
+    bin_dir: str | None = None
     start: bool = False
     timeout: float = 0
     new_cluster: bool = False
-    survivor: bool = False
     force: bool = False
+
+    survivor: bool = False
+    """The member keeps its data although the DCS is new, because `recover` promotes it afterwards."""
     restart_etcd: bool = False
     settle: bool = True
-    warn: Callable[[str], None] = click.echo
+    """The installation waits until the member is ready. Otherwise the caller does."""
+    certificate_step: company_certificate.Step = "switch"
+    warn: Callable[[str], None] = lambda text: click.echo(f"Warning: {text}.")
+    on_loss: Callable[[], None] = lambda: None
+    """Is called after each warning about an irreversible effect."""
+
+
+@dataclass(frozen=True)
+class Job(InstallOptions):
+    """A bundle that suits this machine, with the options and the state of the machine."""
+
+    bundle: Bundle
+    before: Record | None
+    """The present record. It is None on a new machine, and on a witness that becomes a member."""
+    record: Record
+    """The record that the installation writes."""
+    user: pwd.struct_passwd
 
     # The installer sets the remaining fields.
     systemd: bool = False
@@ -41,13 +58,13 @@ class Job:
     running: bool = False
     """The daemon or the witness's server is running, and keeps its DCS."""
     check_source: bool = True
+    """Whether to run the slow checks, which need a temporary server."""
     announce: Callable[[str], None] = lambda _text: None
     """Takes a consequence that a check has found. Only a dry run prints it."""
-    on_loss: Callable[[], None] = lambda: None
-    """Is called after each warning about an irreversible effect."""
 
     @property
     def recovered(self) -> bool:
+        """The cluster has gone through `recover` since this machine's last installation."""
         return self.before is not None and self.before.plan.recoveries != self.bundle.plan.recoveries
 
     @property

@@ -10,7 +10,6 @@ import ssl
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import yaml
 from msgspec.structs import asdict, astuple, replace
@@ -21,13 +20,13 @@ from ....domain.values import lookup, patched, slot_name
 from ....postgresql.copies.source_inventory import Login, column, current_settings, left_behind
 from ....postgresql.server.connection import QueryError
 from .. import certificates, printing
-from ..bundle import SecretName
 from ..changes import Changes, read_text
 from ..follow import access, parameters, scripts, source
 from ..host import machine
 from ..plan import Follow, Plan, Roles, SetupError, addresses_of, check, parse_host
 from ..settings import merging, validation
-from . import directory as setup_directory
+from . import creation
+from .directory import Supplied, read_plan
 from .former_rules import MOVE_HEADER
 
 _WITHOUT_VALUE = re.compile(r".*(_command|conninfo|file|director(y|ies)|_dir)")
@@ -46,10 +45,10 @@ class _Move:
     left_behind: list[str]
 
 
-def create(conninfo: str, directory: Path, plan: Plan, etcd_files: Mapping[SecretName, str], **options: Any) -> None:
-    """Write the setup directory of a cluster that follows a server. `options` are those of `directory.create`."""
+def create(conninfo: str, directory: Path, plan: Plan, supplied: Supplied, options: creation.CreateOptions) -> None:
+    """Write the setup directory of a cluster that follows a server."""
     check(plan)
-    stored = setup_directory.read_plan(directory)
+    stored = read_plan(directory)
     if plan.source is not None:
         raise SetupError("Give either --follow or --source-stanza, because each of them provides the data")
     if stored is not None and not stored.pending_follow:
@@ -65,9 +64,9 @@ def create(conninfo: str, directory: Path, plan: Plan, etcd_files: Mapping[Secre
     _show_carried(move, directory / validation.FILE, kept=settings is None)
     for warning in _warnings(move, directory):
         printing.say(f"Warning: {warning}.")
-    options |= {"settings": settings, "prepare": lambda: _write_scripts(move, directory, conninfo)}
-    setup_directory.create(directory, move.plan, etcd_files, **options)
-    if not options["dry_run"]:
+    supplied = replace(supplied, settings=settings)
+    creation.create(directory, move.plan, supplied, options, lambda: _write_scripts(move, directory, conninfo))
+    if not options.dry_run:
         add_promotion_step(move.plan)
 
 

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from .. import printing
 from ..plan import parse_clients
 from ..settings import own_rules, validation
-from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
+from .directory import require_plan, write_directory
+from .next_steps import show_next_steps
 
 
 def change_clients(directory: Path, add: Sequence[str], remove: Sequence[str], *, dry_run: bool) -> None:
@@ -24,7 +25,7 @@ def change_clients(directory: Path, add: Sequence[str], remove: Sequence[str], *
             )
     clients = tuple(network for network in dict.fromkeys((*stored.clients, *added)) if network not in removed)
     plan = replace(stored, clients=clients)
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+    if write_directory(directory, stored, plan, dry_run=dry_run):
         if set(removed) & set(stored.clients):
             printing.add_step("afterwards", "Close any connections from the removed network. Otherwise they stay open.")
         show_next_steps(directory, plan)
@@ -41,5 +42,5 @@ def enforce_hba(directory: Path, *, dry_run: bool) -> None:
         )
         for rule in own_rules.trusting_members(validation.parse(validation.read(directory, plan)).data, plan):
             printing.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+    if write_directory(directory, stored, plan, dry_run=dry_run):
         show_next_steps(directory, plan)

@@ -8,6 +8,16 @@ from .. import printing
 from ..plan import KEEPALIVED, Member, Plan
 
 
+def show_next_steps(directory: Path, plan: Plan, order: str = "", last: str = "") -> None:
+    """Add the step that installs the bundles. `order` and the member `last` matter only without SSH."""
+    by_hand = (
+        "Without SSH, copy each bundle securely to its machine, run patronictl setup install, and delete the copy."
+    )
+    note = " ".join(filter(None, (by_hand, order, last and f"Install {last}.bundle last.")))
+    whose = f" of {plan.cluster}" if plan.other_site else ""
+    printing.add_step("install", f"Install the bundles{whose}:", printing.setup_command("apply", directory), note=note)
+
+
 def report_written(directory: Path, stored: Plan | None, plan: Plan, *, changed: bool) -> None:
     """Report that the setup directory is written, and add the steps that follow from the change of the plan."""
     if stored is None:

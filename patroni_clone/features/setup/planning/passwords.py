@@ -13,7 +13,7 @@ from ..changes import read_text
 from ..plan import SetupError
 from ..sites.link import with_new_passwords
 from . import rollout
-from .directory import DEFAULT_DAYS, new_password, publish, require_plan
+from .directory import Supplied, new_password, require_plan, write_directory
 
 
 def change_passwords(directory: Path, names: Collection[str], *, dry_run: bool) -> None:
@@ -32,7 +32,7 @@ def change_passwords(directory: Path, names: Collection[str], *, dry_run: bool) 
         if "raft" in new and raft:
             new["raft-old"], plan = raft, replace(plan, raft_step="accept")
         printing.say(f"New passwords: {', '.join(name for name in available if name in new)}.")
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run, passwords=new):
+    if write_directory(directory, stored, plan, supplied=Supplied(passwords=new), dry_run=dry_run):
         rollout.show_step(directory, plan)
         if new.keys() & {"superuser", "replication", "rewind"}:
             printing.say(

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from .. import clients, printing
 from ..plan import PoolMode, new_pooler
 from ..settings.validation import company_root
-from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
+from .directory import require_plan, write_directory
+from .next_steps import show_next_steps
 
 
 def set_pooler(
@@ -22,7 +23,7 @@ def set_pooler(
     plan = replace(stored, pooler=new_pooler(port or before.port, pool_size or kept_size, mode or before.mode))
     if warning := clients.pool_mode_warning(stored.pooler, plan.pooler):
         printing.say(f"{warning}\n")
-    if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+    if not write_directory(directory, stored, plan, dry_run=dry_run):
         return
     show_next_steps(directory, plan)
     root = company_root(directory)
@@ -38,7 +39,7 @@ def set_pooler(
 def remove_pooler(directory: Path, *, dry_run: bool) -> None:
     stored = require_plan(directory)
     plan = replace(stored, pooler=None)
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+    if write_directory(directory, stored, plan, dry_run=dry_run):
         if stored.pooler:
             printing.add_step(
                 "prepare", f"Move the applications to port {plan.ports.postgresql}, because PgBouncer will stop."

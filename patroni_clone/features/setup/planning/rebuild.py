@@ -18,7 +18,8 @@ from ..installing import roles
 from ..plan import Plan, SetupError
 from ..record import Record
 from . import rollout
-from .directory import check_unused, publish, read_plan, show_next_steps
+from .directory import Issuance, Supplied, check_unused, read_plan, write_directory
+from .next_steps import show_next_steps
 
 
 def rebuild(directory: Path, record: Record, *, days: int, dry_run: bool) -> None:
@@ -35,13 +36,13 @@ def rebuild(directory: Path, record: Record, *, days: int, dry_run: bool) -> Non
         former = tuple(dict.fromkeys((*record.plan.former_cas, record.ca)))
         plan = revisions.as_successor(record.plan, replace(record.plan, former_cas=former, ca_step="trust"))
         secrets = _secrets(record)
-        settings = secrets.get("settings")
-        written = publish(
-            directory, None, plan, days, dry_run=dry_run, given=secrets, trusted=trusted, settings=settings
+        supplied = Supplied(secrets=secrets, settings=secrets.get("settings"))
+        written = write_directory(
+            directory, None, plan, Issuance(days, previous_cas=trusted), supplied, dry_run=dry_run
         )
     else:
         plan = _check_repetition(directory, stored, record)
-        written = publish(directory, plan, plan, days, dry_run=dry_run)
+        written = write_directory(directory, plan, plan, Issuance(days), dry_run=dry_run)
     if written:
         if plan.ca_step:
             printing.say("The key of the previous CA is lost, so the directory has a new CA.")
@@ -69,7 +70,7 @@ def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_ru
         f"that {record.name} has not installed are discarded."
     )
     for name, content in secrets.items():
-        if name not in repository_secrets(record.plan):  # `publish` keeps a copy of a replaced passphrase.
+        if name not in repository_secrets(record.plan):  # `write_directory` keeps a copy of a replaced passphrase.
             changes.file(directory / "secrets" / name, content)
     for member in stored.machines:
         changes.remove(directory / f"{member.name}.bundle")
@@ -77,10 +78,9 @@ def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_ru
         printing.say("This was a dry run. Nothing was written.")
         return
     changes.make()
-    plan, settings = replace(record.plan, refreshed=True), secrets.get("settings", "")
-    publish(
-        directory, record.plan, plan, days, dry_run=False, renewal=True, repository_secrets=secrets, settings=settings
-    )
+    plan = replace(record.plan, refreshed=True)
+    supplied = Supplied(repository_secrets=secrets, settings=secrets.get("settings", ""))
+    write_directory(directory, record.plan, plan, Issuance(days, renewal=True), supplied)
     show_next_steps(directory, plan)
 
 

@@ -20,7 +20,8 @@ from ..bundle import Bundle, read
 from ..configuration import STEP_TAG, step_label
 from ..host.service import wait_for
 from ..plan import Member, Plan, SetupError
-from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
+from .directory import require_plan, write_directory
+from .next_steps import show_next_steps
 
 _RELOAD_SECONDS = 10.0
 """How long a daemon may need to apply the bundle that was installed last."""
@@ -32,11 +33,11 @@ def proceed(directory: Path, skip: Collection[str], *, dry_run: bool) -> None:
     if unknown := [name for name in skip if stored.machine(name) is None]:
         raise SetupError(f"--skip: there is no member {unknown[0]!r}")
     if step_label(stored):
-        publish(directory, stored, stored, DEFAULT_DAYS, dry_run=dry_run, quiet=True)  # It may have been interrupted.
+        write_directory(directory, stored, stored, dry_run=dry_run, quiet=True)  # It may have been interrupted.
         stored = require_plan(directory)
         check_installed(read(str(directory / f"{stored.members[0].name}.bundle")), skip, _RELOAD_SECONDS)
         plan = next_step(stored)
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+    if write_directory(directory, stored, plan, dry_run=dry_run):
         show_step(directory, plan, stored)
 
 

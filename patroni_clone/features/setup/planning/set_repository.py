@@ -9,7 +9,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from .. import printing, repository
-from .directory import DEFAULT_DAYS, check_same_repository, publish, require_plan, show_next_steps
+from ..bundle import SecretName
+from ..changes import read_text
+from ..plan import Plan, SetupError
+from .directory import Supplied, require_plan, write_directory
+from .next_steps import show_next_steps
 
 
 def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, dry_run: bool) -> None:
@@ -18,7 +22,7 @@ def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, 
     plan = replace(stored, repository=repository.from_options(options, stored.repository) or stored.repository)
     secrets = repository.read_secrets(options)
     replaces = check_same_repository(directory, stored, plan, secrets, force=force)
-    if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run, repository_secrets=secrets):
+    if not write_directory(directory, stored, plan, supplied=Supplied(repository_secrets=secrets), dry_run=dry_run):
         return
     show_next_steps(directory, plan)
     if stored.repository is None:
@@ -27,3 +31,23 @@ def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, 
         printing.add_step(
             "afterwards", "Set up the new repository. Archiving fails until then:", "patronictl backup enable"
         )
+
+
+def check_same_repository(
+    directory: Path, stored: Plan, plan: Plan, secrets: Mapping[SecretName, str], *, force: bool
+) -> bool:
+    """Return True if the members could no longer read their backups. Without `force`, raise SetupError instead."""
+    old, new = stored.repository, plan.repository
+    if old is None or new is None:
+        return False
+    passphrase = read_text(directory / "secrets" / "backup-passphrase")
+    same_passphrase = passphrase in (None, secrets.get("backup-passphrase", passphrase))
+    if (old.location, old.host, old.encrypted) == (new.location, new.host, new.encrypted) and same_passphrase:
+        return False
+    if not force:
+        raise SetupError(
+            f"The cluster has the repository {old.location}. With another location, server or passphrase, it can no "
+            "longer restore the backups there, and pgBackRest cannot change the passphrase of a repository. To begin "
+            "a new repository in an empty location, add --force"
+        )
+    return True

@@ -13,13 +13,14 @@ from ....config.redact import masked_values
 from ....domain.dynamic import Dynamic
 from ....domain.values import mapping_at
 from .. import locale_names, pgbackrest_options, printing, probes
-from ..bundle import SecretName, repository_secrets
+from ..bundle import repository_secrets
 from ..host import running
 from ..plan import SITE_SLOT, Follow, Plan, Replication, SetupError, check
 from ..settings import validation
 from ..sites import link
-from . import directory as setup_directory
-from .directory import DEFAULT_DAYS, publish, read_plan, require_plan, show_next_steps
+from . import creation
+from .directory import Supplied, read_plan, require_plan, write_directory
+from .next_steps import show_next_steps
 
 _OWN_PARAMETERS = ("archive_", "synchronous_standby_names")
 """The prefixes of the parameters that would make the second site use the first one's archive or standbys."""
@@ -29,11 +30,11 @@ def create(
     first_directory: Path,
     directory: Path,
     plan: Plan,
-    etcd_files: Mapping[SecretName, str],
+    supplied: Supplied,
+    options: creation.CreateOptions,
     given: Mapping[str, Any],
-    **options: Any,
 ) -> None:
-    """Write the directory of a second site, and update the first one's. `options` are those of `directory.create`."""
+    """Write the directory of a second site, and update the first one's. `given` has all options of the command."""
     first, stored = read_plan(first_directory), read_plan(directory)
     if first is None:
         raise SetupError(f"--follow: {first_directory} is not a setup directory. Name that of the running cluster")
@@ -41,7 +42,7 @@ def create(
     plan = link.updated(plan, directory, first, first_directory)[0]
     check(plan)
     version, dynamic = _read_running(first, first_directory)
-    secrets = dict(options.pop("repository_secrets"))
+    secrets = dict(supplied.repository_secrets)
     if plan.repository is None:
         names = repository_secrets(replace(first, source=None))
         secrets |= {name: link.read_file(first_directory / "secrets" / name) for name in names}
@@ -54,13 +55,13 @@ def create(
 
     def update_first() -> None:
         linked = link.updated(first, first_directory, require_plan(directory), directory)[0]
-        publish(first_directory, first, linked, DEFAULT_DAYS, dry_run=False, pass_on=False)
+        write_directory(first_directory, first, linked, supplied=Supplied(from_other_site=True))
         printing.add_step("install", f"Make {first.cluster} admit the new site:", link.apply_command(first_directory))
 
-    files = {**etcd_files, **link.shared_passwords(first_directory)}
-    options |= {"repository_secrets": secrets, "settings": settings, "prepare": update_first}
-    setup_directory.create(directory, plan, files, **options)
-    if not options["dry_run"]:
+    files = {**(supplied.secrets or {}), **link.shared_passwords(first_directory)}
+    supplied = Supplied(secrets=files, repository_secrets=secrets, settings=settings)
+    creation.create(directory, plan, supplied, options, update_first)
+    if not options.dry_run:
         own, other = (shlex.quote(str(each / link.CTL_FILE)) for each in (directory, first_directory))
         roots = dict.fromkeys(
             validation.company_root(d) or str(directory / link.BOTH_CAS) for d in (directory, first_directory)
@@ -170,7 +171,7 @@ def relink(directory: Path, other_directory: Path) -> None:
     for receiver, giver in ((other_directory, directory), (directory, other_directory)):
         stored = require_plan(receiver)
         linked, passwords = link.updated(stored, receiver, require_plan(giver), giver)
-        publish(receiver, stored, linked, DEFAULT_DAYS, dry_run=False, passwords=passwords, pass_on=False)
+        write_directory(receiver, stored, linked, supplied=Supplied(passwords=passwords, from_other_site=True))
     commands = map(link.apply_command, (directory, other_directory))
     printing.add_step("install", "Install the bundles, beginning with the site of the primary:", *commands)
 
@@ -182,7 +183,7 @@ def unlink(directory: Path, *, dry_run: bool) -> None:
         raise SetupError(f"{stored.cluster} has no second site")
     if stored.pending_follow:
         raise SetupError(f"{stored.cluster} has yet to copy its first site. Name that site's directory instead")
-    if publish(directory, stored, replace(stored, other_site=None), DEFAULT_DAYS, dry_run=dry_run):
+    if write_directory(directory, stored, replace(stored, other_site=None), dry_run=dry_run):
         show_next_steps(directory, stored)
         printing.add_step(
             "afterwards",

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from .. import printing
 from ..plan import Plan, SetupError, VirtualIp
-from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
+from .directory import require_plan, write_directory
+from .next_steps import show_next_steps
 
 
 def change_virtual_ip(directory: Path, wanted: VirtualIp | None, *, dry_run: bool) -> None:
@@ -17,7 +18,7 @@ def change_virtual_ip(directory: Path, wanted: VirtualIp | None, *, dry_run: boo
     if stored.ca_step == "trust" and wanted != stored.virtual_ip:  # The members keep their certificates in that step.
         raise SetupError("Finish the change of the CA first, with: patronictl setup continue")
     plan = replace(stored, virtual_ip=wanted, listen_on_all=stored.listen_on_all or wanted is not None)
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+    if write_directory(directory, stored, plan, dry_run=dry_run):
         _show_effects(stored, plan)
         show_next_steps(directory, plan)
 

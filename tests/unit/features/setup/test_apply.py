@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from patroni_clone.features.setup.apply import order
 from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report
 from patroni_clone.features.setup.plan import Follow, OtherSite, Plan
-from patroni_clone.features.setup.planning.directory import publish
+from patroni_clone.features.setup.planning.directory import write_directory
 from patroni_clone.features.setup.printing import NextStep
 from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, files, read, run
 from tests.support.patronictl import COMMAND
@@ -281,7 +281,7 @@ def test_a_lost_site_gets_no_primary_of_its_own_until_it_is_unlinked(ssh: Path, 
     answer(ssh, replace(NEW, empty=True))
     own = read("db1")
     site = OtherSite("west", "../west", (ADDED,), 5432, own.ca)
-    publish(DIRECTORY, own.plan, replace(own.plan, other_site=site), 30, dry_run=False)
+    write_directory(DIRECTORY, own.plan, replace(own.plan, other_site=site))
     assert "second primary" in run("apply", *options, code=1).output
     assert "install" not in Path("steps").read_text()
     run("unlink")
@@ -291,7 +291,7 @@ def test_a_lost_site_gets_no_primary_of_its_own_until_it_is_unlinked(ssh: Path, 
 def test_new_cluster_is_not_mistaken_for_another_copy_of_the_source(ssh: Path) -> None:
     answer(ssh, replace(NEW, empty=True))
     plan = read("db1").plan
-    publish(DIRECTORY, plan, replace(plan, follow=Follow("192.0.2.9", 5432, "slot")), 30, dry_run=False)
+    write_directory(DIRECTORY, plan, replace(plan, follow=Follow("192.0.2.9", 5432, "slot")))
     run("replace-member", "db3=192.0.2.23")
     assert "does not copy 192.0.2.9" in run("apply", code=1).output
     assert "does not copy 192.0.2.9" in run("apply", "--new-cluster", "--dry-run").output
@@ -300,7 +300,7 @@ def test_new_cluster_is_not_mistaken_for_another_copy_of_the_source(ssh: Path) -
 @pytest.mark.parametrize("identifier", ["7", ""], ids=["server", "site"])
 def test_only_the_copy_of_a_server_ends_with_the_command_that_completes_the_move(ssh: Path, identifier: str) -> None:
     plan, source = read("db1").plan, Follow("192.0.2.9", 5432, "slot", system_identifier=identifier)
-    publish(DIRECTORY, plan, replace(plan, follow=source), 30, dry_run=False)
+    write_directory(DIRECTORY, plan, replace(plan, follow=source))
     answer(ssh, STANDBY)
     assert ("promote-cluster --after-shutdown" in run("apply").output) == bool(identifier)
     assert "promote-cluster" not in run("apply").output
@@ -335,7 +335,7 @@ def test_a_directory_of_an_earlier_release_is_told_that_members_bypass_its_rules
     (DIRECTORY / "settings.yml").write_text("postgresql: {pg_hba: [host all bob all reject]}")
     assert "enforce-hba" not in run("apply").output
     plan = read("db1").plan
-    publish(DIRECTORY, plan, replace(plan, own_rules_first=False), 30, dry_run=False)
+    write_directory(DIRECTORY, plan, replace(plan, own_rules_first=False))
     assert "run: patronictl setup enforce-hba" in run("apply").output
 
 

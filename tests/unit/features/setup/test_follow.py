@@ -29,13 +29,13 @@ def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_the_step_after_the_copy_removes_the_source_from_the_files() -> None:
-    directory.publish(DIRECTORY, None, PLAN, 30, dry_run=False)
+    directory.write_directory(DIRECTORY, None, PLAN)
     record = install_files()
     assert SOURCE.host in record.layout.config_file.read_text()
     assert configuration.step_label(PLAN)
 
     later = rollout.next_step(PLAN)
-    directory.publish(DIRECTORY, PLAN, later, 30, dry_run=False)
+    directory.write_directory(DIRECTORY, PLAN, later)
     install_files(before=record)
     assert SOURCE.host not in record.layout.config_file.read_text()
     assert not configuration.step_label(later)
@@ -134,11 +134,11 @@ def test_the_advice_for_a_server_on_the_port_begins_with_its_data(tmp_path: Path
     ],
 )
 def test_a_bundle_that_an_earlier_release_would_misread_has_a_new_format(change: dict[str, Any], expected: int) -> None:
-    directory.publish(DIRECTORY, None, Plan("batman", V4, **change), 30, dry_run=False)
+    directory.write_directory(DIRECTORY, None, Plan("batman", V4, **change))
     assert read("db1").format == expected
 
 
 @pytest.mark.parametrize("md5", [True, False])
 def test_a_later_pooler_warns_about_the_md5_passwords_of_the_source(md5: bool) -> None:
-    directory.publish(DIRECTORY, None, replace(PLAN, follow=replace(SOURCE, md5=md5)).detached(), 30, dry_run=False)
+    directory.write_directory(DIRECTORY, None, replace(PLAN, follow=replace(SOURCE, md5=md5)).detached())
     assert ("MD5 password" in run("set-pooler").output) == md5

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.features.setup.plan import Follow, Plan
-from patroni_clone.features.setup.planning.directory import publish
+from patroni_clone.features.setup.planning.directory import Supplied, write_directory
 from testbed.clusters.setup_directory import CREATE, DIRECTORY, V4, read, run
 from testbed.machine.programs import needed
 
@@ -67,7 +67,9 @@ def test_a_secret_that_was_copied_from_a_followed_server_stays_out_of_git(
     section: str, parameters: dict[str, str], ignored: list[str]
 ) -> None:
     git, follow = needed("git"), Follow("192.0.2.9", 5432, "slot", parameters=tuple(parameters.items()))
-    publish(DIRECTORY, None, Plan("batman", V4, follow=follow), 30, dry_run=False, settings=f"postgresql:\n  {section}")
+    write_directory(
+        DIRECTORY, None, Plan("batman", V4, follow=follow), supplied=Supplied(settings=f"postgresql:\n  {section}")
+    )
     subprocess.run([git, "init", "-q"], check=True)
     done = subprocess.run([git, "check-ignore", "settings.yml", "plan.json"], cwd=DIRECTORY, capture_output=True)
     assert done.stdout.decode().split() == ignored

@@ -19,7 +19,7 @@ from patroni_clone.features.setup.bundle import Bundle
 from patroni_clone.features.setup.host import installed_locales
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
-from patroni_clone.features.setup.planning import directory, sites
+from patroni_clone.features.setup.planning import creation, sites
 from patroni_clone.features.setup.sites import link
 from patroni_clone.system import programs
 from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, V4, files, generated, read, run
@@ -113,7 +113,7 @@ def test_a_second_site_needs_the_locale_of_the_first() -> None:
 def test_the_default_comes_from_systemd_and_not_from_the_session(variables: str, expected: str) -> None:
     os.mkdir("systemd")
     write_program("systemctl", f"echo '{variables}'")
-    assert directory._choose_locale(Plan("batman", (HERE,)), other_machine=False) == expected
+    assert creation._choose_locale(Plan("batman", (HERE,)), other_machine=False) == expected
     Path("patroni_env.conf").write_text(f'LC_ALL="{INSTALLED}"\n')
     assert installed_locales.default() == INSTALLED
 
@@ -170,4 +170,4 @@ def test_copied_databases_keep_their_locale() -> None:
 def test_an_unusable_name_is_refused() -> None:
     assert "not the name of a locale" in run(*CREATE, "--locale", "en_US UTF-8", code=1).output
     with pytest.raises(SetupError, match="locale -a"):
-        directory._choose_locale(Plan("batman", (HERE,), locale=ABSENT), other_machine=False)
+        creation._choose_locale(Plan("batman", (HERE,), locale=ABSENT), other_machine=False)

@@ -14,7 +14,7 @@ import yaml
 
 from patroni_clone.features.setup import revisions
 from patroni_clone.features.setup.installing import settings as member
-from patroni_clone.features.setup.planning.directory import publish
+from patroni_clone.features.setup.planning.directory import Supplied, write_directory
 from patroni_clone.features.setup.record import Record, read_record
 from testbed.clusters.released import released_tree, releases_since
 from testbed.clusters.setup_directory import CREATE, DIRECTORY, files, install_files, read, run
@@ -217,7 +217,7 @@ def test_a_misnamed_file_is_not_ignored(name: str) -> None:
 def test_a_rebuilt_directory_keeps_a_copy_of_the_settings_that_it_replaces() -> None:
     SETTINGS.write_text("tags: {a: 1}")
     plan = read("db1").plan
-    publish(DIRECTORY, plan, plan, 30, dry_run=False, settings="tags: {b: 2}")
+    write_directory(DIRECTORY, plan, plan, supplied=Supplied(settings="tags: {b: 2}"))
     assert [path.read_text() for path in sorted(DIRECTORY.glob("settings.yml*"))] == ["tags: {b: 2}", "tags: {a: 1}"]
 
 

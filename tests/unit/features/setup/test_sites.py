@@ -18,7 +18,7 @@ from patroni_clone.features.setup import bundle, certificates
 from patroni_clone.features.setup.installing import sites as member
 from patroni_clone.features.setup.plan import OtherSite, Plan, SetupError, parse_member
 from patroni_clone.features.setup.planning import sites as commands
-from patroni_clone.features.setup.planning.directory import publish, require_plan
+from patroni_clone.features.setup.planning.directory import Issuance, Supplied, require_plan, write_directory
 from patroni_clone.features.setup.sites import link
 from testbed.clusters.setup_directory import CREATE, DIRECTORY, generated, install_files, read, run
 from testbed.machine.certificates import CertificateAuthority
@@ -41,8 +41,8 @@ def _two_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     first = require_plan(DIRECTORY)
     plan = link.updated(Plan("west", tuple(map(parse_member, MEMBERS))), WEST, first, DIRECTORY)[0]
     plan = commands._inherit(plan, first, Dynamic(RUNNING), {})
-    publish(WEST.absolute(), None, plan, 30, dry_run=False, given=link.shared_passwords(DIRECTORY))
-    publish(DIRECTORY.absolute(), first, link.updated(first, DIRECTORY, plan, WEST)[0], 30, dry_run=False)
+    write_directory(WEST.absolute(), None, plan, supplied=Supplied(secrets=link.shared_passwords(DIRECTORY)))
+    write_directory(DIRECTORY.absolute(), first, link.updated(first, DIRECTORY, plan, WEST)[0])
 
 
 def west(directory: Path = WEST) -> bundle.Bundle:
@@ -122,7 +122,9 @@ def test_link_passes_on_the_changes_of_directories_that_were_apart(pair: tuple[s
 def test_the_other_site_gets_a_new_ca_before_it_is_used() -> None:
     old = read("db1")
     plan = replace(old.plan, ca_step="trust", former_cas=(certificates.ca_identity(old.ca),))
-    publish(Path("rebuilt").absolute(), None, plan, 30, dry_run=False, given=old.secrets, trusted=old.ca)
+    write_directory(
+        Path("rebuilt").absolute(), None, plan, Issuance(previous_cas=old.ca), Supplied(secrets=old.secrets)
+    )
     assert other_site(west()).ca == Path("rebuilt/ca.pem").read_text() != old.ca
     assert other_site(west()).directory == "../rebuilt"
 

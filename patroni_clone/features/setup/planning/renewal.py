@@ -1,0 +1,31 @@
+"""`patronictl setup renew`: issues new certificates for the machines' present keys."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from .. import printing
+from ..changes import read_text
+from ..plan import SetupError
+from .directory import CA_FILE, Issuance, require_plan, write_directory
+from .next_steps import show_next_steps
+
+
+def renew(directory: Path, *, days: int, dry_run: bool) -> None:
+    plan = require_plan(directory)
+    if plan.ca_step == "trust":
+        raise SetupError(
+            "The members get certificates from the new CA with patronictl setup apply, or by hand with: "
+            "patronictl setup continue"
+        )
+    ca, order = read_text(directory / CA_FILE), ""
+    if write_directory(directory, plan, plan, Issuance(days, renewal=True), dry_run=dry_run):
+        if extended := read_text(directory / CA_FILE) != ca:
+            printing.add_step(
+                "afterwards",
+                f"Before the previous CA certificate expires, give {directory / CA_FILE} to applications and HAProxy.",
+            )
+        if extended and plan.dcs == "new-etcd":
+            printing.say("The installation restarts each etcd server, so that it loads the extended CA.")
+            order = "Install one bundle at a time."
+        show_next_steps(directory, plan, order)
