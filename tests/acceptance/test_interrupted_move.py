@@ -34,7 +34,7 @@ owner, name, wanted_call = {
     "waiting": (command._Promotion, "_ask", 4),
     "stopped": (command._Promotion, "_readiness", 1),
     "promoting": (command.Side, "write_config", 2),
-    "promoted": (command.standby, "wait_for_promotion", 1),
+    "promoted": (command.standby_cluster, "wait_for_promotion", 1),
 }[sys.argv.pop(1)]
 original, calls = getattr(owner, name), []
 

@@ -16,6 +16,8 @@ _Condition = Callable[[Facts], str]
 """Returns why a difference affects the cluster, or an empty string if it does not."""
 _EVERY_CLUSTER = "In every cluster"
 _UNKNOWN = "Depending on settings that could not be read"
+_ROLES = ("primary", "replica", "standby_leader")
+_ROLE_KEYS = [f"postgresql.{key}_{role}" for key in ("parameters", "pg_hba", "pg_ident") for role in _ROLES]
 
 
 class Difference(Struct, frozen=True):
@@ -39,6 +41,14 @@ def _because(holds: object, reason: str) -> str:
 def _because_of_file(facts: Facts, holds: object, reason: str) -> str:
     """Like `_because`, for a condition that cannot be decided without a member's local configuration."""
     return _because(holds, reason) if facts.local_member else _UNKNOWN
+
+
+def _any_set(*paths: str) -> _Condition:
+    def condition(facts: Facts) -> str:
+        found = next(filter(facts.setting, paths), "")
+        return _because_of_file(facts, found, f"{found} is set")
+
+    return condition
 
 
 def _always(facts: Facts) -> str:
@@ -143,13 +153,6 @@ def _restores(facts: Facts) -> str:
     return _because_of_file(facts, any(commands), "restore_command is set")
 
 
-def _role_keys(facts: Facts) -> str:
-    roles = ("primary", "replica", "standby_leader")
-    paths = (f"postgresql.{key}_{role}" for key in ("parameters", "pg_hba", "pg_ident") for role in roles)
-    found = next(filter(facts.setting, paths), "")
-    return _because_of_file(facts, found, f"{found} is set")
-
-
 def _archives(facts: Facts) -> str:
     mode = facts.setting("postgresql.parameters.archive_mode")
     return _because_of_file(facts, mode == "always" or parse_bool(mode), "WAL is archived")
@@ -184,15 +187,6 @@ def _dcs_tls(facts: Facts) -> str:
 def _etcd_login(facts: Facts) -> str:
     section = facts.config.get(facts.dcs, {}) if facts.dcs.startswith("etcd") else {}
     return _because(section.get("username") or "@" in str(section), "a login for etcd is set")
-
-
-def _bootstrap_users(facts: Facts) -> str:
-    return _because_of_file(facts, facts.setting("bootstrap.users"), "bootstrap.users is set")
-
-
-def _deduplicates(facts: Facts) -> str:
-    key = "log.deduplicate_heartbeat_logs"
-    return _because_of_file(facts, facts.setting(key), f"{key} is set")
 
 
 def _departures(facts: Facts) -> str:
@@ -260,14 +254,6 @@ def _malformed_allowlist(facts: Facts) -> str:
     valid = isinstance(value, list) and any(is_network(e) or re.fullmatch(r"[\w.-]+", e) for e in map(str, value))
     malformed = value and isinstance(value, str | list) and not valid
     return _because_of_file(facts, malformed, "restapi.allowlist is not a list of valid hosts or networks")
-
-
-def _script(*keys: str) -> _Condition:
-    def condition(facts: Facts) -> str:
-        found = next((key for key in keys if facts.setting(f"postgresql.{key}")), "")
-        return _because_of_file(facts, found, f"postgresql.{found} is set")
-
-    return condition
 
 
 def _citus(facts: Facts) -> str:
@@ -502,7 +488,9 @@ DIFFERENCES = (
         "A voter refuses all machines but the voters, the members and those in raft.partner_addrs and raft.allowlist.",
         lambda facts: _because(facts.raft_lacks_password, "raft.password is not set"),
     ),
-    Difference("`bootstrap.users`", "The roles of bootstrap.users are created in a new cluster.", _bootstrap_users),
+    Difference(
+        "`bootstrap.users`", "The roles of bootstrap.users are created in a new cluster.", _any_set("bootstrap.users")
+    ),
     Difference(
         "`recovery_init_sync_method`",
         "Crash recovery usually flushes the data directory with syncfs.",
@@ -517,7 +505,9 @@ DIFFERENCES = (
     Difference("has a unit", "A timer or a maximum lag with a unit takes effect.", _units),
     Difference("`password_file`", "A key or variable that names a file or command with a secret takes effect."),
     Difference("`citus` lacks", "The daemon does not start with only one of citus.group and citus.database.", _citus),
-    Difference("a key for one role", "The parameters and access rules for one role take effect.", _role_keys),
+    Difference(
+        "a key for one role", "The parameters and access rules for one role take effect.", _any_set(*_ROLE_KEYS)
+    ),
     Difference("a new cluster would", "No cluster is created with a misplaced standby_cluster or invalid timers."),
     Difference("`use_slots` is off", "Permanent slots are created, and retain WAL.", _slots_without_use_slots),
     Difference(
@@ -527,7 +517,11 @@ DIFFERENCES = (
     ),
     Difference("has spaces", "Spaces in postgresql.listen are removed, and an invalid priority tag is not published."),
     Difference("Patroni rejects a value", "Most values that Patroni rejects or fails with are used or ignored."),
-    Difference("`log.deduplicate_heartbeat_logs`", "The log does not repeat the lines of a wait.", _deduplicates),
+    Difference(
+        "`log.deduplicate_heartbeat_logs`",
+        "The log does not repeat the lines of a wait.",
+        _any_set("log.deduplicate_heartbeat_logs"),
+    ),
     Difference("cannot load a file", "--validate-config fails for every file that the daemon cannot load."),
     Difference(
         "a reload finds an invalid value", "If a reload finds an invalid value, the previous value stays in use."
@@ -539,12 +533,12 @@ DIFFERENCES = (
     Difference(
         "`before_stop` or `pre_promote`",
         "before_stop and pre_promote have time limits, and an urgent stop does not wait for before_stop.",
-        _script("before_stop", "pre_promote"),
+        _any_set("postgresql.before_stop", "postgresql.pre_promote"),
     ),
     Difference(
         "fails over without a restart",
         "If a crashed primary fails over, its on_role_change first runs with the role demoted.",
-        _script("callbacks.on_role_change"),
+        _any_set("postgresql.callbacks.on_role_change"),
     ),
     Difference(
         "reads the daemon's variables",

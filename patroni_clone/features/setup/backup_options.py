@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import click
 
 from ...cli.completion import complete_directory, complete_file
-from ...cli.options import combined
+from ...cli.options import F, combined
+
+
+def file_option(name: str, text: str) -> Callable[[F], F]:
+    return click.option(name, metavar="FILE", shell_complete=complete_file, help=text)
+
 
 describes_source = combined(
     click.option(
@@ -17,31 +24,16 @@ describes_source = combined(
         shell_complete=complete_directory,
         help="Read the backups of --source-stanza from this repository.",
     ),
-    click.option(
-        "--source-passphrase-file",
-        metavar="FILE",
-        shell_complete=complete_file,
-        help="Decrypt --source-repository with the passphrase in this file.",
-    ),
+    file_option("--source-passphrase-file", "Decrypt --source-repository with the passphrase in this file."),
     click.option("--source-s3-endpoint", metavar="URL", help="Like --s3-endpoint, but for --source-repository."),
-    click.option(
-        "--source-s3-key-file",
-        metavar="FILE",
-        shell_complete=complete_file,
-        help="Like --s3-key-file, but for --source-repository. Read access suffices.",
-    ),
+    file_option("--source-s3-key-file", "Like --s3-key-file, but for --source-repository. Read access suffices."),
     click.option("--source-s3-region", metavar="NAME", help="Like --s3-region, but for --source-repository."),
     click.option(
         "--source-s3-uri-style",
         type=click.Choice(("path", "host")),
         help="Like --s3-uri-style, but for --source-repository.",
     ),
-    click.option(
-        "--source-s3-cacert",
-        metavar="FILE",
-        shell_complete=complete_file,
-        help="Like --s3-cacert, but for --source-repository.",
-    ),
+    file_option("--source-s3-cacert", "Like --s3-cacert, but for --source-repository."),
 )
 describes_repository = combined(
     click.option(
@@ -49,31 +41,16 @@ describes_repository = combined(
         type=click.IntRange(1, 36500),
         help="Keep enough backups to restore to any time within this many days (default: 14).",
     ),
-    click.option(
-        "--passphrase-file",
-        metavar="FILE",
-        shell_complete=complete_file,
-        help="Encrypt the repository with the passphrase in this file.",
-    ),
+    file_option("--passphrase-file", "Encrypt the repository with the passphrase in this file."),
     click.option("--s3-endpoint", metavar="URL", help="Use this S3 server, which must have HTTPS."),
-    click.option(
-        "--s3-key-file",
-        metavar="FILE",
-        shell_complete=complete_file,
-        help="Read ACCESS_KEY_ID:SECRET_ACCESS_KEY from this file.",
-    ),
+    file_option("--s3-key-file", "Read ACCESS_KEY_ID:SECRET_ACCESS_KEY from this file."),
     click.option("--s3-region", metavar="NAME", help="The bucket is in this region (default: us-east-1)."),
     click.option(
         "--s3-uri-style",
         type=click.Choice(("path", "host")),
         help="Choose whether S3 URLs have the bucket's name in their path (default) or in their host name.",
     ),
-    click.option(
-        "--s3-cacert",
-        metavar="FILE",
-        shell_complete=complete_file,
-        help="Verify the S3 server with this CA certificate.",
-    ),
+    file_option("--s3-cacert", "Verify the S3 server with this CA certificate."),
     click.option(
         "--backup-from",
         type=click.Choice(("primary", "standby")),

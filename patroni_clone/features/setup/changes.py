@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
 import click
 
@@ -50,6 +52,15 @@ def entries(directory: Path) -> list[str]:
         raise SetupError(f"The directory {directory} cannot be used: {error.strerror}") from None
 
 
+@contextmanager
+def temporary_file(text: str) -> Iterator[str]:
+    """Yield the path of a private file with this text, for libraries that read certificates only from files."""
+    with NamedTemporaryFile("w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        yield file.name
+
+
 @dataclass(frozen=True, kw_only=True)
 class Action:
     """A change of the machine or the cluster. A dry run calls `show`, which must change nothing, instead of `make`."""
@@ -87,6 +98,7 @@ class Changes:
             self._pending.append(_Change("protect", path, mode, owner))
 
     def file(self, path: Path, content: str, mode: int = 0o600, owner: Owner = UNCHANGED) -> None:
+        """Create or replace a file."""
         present = read_text(path)
         if present != content:
             self._pending.append(_Change("create" if present is None else "update", path, mode, owner, content))
@@ -115,6 +127,7 @@ class Changes:
                 raise SetupError(f"This OS user cannot write to {parent}. Run the command as root")
 
     def show(self) -> None:
+        """Print the changes, for a dry run."""
         self.check()
         for change in dict.fromkeys(self._pending):
             click.echo(f"Would {change.verb} {change.path}" + (f" (mode {change.mode:04o})" if change.mode else ""))
@@ -128,6 +141,13 @@ class Changes:
                 raise SetupError(
                     f"Cannot {change.verb} {change.path}: {error.strerror}. Correct that, and repeat the command"
                 ) from None
+
+
+def write_now(path: Path, content: str, mode: int = 0o600, owner: Owner = UNCHANGED) -> None:
+    """Write a single file at once, unless it already has this content. Raises SetupError."""
+    changes = Changes()
+    changes.file(path, content, mode, owner)
+    changes.make()
 
 
 def _make(change: _Change) -> None:

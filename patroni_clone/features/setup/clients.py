@@ -13,7 +13,7 @@ from ...domain.timing import Timing
 from ...postgresql.configuration.conninfo import public_conninfo
 from . import printing
 from .changes import GENERATED
-from .configuration import SUPERUSER, Layout
+from .configuration import Layout
 from .plan import Plan, Pooler
 
 _HAPROXY = """\
@@ -181,7 +181,7 @@ def service_file(plan: Plan) -> str:
     )
 
 
-def password_file(secret: str, superuser: str = SUPERUSER) -> str:
+def password_file(secret: str, superuser: str) -> str:
     """Return a libpq password file for the superuser. `secret` is the content of the file with the password."""
     password = secret.partition("\n")[0].replace("\\", "\\\\").replace(":", "\\:")
     return f"*:*:*:{superuser}:{password}\n"
@@ -193,13 +193,13 @@ def show_member_connection(plan: Plan, layout: Layout) -> None:
     show_connection(plan, layout.ca, layout.secret("pgpass"), company_root)
 
 
-def show_connection(plan: Plan, ca: Path, passfile: Path, company_root: str = "") -> None:
+def show_connection(plan: Plan, ca: Path, passfile: Path, company_root: str) -> None:
     """Add the step that connects to whichever member is the primary."""
     ways = ", through the virtual IP address or without it" if plan.virtual_ip and not company_root else ""
     printing.add_step("connect", f"Connect to the primary{ways}:", *psql_commands(plan, ca, passfile, company_root))
 
 
-def psql_commands(plan: Plan, ca: Path, passfile: Path, company_root: str = "") -> list[str]:
+def psql_commands(plan: Plan, ca: Path, passfile: Path, company_root: str) -> list[str]:
     """Return the commands that connect to the primary, beginning with that for the virtual IP address.
 
     `company_root` verifies the operator's own certificate, which need not be valid for that address."""
@@ -218,7 +218,7 @@ def psql_commands(plan: Plan, ca: Path, passfile: Path, company_root: str = "") 
     return [f"psql {shlex.quote(public_conninfo({**parameters, 'host': host}))}" for host in hosts]
 
 
-def show_pooler(plan: Plan, ca: Path, company_root: str = "") -> None:
+def show_pooler(plan: Plan, ca: Path, company_root: str) -> None:
     """Add the step with which applications reach the pooler, if the plan has one."""
     if plan.pooler is None:
         return

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -12,11 +13,20 @@ from typing import Any
 import click
 
 from ...cli.completion import complete_directory, complete_file
-from ...cli.options import combined, option_report_format
+from ...cli.options import F, combined, option_report_format
 from ...domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
-from .backup_options import describes_repository, describes_source
+from .backup_options import describes_repository, describes_source, file_option
 
 _PORT = click.IntRange(1024, 65535)
+
+
+def _directory_option(name: str, text: str, default: str | None = None) -> Callable[[F], F]:
+    return click.option(name, default=default, metavar="PATH", shell_complete=complete_directory, help=text)
+
+
+def _skip_option(text: str) -> Callable[[F], F]:
+    return click.option("--skip", multiple=True, metavar="NAME", shell_complete=_complete_machine, help=text)
+
 
 option_directory = click.option(
     "--directory",
@@ -32,18 +42,11 @@ option_days = click.option(
     default=730,
     help="Make new certificates valid for this many days (default: 730).",
 )
-option_bin_dir = click.option(
-    "--bin-dir",
-    metavar="PATH",
-    shell_complete=complete_directory,
-    help="Find PostgreSQL's programs in this directory. The path may contain {version}.",
+option_bin_dir = _directory_option(
+    "--bin-dir", "Find PostgreSQL's programs in this directory. The path may contain {version}."
 )
-option_config_dir = click.option(
-    "--config-dir",
-    default="/etc/patroni",
-    metavar="PATH",
-    shell_complete=complete_directory,
-    help="The member's configuration is in this directory (default: /etc/patroni).",
+option_config_dir = _directory_option(
+    "--config-dir", "The member's configuration is in this directory (default: /etc/patroni).", "/etc/patroni"
 )
 option_cluster = click.option("--cluster", metavar="NAME", help="Choose the cluster, if this machine has several.")
 option_timeout = click.option(
@@ -53,14 +56,14 @@ option_timeout = click.option(
     help="Wait this many seconds for the member (default: 120).",
 )
 option_dry_run = click.option("--dry-run", is_flag=True, help="Run the checks and list the files, but write nothing.")
-_option_force_bundle = click.option(
+option_force_bundle = click.option(
     "--force",
     is_flag=True,
     help="Proceed despite these problems: the bundle undoes a change made from another copy of the setup directory; "
     "the server to be copied has different collation versions or unreadable files; this machine lacks software; a "
     "setting fails on this machine; restarting the witness leaves raft without a majority.",
 )
-_option_no_keepalived = click.option(
+option_no_keepalived = click.option(
     "--no-keepalived", is_flag=True, help="Leave the virtual IP address to another program, such as vip-manager."
 )
 _describes_pooler = combined(
@@ -174,7 +177,7 @@ COMMANDS = _setup.commands
 @click.option(
     "--virtual-ip", metavar="ADDRESS", help="Make Keepalived assign this unused IP address to the primary's machine."
 )
-@_option_no_keepalived
+@option_no_keepalived
 @click.option(
     "--pooler",
     is_flag=True,
@@ -187,28 +190,11 @@ COMMANDS = _setup.commands
 @click.option("--etcd-port", type=_PORT, default=2379, help="Use this client port for a new etcd (default: 2379).")
 @click.option("--etcd-peer-port", type=_PORT, default=2380, help="Use this peer port for a new etcd (default: 2380).")
 @click.option("--etcd-url", multiple=True, metavar="URL", help="Use this etcd server. This option can be repeated.")
-@click.option(
-    "--etcd-cacert",
-    metavar="FILE",
-    shell_complete=complete_file,
-    help="Verify the existing etcd with this CA certificate.",
-)
-@click.option(
-    "--etcd-cert",
-    metavar="FILE",
-    shell_complete=complete_file,
-    help="Present this client certificate to the existing etcd.",
-)
-@click.option(
-    "--etcd-key", metavar="FILE", shell_complete=complete_file, help="Read the client certificate's key from this file."
-)
+@file_option("--etcd-cacert", "Verify the existing etcd with this CA certificate.")
+@file_option("--etcd-cert", "Present this client certificate to the existing etcd.")
+@file_option("--etcd-key", "Read the client certificate's key from this file.")
 @click.option("--etcd-username", help="Log in to the existing etcd as this user.")
-@click.option(
-    "--etcd-password-file",
-    metavar="FILE",
-    shell_complete=complete_file,
-    help="Read the etcd user's password from this file.",
-)
+@file_option("--etcd-password-file", "Read the etcd user's password from this file.")
 @click.option(
     "--repository",
     metavar="LOCATION",
@@ -260,28 +246,17 @@ def create(directory: Path, **given: Any) -> None:
     "--ssh-config", type=click.Path(exists=True, dir_okay=False), help="Use this file instead of ~/.ssh/config."
 )
 @click.option("--sudo", is_flag=True, help="Become root with sudo, which must not ask for a password.")
-@click.option(
-    "--skip",
-    multiple=True,
-    metavar="NAME",
-    shell_complete=_complete_machine,
-    help="Leave out this member, which is down. This can be repeated.",
-)
+@_skip_option("Leave out this member, which is down. This can be repeated.")
 @click.option("--ca-distributed", is_flag=True, help="Switch to a new CA without asking whether all clients trust it.")
 @click.option("--restart-etcd", is_flag=True, help="Also restart the members' etcd servers, one at a time.")
 @click.option(
     "--new-cluster", is_flag=True, help="Create the cluster again on empty machines, after all its machines were lost."
 )
-@click.option(
-    "--data-dir",
-    metavar="PATH",
-    shell_complete=complete_directory,
-    help="Keep the data of new members here (default: the same path as on the other members).",
-)
+@_directory_option("--data-dir", "Keep the data of new members here (default: the same path as on the other members).")
 @option_bin_dir
 @option_config_dir
 @option_timeout
-@_option_force_bundle
+@option_force_bundle
 @option_report_format
 @_writes_bundles
 def apply(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
@@ -296,7 +271,7 @@ def apply(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: b
 
 @_setup.command("apply-step", hidden=True, help="Run one step of apply on this machine.")
 @click.argument("step")
-def _apply_step(step: str) -> None:
+def apply_step(step: str) -> None:
     from .apply.steps import main
 
     main(step)
@@ -304,24 +279,13 @@ def _apply_step(step: str) -> None:
 
 @_setup.command("install", help="Install a bundle, and start or reload the member.\n\nUse - for standard input.")
 @click.argument("bundle", shell_complete=complete_file)
-@click.option(
-    "--config-dir",
-    default="/etc/patroni",
-    metavar="PATH",
-    shell_complete=complete_directory,
-    help="Write the configuration to this directory (default: /etc/patroni).",
-)
-@click.option(
-    "--data-dir",
-    metavar="PATH",
-    shell_complete=complete_directory,
-    help="Keep all data here (default: /var/lib/postgresql/CLUSTER).",
-)
+@_directory_option("--config-dir", "Write the configuration to this directory (default: /etc/patroni).", "/etc/patroni")
+@_directory_option("--data-dir", "Keep all data here (default: /var/lib/postgresql/CLUSTER).")
 @option_bin_dir
 @click.option("--no-start", is_flag=True, help="Do not use systemd. A running daemon is still reloaded.")
 @click.option("--new-cluster", is_flag=True, help="Create the cluster without waiting for the other members.")
 @option_timeout
-@_option_force_bundle
+@option_force_bundle
 @option_dry_run
 def install(bundle: str, no_start: bool, dry_run: bool, **options: Any) -> None:
     from .bundle import read
@@ -416,15 +380,15 @@ def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) ->
     "cluster from release 1.6.0 or earlier needs this.",
 )
 @_writes_bundles
-def _enforce_hba(directory: Path, dry_run: bool) -> None:
-    from .planning.networks import enforce_hba
+def enforce_hba(directory: Path, dry_run: bool) -> None:
+    from .planning.networks import enforce_hba as run
 
-    enforce_hba(directory, dry_run=dry_run)
+    run(directory, dry_run=dry_run)
 
 
 @_setup.command("set-virtual-ip", help="Write bundles that give the primary a virtual IP address.")
 @click.argument("address")
-@_option_no_keepalived
+@option_no_keepalived
 @_writes_bundles
 def set_virtual_ip(directory: Path, address: str, no_keepalived: bool, dry_run: bool) -> None:
     from .plan import VirtualIp, parse_virtual_ip
@@ -444,18 +408,18 @@ def remove_virtual_ip(directory: Path, dry_run: bool) -> None:
 @_setup.command("set-pooler", help="Write bundles that run PgBouncer on each member.")
 @_describes_pooler
 @_writes_bundles
-def _set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
-    from .planning.pooler import set_pooler
+def set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
+    from .planning.pooler import set_pooler as run
 
-    set_pooler(directory, given["pooler_port"], given["pool_size"], dry_run=dry_run, mode=given["pool_mode"])
+    run(directory, given["pooler_port"], given["pool_size"], dry_run=dry_run, mode=given["pool_mode"])
 
 
 @_setup.command("remove-pooler", help="Write bundles that remove PgBouncer.")
 @_writes_bundles
-def _remove_pooler(directory: Path, dry_run: bool) -> None:
-    from .planning.pooler import remove_pooler
+def remove_pooler(directory: Path, dry_run: bool) -> None:
+    from .planning.pooler import remove_pooler as run
 
-    remove_pooler(directory, dry_run=dry_run)
+    run(directory, dry_run=dry_run)
 
 
 @_setup.command(
@@ -502,7 +466,7 @@ def rebuild_directory(directory: Path, cluster: str | None, config_dir: str, **o
 )
 @click.argument("other_directory", shell_complete=complete_directory)
 @option_directory
-def _link(directory: Path, other_directory: str) -> None:
+def link(directory: Path, other_directory: str) -> None:
     from .planning.sites import relink
 
     relink(directory, Path(os.path.abspath(other_directory)))
@@ -510,10 +474,10 @@ def _link(directory: Path, other_directory: str) -> None:
 
 @_setup.command("unlink", help="Write bundles that remove the link to the other site.")
 @_writes_bundles
-def _unlink(directory: Path, dry_run: bool) -> None:
-    from .planning.sites import unlink
+def unlink(directory: Path, dry_run: bool) -> None:
+    from .planning.sites import unlink as run
 
-    unlink(directory, dry_run=dry_run)
+    run(directory, dry_run=dry_run)
 
 
 @_setup.command(
@@ -521,13 +485,7 @@ def _unlink(directory: Path, dry_run: bool) -> None:
     help="Continue replacing the CA or the raft password. Such a change takes several steps, "
     "and this command writes the bundles for the next one.",
 )
-@click.option(
-    "--skip",
-    multiple=True,
-    metavar="NAME",
-    shell_complete=_complete_machine,
-    help="Do not wait for this member, which is down. This can be repeated.",
-)
+@_skip_option("Do not wait for this member, which is down. This can be repeated.")
 @_writes_bundles
 def proceed(directory: Path, skip: tuple[str, ...], dry_run: bool) -> None:
     from .planning.rollout import proceed as run

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any
 
 from ...domain.member_status import MemberStatus
 from ...domain.values import join_host_port
 from ...peers.httpclient import ApiClient, ApiUnreachable, Response, basic_credentials
 from ...system.worker_pool import map_in_parallel
+from .changes import temporary_file
 from .plan import Member, Plan
 
 _SECONDS = 5.0
@@ -32,13 +32,11 @@ def _get(
     members: Sequence[Member], port: int, path: str, ca: str, headers: Mapping[str, str] | None = None, **client: Any
 ) -> dict[Member, dict[str, Any]]:
     """Return the JSON objects with which the members answer. `ca` is PEM, and `client` has keys of `ctl`."""
-    with NamedTemporaryFile("w") as file:
-        file.write(ca)
-        file.flush()
+    with temporary_file(ca) as ca_file:
 
         def ask(member: Member) -> Any:
             url = f"https://{join_host_port(member.ip, port)}/{path}"
-            response = get(url, {"cacert": file.name, **client}, timeout=_SECONDS, connect=_SECONDS, headers=headers)
+            response = get(url, {"cacert": ca_file, **client}, timeout=_SECONDS, connect=_SECONDS, headers=headers)
             return answer if response and isinstance(answer := response.json(), dict) else None
 
         return _ask_all(members, ask)

@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from ...cli.member_table import timestamp
 from ...cli.progress import notice_on_interrupt
 from ...cli.selection import confirm
 from ...cli.session import DcsUnreachable, Session
@@ -22,7 +21,7 @@ from ...domain.dynamic import Dynamic
 from ...rules import config_changes
 from ...system.backoff import Backoff
 from . import backups, handshake, rules
-from .side import Side
+from .side import Side, report
 
 _FIRST_PAUSE_SECONDS, _PAUSE_SECONDS = 0.02, 0.2  # Clients are waiting.
 _REPORT_SECONDS = 2.0
@@ -58,10 +57,6 @@ def _refuse_citus(session: Session) -> None:
         )
 
 
-def _report(text: str) -> None:
-    click.echo(f"{timestamp(fraction=False)} {text}")
-
-
 def _wait(obstacle: Callable[[], str | None], seconds: float = inf) -> str | None:
     """Poll until there is no obstacle, and return None. Return the last obstacle if the time is over.
 
@@ -77,7 +72,7 @@ def _wait(obstacle: Callable[[], str | None], seconds: float = inf) -> str | Non
             found = error.message
         if time.monotonic() >= reported + _REPORT_SECONDS * (1 if found != last else 5):
             reported, last = time.monotonic(), found
-            _report(f"waiting: {found}")
+            report(f"waiting: {found}")
         time.sleep(backoff.next_pause())
 
 
@@ -127,7 +122,7 @@ class _Swap:
                 self._promote_or_roll_back()
             changed = self._finish() or changed
         done = promoted and not changed and rules.follows(old, new)
-        _report("already done" if done else f"cluster {new.name} is the primary cluster, and {old.name} follows it")
+        report("already done" if done else f"cluster {new.name} is the primary cluster, and {old.name} follows it")
 
     def _option_problems(self, new: rules.Snapshot, old: rules.Snapshot, section: Mapping[str, Any]) -> list[str]:
         patch, slot = {"standby_cluster": dict(section)}, self._given.get("primary_slot_name")
@@ -144,7 +139,7 @@ class _Swap:
             if data == config.data:
                 break
             if self._new.write_config(data, config.revision):
-                _report(f"added the permanent slot {name} to cluster {self._new.name}")
+                report(f"added the permanent slot {name} to cluster {self._new.name}")
                 return True
         return False
 
@@ -155,17 +150,17 @@ class _Swap:
             handshake.demote(self._old, checked, self._new, section, f"swap-{secrets.token_hex(8)}")
         except DcsUnreachable as error:
             raise click.ClickException(f"{error.message}\nThe demotion may have begun. {_REPEAT}") from error
-        _report(f"demoting cluster {self._old.name}; writes stop")
+        report(f"demoting cluster {self._old.name}; writes stop")
 
     def _promote_or_roll_back(self) -> None:
         problem = _wait(_Promotion(self._new, self._old).attempt, self._timeout)
         if problem is None:
             return
-        _report(f"rolling back after {self._timeout:g} seconds: {problem}")
+        report(f"rolling back after {self._timeout:g} seconds: {problem}")
         _wait(_Promotion(self._old, self._new).attempt)
         self._wait_for_primary(self._old)
         if handshake.restore_upstream(self._new, {}):
-            _report(f"cluster {self._new.name} has its usual upstream again")
+            report(f"cluster {self._new.name} has its usual upstream again")
         raise click.ClickException(
             f"The swap was rolled back, and cluster {self._old.name} accepts writes again. It failed because "
             f"{problem}. Fix the replication or raise --timeout, and repeat the command"
@@ -182,7 +177,7 @@ class _Swap:
             return None if seen.leader and not seen.leader.in_recovery else seen.describe() + paused
 
         _wait(obstacle)
-        _report(f"cluster {side.name} accepts writes")
+        report(f"cluster {side.name} accepts writes")
 
     def _finish(self) -> bool:
         """Wait until the demoted cluster streams from the new primary. Return True if its section had to change."""
@@ -217,11 +212,11 @@ class _Promotion:
         if not self._claimed:
             handshake.claim(self._target, self._other)
             self._claimed = True
-            _report(f"waiting until cluster {self._target.name} has all WAL of cluster {self._other.name}")
+            report(f"waiting until cluster {self._target.name} has all WAL of cluster {self._other.name}")
         self._obstacle = None
         if not handshake.promote(self._target, self._other, self._has_all_wal):
             return self._obstacle or "the configuration has just changed"
-        _report(f"promoting cluster {self._target.name}")
+        report(f"promoting cluster {self._target.name}")
         return None
 
     def _has_all_wal(self) -> bool:
@@ -239,5 +234,5 @@ class _Promotion:
             # A standby leader with several hosts connects only to a primary, and there is none.
             host, port = source.conn_kwargs["host"], int(source.conn_kwargs.get("port", 5432))
             if handshake.redirect(self._target, host, port):
-                _report(f"cluster {target.name} fetches the remaining WAL from {source.name}")
+                report(f"cluster {target.name} fetches the remaining WAL from {source.name}")
         return self._obstacle is None

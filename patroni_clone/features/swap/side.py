@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from ...cli.member_table import timestamp
 from ...cli.session import ApiError, ClusterConnection
 from ...domain.cluster import ClusterConfig, Member
 from ...domain.member_status import MemberStatus
@@ -16,6 +17,11 @@ from ...system.worker_pool import map_in_parallel
 from .rules import Snapshot
 
 _ANSWER_SECONDS = 3.0
+
+
+def report(text: str) -> None:
+    """Print a line of progress with the time."""
+    click.echo(f"{timestamp(fraction=False)} {text}")
 
 
 class Side:

@@ -52,8 +52,8 @@ class Options:
     restart_etcd: bool
     force: bool
     dry_run: bool
-    new_cluster: bool = False
-    output: str = "pretty"
+    new_cluster: bool
+    output: str
 
 
 def apply(directory: Path, login: Login, options: Options) -> None:
@@ -89,14 +89,10 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
         source = current.plan.pending_follow
         for _ in range(2):  # A change of the certificate has up to two further steps.
             if current.certificate_step != current.last_certificate_step:
-                current = _Round(directory, login, options, outcome, first=False)
-                current.check()
-                current.carry_out()
+                current = current.run_another()
         while step_label(current.plan):
             current.write_next_step()
-            current = _Round(directory, login, options, outcome, first=False)
-            current.check()
-            current.carry_out()
+            current = current.run_another()
         current.show_result()
         if source and source.system_identifier:
             follow.add_promotion_step(current.plan)
@@ -132,7 +128,8 @@ def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
     return _read_bundles(directory, repair=False)
 
 
-def _with_settings(stored: Bundle, text: str, pgbackrest: str = "") -> Bundle:
+def _with_settings(stored: Bundle, text: str, pgbackrest: str) -> Bundle:
+    """Return the bundle with the present text of settings.yml and pgbackrest.conf."""
     edited: dict[bundle.SecretName, str] = {"settings": text, "pgbackrest": pgbackrest}
     secrets = {name: content for name, content in (stored.secrets | edited).items() if content or name not in edited}
     return stored if stored.is_witness else replace(stored, secrets=secrets)
@@ -143,7 +140,7 @@ def _label(member: Member) -> str:
 
 
 class _Round:
-    """The installation of one set of bundles."""
+    """The installation of one set of bundles on all machines. A change with several steps needs a round for each."""
 
     def __init__(self, directory: Path, login: Login, options: Options, outcome: Outcome, *, first: bool) -> None:
         self._outcome = outcome
@@ -361,6 +358,13 @@ class _Round:
         self._awaits_restore = any(report.pending for report in reports.values())
         if all(report.empty for report in self._reports.values()) and not self.plan.follow:
             self._create_extension(reports)
+
+    def run_another(self) -> _Round:
+        """Check the machines again, install the directory's present bundles, and return that round."""
+        following = _Round(self._directory, self._login, self._options, self._outcome, first=False)
+        following.check()
+        following.carry_out()
+        return following
 
     def _create_extension(self, reports: Mapping[Member, Report]) -> None:
         """Create pg_buffercache in a new cluster if all members have it. The cluster also works without it."""

@@ -37,6 +37,7 @@ class Outcome:
         self._machines: dict[Member, _Machine] = {}
 
     def of(self, member: Member) -> _Machine:
+        """Return a machine's entry, and create it if it is missing."""
         key = Member(member.name, member.host, member.ip)
         return self._machines.setdefault(key, _Machine(member.name, member.host))
 

@@ -179,8 +179,7 @@ def _promote(plan: Plan, member: Member, layout: Layout, seconds: float) -> None
             running.set_pause(dcs, False)
             if cluster.unlocked and not (cluster.failover and cluster.failover.candidate):
                 dcs.manual_failover(None, member.name)
-            leads = running.is_primary(status) or (status.role, status.state) == ("standby_leader", "running")
-            return leads and cluster.config is not None
+            return running.is_leader(status) and cluster.config is not None
 
         if not service.wait_for(is_promoted, seconds):
             raise SetupError(

@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from ..changes import Changes, read_text
+from ..changes import read_text, write_now
 from ..host import machine
 from ..plan import Member, SetupError
 from .messages import NEEDS_ROOT, REPORT_PREFIX, Report, Request, Step
@@ -51,9 +51,7 @@ class Login:
         if self != Login():
             stored = replace(self, config_file=self.config_file and os.path.abspath(self.config_file), remembered=True)
             with suppress(SetupError):
-                changes = Changes()
-                changes.file(directory / _LOGIN_FILE, msgspec.json.encode(stored).decode())
-                changes.make()
+                write_now(directory / _LOGIN_FILE, msgspec.json.encode(stored).decode())
 
     def run(self, member: Member, step: Step, request: Request, show: Callable[[str], None]) -> Report:
         """Run a step, and pass each line of its output to `show`. The report has the error of any failure."""

@@ -25,7 +25,7 @@ from ....domain.timing import Deadline
 from ....domain.values import is_true, lookup
 from .. import bundle, printing
 from ..bundle import Bundle
-from ..changes import Changes, read_text
+from ..changes import read_text, write_now
 from ..host import installed_locales, machine, running, service
 from ..installing import buffercache, checks, company_certificate, installer, pgbackrest_file, trust
 from ..installing.etcd_servers import EtcdServers
@@ -112,32 +112,21 @@ def _has_begun(request: Request, record: Record) -> bool:
 
 
 def _write_receipt(request: Request, record: Record, prefix: str = "") -> None:
-    (path, receipt), changes = _receipt(request, record), Changes()
-    changes.file(path, prefix + receipt)
-    changes.make()
+    path, receipt = _receipt(request, record)
+    write_now(path, prefix + receipt)
 
 
-def _status(record: Record | None) -> MemberStatus:
-    return (
-        running.status(record.plan, record.member, record.layout)
-        if record and not record.is_witness
-        else MemberStatus()
-    )
-
-
-def _is_leader(status: MemberStatus) -> bool:
-    return running.is_primary(status) or (status.role, status.state) == ("standby_leader", "running")
+def _status(record: Record) -> MemberStatus:
+    return MemberStatus() if record.is_witness else running.status(record.plan, record.member, record.layout)
 
 
 def _is_ready(status: MemberStatus) -> bool:
     from_archive = status.state == "running" and is_true(status.tags.get("nostream"))
-    return _is_leader(status) or status.streaming or from_archive
+    return running.is_leader(status) or status.streaming or from_archive
 
 
-def _is_running(record: Record | None) -> bool:
-    if record is not None and record.is_witness:
-        return witness.is_running(record)
-    return record is not None and bool(service.daemon_pids(record.layout.config_file))
+def _is_running(record: Record) -> bool:
+    return witness.is_running(record) if record.is_witness else bool(service.daemon_pids(record.layout.config_file))
 
 
 def _install_options(request: Request, before: Record | None, warn: Callable[[str], None]) -> InstallOptions:
@@ -192,7 +181,7 @@ def _describe(request: Request, record: Record) -> Report:
         data_dir="" if layout.data_dir == checks.default_data_dir(plan.cluster) else layout.data_dir,
         running=is_running,
         ready=witness.has_vote(record) if record.is_witness else _is_ready(status),
-        leader=_is_leader(status),
+        leader=running.is_leader(status),
         paused=status.paused,
         resumes=trust.has_paused(layout),
         active_former=tuple(
@@ -225,7 +214,7 @@ def _install(request: Request) -> Report:
         record = _record(request)
     assert record is not None
     has_leader = (not record.is_witness and running.runs_primary(record.layout)) or any(
-        map(_is_leader, running.other_statuses(record.plan, record.member, record.layout).values())
+        map(running.is_leader, running.other_statuses(record.plan, record.member, record.layout).values())
     )
     return _finish(request, record) if has_leader and not was_stuck else Report(pending=True)
 
@@ -257,7 +246,7 @@ def _finish(request: Request, record: Record) -> Report:
             daemon.update_dcs(record, EtcdServers(_bundle(request), record.layout, request.timeout), request.timeout)
         _write_receipt(request, record)
     has_buffercache = not record.is_witness and buffercache.is_available(record)
-    return Report(leader=_is_leader(_status(record)), has_buffercache=has_buffercache)
+    return Report(leader=running.is_leader(_status(record)), has_buffercache=has_buffercache)
 
 
 def _create_extension(request: Request) -> Report:
@@ -293,7 +282,7 @@ def _await_ready(record: Record, seconds: float) -> None:
 def _first_copy(record: Record) -> str:
     """Return the progress of another member that is copying the source, which may take hours, or an empty string."""
     others = running.other_statuses(record.plan, record.member, record.layout) if record.plan.pending_follow else {}
-    if any(map(_is_leader, others.values())):
+    if any(map(running.is_leader, others.values())):
         return ""
     copying = ((name, s.percent) for name, s in others.items() if s.state == "creating replica" and s.percent)
     return ", ".join(f"{name} has copied {percent}% of the source" for name, percent in copying)
@@ -318,7 +307,7 @@ def _former_record(request: Request) -> Record:
 def _check_former(request: Request) -> Report:
     with _exclusive(request):
         record = _former_record(request)
-        leader = _is_leader(_status(record))
+        leader = running.is_leader(_status(record))
         return Report(installed=record.plan, leader=leader, successor=_successor(request, record) if leader else "")
 
 
@@ -333,12 +322,12 @@ def _switch_over(request: Request, record: Record) -> None:
     for candidate in dict.fromkeys((_successor(request, record), "")):
         words = [*command, f"--candidate={candidate}"] if candidate else command
         done = subprocess.run(words, cwd="/", capture_output=True, text=True, errors="replace", check=False)
-        if not _is_leader(_status(record)):
+        if not running.is_leader(_status(record)):
             break
-    if done.returncode or _is_leader(_status(record)):
+    if done.returncode or running.is_leader(_status(record)):
         raise SetupError(f"The member was not stopped, because the switchover failed:\n{done.stdout}{done.stderr}")
     statuses = running.other_statuses(record.plan, record.member, record.layout)
-    click.echo(f"Switched over to {next((n for n in statuses if _is_leader(statuses[n])), 'another member')}.")
+    click.echo(f"Switched over to {next((n for n in statuses if running.is_leader(statuses[n])), 'another member')}.")
 
 
 def _stop_former(request: Request) -> Report:
@@ -346,7 +335,7 @@ def _stop_former(request: Request) -> Report:
     with _exclusive(request):
         record = _former_record(request)
         layout = record.layout
-        if _is_leader(_status(record)):
+        if running.is_leader(_status(record)):
             _switch_over(request, record)
         for unit in UNITS:  # A unit may be left from an earlier plan. The daemon's comes from the package.
             name = layout.name_of(unit)

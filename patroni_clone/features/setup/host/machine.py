@@ -6,6 +6,7 @@ import errno
 import importlib.util
 import os
 import pwd
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Collection, Iterator, Mapping
@@ -127,6 +128,11 @@ def find_postgresql(bin_dir: str | None, wanted: int = 0) -> tuple[str, int]:
         f"PostgreSQL is not installed in {' or '.join(candidates)}. Install it (apt install postgresql, or dnf install "
         "postgresql18-server), or name the directory of its programs with --bin-dir"
     )
+
+
+def find_program(name: str) -> str | None:
+    """Return the path of a program. /usr/sbin and /usr/bin are searched before the PATH."""
+    return shutil.which(name, path=os.pathsep.join(("/usr/sbin", "/usr/bin", *os.get_exec_path())))
 
 
 def check_libraries(plan: Plan) -> None:

@@ -46,6 +46,11 @@ def is_primary(document: Mapping[str, Any]) -> bool:
     return (found.role, found.state) == ("primary", "running") and not found.unlocked
 
 
+def is_leader(found: MemberStatus) -> bool:
+    """Return True for a running primary with the leader lock, and for a running standby leader."""
+    return is_primary(found) or (found.role, found.state) == ("standby_leader", "running")
+
+
 def read_config(layout: Layout) -> Mapping[str, Any]:
     """Return the member's configuration, with the operator's changes and with the passwords."""
     return settings.load(str(layout.config_file), None, False).config

@@ -47,6 +47,11 @@ def systemctl(*arguments: str) -> str:
     return done.stdout.strip()
 
 
+def state_of(unit: str) -> str:
+    """Return a unit's SubState, such as `running` or `failed`."""
+    return systemctl("show", "--value", "--property=SubState", unit)
+
+
 def is_available() -> bool:
     """Return True if this process can start and stop units."""
     return os.path.isdir("/run/systemd/system") and os.geteuid() == 0
@@ -72,9 +77,8 @@ def daemon_pids(config_file: Path) -> list[int]:
 def runs_replaced_program(unit: str) -> bool:
     """Return True if an update of a package has replaced the program of a running unit."""
     with suppress(OSError, SetupError):
-        return os.readlink(f"/proc/{systemctl('show', '--value', '--property=MainPID', unit)}/exe").endswith(
-            "(deleted)"
-        )
+        pid = systemctl("show", "--value", "--property=MainPID", unit)
+        return os.readlink(f"/proc/{pid}/exe").endswith("(deleted)")
     return False
 
 
@@ -82,15 +86,8 @@ def validate(layout: Layout, user: pwd.struct_passwd, *options: str, etcd_incomp
     """Run `patroni --validate-config` as the daemon's OS user, who must be able to run it and to read all files.
 
     `etcd_incomplete` omits the warnings about etcd servers that are yet to be installed."""
-    command = [
-        sys.executable,
-        "-m",
-        "patroni_clone",
-        "--validate-config",
-        "--for-setup",
-        *options,
-        str(layout.config_file),
-    ]
+    arguments = ["--validate-config", "--for-setup", *options, str(layout.config_file)]
+    command = [sys.executable, "-m", "patroni_clone", *arguments]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PATRONI_")}
     groups = os.getgrouplist(user.pw_name, user.pw_gid)
     identity: dict[str, Any] = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
@@ -118,6 +115,17 @@ def is_listening(host: str, port: int) -> bool:
     except OSError:
         return False
     return True
+
+
+def start_listener(unit: str, program: str, host: str, port: int, seconds: float) -> None:
+    """Enable a unit, start or reload it, and wait until it listens. `program` is its name in messages."""
+    systemctl("enable", unit)
+    was_listening = is_listening(host, port)
+    systemctl("reload-or-restart" if was_listening else "restart", unit)
+    if not wait_for(lambda: is_listening(host, port), seconds):
+        raise SetupError(f"{program} does not listen on port {port}. See its log: journalctl -u {unit}")
+    if not was_listening:
+        click.echo(f"{unit} listens on port {port}.")
 
 
 def signal_reload(layout: Layout) -> None:
@@ -233,7 +241,7 @@ def wait_for_unit(layout: Layout, condition: Callable[[], bool], seconds: float)
     def holds() -> bool:
         if condition():
             return True
-        if systemctl("show", "--value", "--property=SubState", layout.unit) in ("failed", "auto-restart"):
+        if state_of(layout.unit) in ("failed", "auto-restart"):
             raise SetupError(f"{layout.unit} has failed. {_log_hint(layout)}")
         return False
 

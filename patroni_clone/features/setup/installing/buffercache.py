@@ -10,7 +10,7 @@ from ....domain.reporting.diagnosis import WITHOUT_STANDBY
 from ..changes import read_text
 from ..host import machine
 from ..record import Record
-from .roles import _log_in
+from .roles import log_in
 
 CREATE = (
     f"{WITHOUT_STANDBY} CREATE EXTENSION IF NOT EXISTS pg_buffercache SCHEMA information_schema; "
@@ -35,7 +35,7 @@ def _try(record: Record, statement: str) -> bool:
     secret = read_text(layout.secret("superuser")) or ""
     try:
         with machine.as_user(machine.os_user()):
-            connection = _log_in(plan, plan.roles.superuser, secret, {"host": layout.socket_dir})
+            connection = log_in(plan, plan.roles.superuser, secret, {"host": layout.socket_dir})
         with closing(connection), connection:
             connection.cursor().execute(statement)
     except psycopg2.Error:

@@ -18,7 +18,7 @@ from ..host import installed_locales, machine, sizing
 from ..plan import SetupError
 from ..record import HOW_TO_ERASE, Record, all_records, check_other_clusters, directory_of, read_record
 from ..settings import own_rules, validation
-from . import pgbackrest_file, wal_directory
+from . import pgbackrest_file, wal_volume
 
 _SYSTEM_SOCKETS = "/var/run/postgresql"
 HOMES = ("/var/lib/postgresql", "/var/lib/pgsql")
@@ -74,11 +74,11 @@ def check_machine(
         _check_locale(
             locale_names.effective(plan.locale), founds=bundle.member.founder and not plan.follow, force=force
         )
-    wal = "" if record.is_witness else wal_directory.wanted(bundle, replace(record, layout=layout))
+    wal = "" if record.is_witness else wal_volume.wanted_directory(bundle, replace(record, layout=layout))
     if not record.is_witness and (before is None or before.plan.memory != plan.memory):
         others = sum(other.plan.cluster != plan.cluster and not other.is_witness for other in all_records(top))
         record = replace(record, layout=sizing.sized(layout, plan, others, wal))
-    elif wal and not wal_directory.elsewhere(record, wal):
+    elif wal and not wal_volume.found_elsewhere(record, wal):
         record = replace(record, layout=sizing.within_volume(layout, wal))
     return before, record
 

@@ -68,10 +68,10 @@ def after_step(bundle: Bundle, layout: Layout, step: Step) -> Layout:
     )
 
 
-def server_cas(bundle: Bundle, layout: Layout | None) -> str:
+def server_cas(bundle: Bundle, layout: Layout) -> str:
     """Return all CAs that verify the PostgreSQL servers of the members and of the other site."""
-    site, own = bundle.plan.other_site, layout.company_cas if layout else None
-    return "".join((bundle.ca, site.ca if site else "", *(own or ())))
+    site = bundle.plan.other_site
+    return "".join((bundle.ca, site.ca if site else "", *(layout.company_cas or ())))
 
 
 def verified_link(member: Member, ca_file: str) -> dict[str, str]:

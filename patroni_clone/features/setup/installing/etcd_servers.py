@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
@@ -31,7 +30,7 @@ from ....system.tls import client_context
 from ....system.worker_pool import map_in_parallel
 from .. import configuration, probes
 from ..bundle import Bundle
-from ..changes import Changes, entries, read_text
+from ..changes import entries, read_text, temporary_file, write_now
 from ..configuration import Layout
 from ..host import service
 from ..plan import RECOVER, Member, NeedsOtherMembers, Plan, SetupError
@@ -68,12 +67,10 @@ class EtcdServers:
 
     def __init__(self, bundle: Bundle, layout: Layout, seconds: float) -> None:
         self._plan, self._member, self._layout, self._seconds = bundle.plan, bundle.member, layout, seconds
-        with tempfile.TemporaryDirectory() as private:
-            ca, pair = Path(private, "ca"), Path(private, "pair")
-            ca.write_text(bundle.ca, encoding="utf-8")
-            pair.write_text(trust.kept_pair(bundle, layout) or bundle.certificate + bundle.key, encoding="utf-8")
-            self._tls = client_context(str(ca), str(pair))
-            self._grpc_tls = client_context(str(ca), str(pair))
+        pair = trust.kept_pair(bundle, layout) or bundle.certificate + bundle.key
+        with temporary_file(bundle.ca) as ca_file, temporary_file(pair) as pair_file:
+            self._tls = client_context(ca_file, pair_file)
+            self._grpc_tls = client_context(ca_file, pair_file)
         self._grpc_tls.set_alpn_protocols(["h2"])
         self._answering: list[Member] = []
         """The servers that answered the last request for the member list."""
@@ -164,9 +161,7 @@ class EtcdServers:
         }
         settings = self._settings() or yaml.safe_load(configuration.etcd(self._plan, self._member, self._layout))
         text = f"{configuration.ETCD_HEADER}{json.dumps({**settings, **initial}, indent=2)}\n"
-        changes = Changes()
-        changes.file(self._layout.etcd_file, text, 0o640, (-1, os.stat(self._layout.config_dir).st_gid))
-        changes.make()
+        write_now(self._layout.etcd_file, text, 0o640, (-1, os.stat(self._layout.config_dir).st_gid))
 
     def _rename_data(self) -> None:
         """Rename the files of a removed server. The WAL comes last, because it shows that a server has data."""
@@ -200,10 +195,9 @@ class EtcdServers:
         return self._member.name if self._find([server], self._member) else f"server-{server.id:x}"
 
     def _start(self) -> None:
-        unit, changes = self._layout.etcd_unit, Changes()
+        unit = self._layout.etcd_unit
         if not os.path.exists(service.UNITS / unit):
-            changes.file(service.UNITS / unit, configuration.etcd_unit(find_program(), self._layout), 0o644)
-            changes.make()
+            write_now(service.UNITS / unit, configuration.etcd_unit(find_program(), self._layout), 0o644)
         service.systemctl("daemon-reload")
         service.systemctl("enable", unit)
         service.systemctl("restart", unit)  # The server from before a recovery may still run.

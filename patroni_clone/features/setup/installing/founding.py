@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ....config.document import parse_document
 from .. import configuration
-from ..changes import Changes, read_text
+from ..changes import read_text, write_now
 from ..configuration import Layout
 from ..host import machine, running, service
 from ..plan import Member, Plan, SetupError
@@ -98,7 +98,6 @@ def create_cluster(plan: Plan, member: Member, layout: Layout, seconds: float) -
 
 
 def _reconfigure(layout: Layout, text: str) -> None:
-    changes, present = Changes(), os.stat(layout.config_file)
-    changes.file(layout.config_file, text, stat.S_IMODE(present.st_mode), (present.st_uid, present.st_gid))
-    changes.make()
+    present = os.stat(layout.config_file)
+    write_now(layout.config_file, text, stat.S_IMODE(present.st_mode), (present.st_uid, present.st_gid))
     service.signal_reload(layout)

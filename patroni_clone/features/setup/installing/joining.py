@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any
 
 from ....config import version_placeholder
 from ....postgresql.copies.source_inventory import Login, query
 from ....postgresql.server.connection import QueryError
 from .. import probes
+from ..changes import temporary_file
 from ..plan import SetupError
 from . import company_certificate, requirements, settings, settings_check
 from .job import Job
@@ -33,10 +33,8 @@ def check(job: Job, warn: Callable[[str], None]) -> None:
     leaders = [member for member, role in roles.items() if role in ("primary", "standby_leader")]
     member = [*leaders, *roles][0]
     try:
-        with NamedTemporaryFile("w") as ca:
-            ca.write(company_certificate.server_cas(bundle, job.record.layout))
-            ca.flush()
-            link = {**company_certificate.verified_link(member, ca.name), "port": plan.ports.postgresql}
+        with temporary_file(company_certificate.server_cas(bundle, job.record.layout)) as ca_file:
+            link = {**company_certificate.verified_link(member, ca_file), "port": plan.ports.postgresql}
             role = {"dbname": "postgres", "user": plan.roles.superuser, "password": bundle.secrets["superuser"].strip()}
             missing = _compare(job, link | role, settings_check.dynamic_config(job), warn)
     except (SetupError, QueryError, OSError) as error:

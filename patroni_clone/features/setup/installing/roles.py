@@ -6,7 +6,6 @@ import pwd
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any
 
 import click
@@ -19,7 +18,7 @@ from ....postgresql.configuration.roles import SILENCE, literal
 from ....postgresql.server.connection import SAFE_OPTIONS
 from .. import probes
 from ..bundle import Bundle
-from ..changes import Action, read_text
+from ..changes import Action, read_text, temporary_file
 from ..configuration import ROLES, Layout
 from ..host import machine
 from ..plan import Member, NeedsOtherMembers, Plan, SetupError
@@ -51,11 +50,12 @@ def plan_change(bundle: Bundle, before: Record, user: pwd.struct_passwd, layout:
         )
 
     def on_primary(verb: str, work: Callable[[Any, str], None]) -> None:
-        with NamedTemporaryFile("w") as ca:  # A member that was down may not trust the present CA yet.
-            ca.write(server_cas(bundle, layout or before.layout))
-            ca.flush()
-            with closing(_connect(bundle, before, primaries[0], user, ca.name)) as connection:
-                work(connection, ca.name)
+        # A member that was down may not trust the present CA yet.
+        with (
+            temporary_file(server_cas(bundle, layout or before.layout)) as ca_file,
+            closing(_connect(bundle, before, primaries[0], user, ca_file)) as connection,
+        ):
+            work(connection, ca_file)
         names = ", ".join(astuple(bundle.plan.roles))
         click.echo(f"{verb} the passwords of {names} on the primary, {primaries[0].name}.")
 
@@ -77,7 +77,7 @@ def warn_of_outdated_passwords(record: Record, ca: str) -> None:
     for purpose, role in asdict(plan.roles).items() if primaries else ():
         try:
             link = verified_link(primaries[0], str(layout.verifying(layout.ca)))
-            _log_in(plan, role, read_text(layout.secret(purpose)) or "", link).close()
+            log_in(plan, role, read_text(layout.secret(purpose)) or "", link).close()
         except psycopg2.Error as error:
             click.echo(
                 f"Warning: {role} cannot log in with the password that {record.name} has: "
@@ -91,7 +91,8 @@ def _first_line(secret: str) -> str:
     return secret.partition("\n")[0].rstrip("\r")
 
 
-def _log_in(plan: Plan, role: str, secret: str, address: dict[str, Any], options: str = SAFE_OPTIONS) -> Any:
+def log_in(plan: Plan, role: str, secret: str, address: dict[str, Any], options: str = SAFE_OPTIONS) -> Any:
+    """Return a connection to the database postgres. `secret` is the content of the role's password file."""
     port, password = plan.ports.postgresql, _first_line(secret)
     return psycopg2.connect(
         **address, port=port, dbname="postgres", user=role, password=password, connect_timeout=10, options=options
@@ -108,7 +109,7 @@ def _connect(
     for secret in (read_text(layout.secret("superuser")) or "", bundle.secrets["superuser"]):
         try:
             with machine.as_user(user if local else None):
-                return _log_in(bundle.plan, bundle.plan.roles.superuser, secret, address, options)
+                return log_in(bundle.plan, bundle.plan.roles.superuser, secret, address, options)
         except psycopg2.Error as error:
             failure = " ".join(str(error).split())
     remedy = "Correct that" if local else f"Install the bundle of {primary.name} first"

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import pwd
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any
 
 import click
@@ -17,30 +15,28 @@ from ....domain.values import patched
 from ....postgresql.server.connection import QueryError, run_once
 from .. import probes
 from ..bundle import Bundle
+from ..changes import temporary_file
 from ..configuration import Layout
 from ..host import running
 from ..plan import SITE_SLOT, OtherSite, SetupError
 from ..record import Record
 from ..sites.link import SHARED_SECRETS
 from . import company_certificate, pgbackrest_file, requirements
+from .job import Job
 
 _LOGIN_SECONDS = 10.0
 _SLOT = {"type": "physical", "cluster_type": "primary"}
 
 
 @contextmanager
-def _logged_in(
-    bundle: Bundle, layout: Layout | None, site: OtherSite, *, own_site: bool
-) -> Iterator[Mapping[str, Any]]:
+def _logged_in(bundle: Bundle, layout: Layout, site: OtherSite, *, own_site: bool) -> Iterator[Mapping[str, Any]]:
     """Yield the superuser's login to the first server that accepts all roles. Raises QueryError if there is none.
 
     Without `own_site`, only the other site's primary counts."""
     plan, failures = bundle.plan, []
     servers = [(member, plan.ports.postgresql) for member in plan.members if own_site]
-    with NamedTemporaryFile("w") as ca:
-        ca.write(company_certificate.server_cas(bundle, layout))
-        ca.flush()
-        options = {"dbname": "postgres", "sslmode": "verify-full", "sslrootcert": ca.name}
+    with temporary_file(company_certificate.server_cas(bundle, layout)) as ca_file:
+        options = {"dbname": "postgres", "sslmode": "verify-full", "sslrootcert": ca_file}
         for member, port in (*servers, *((member, site.port) for member in site.members)):
             server = {**options, "host": member.host, "port": port}
             superuser, replication, rewind = (
@@ -60,10 +56,9 @@ def _logged_in(
     raise QueryError(failures[0] if failures else "it has no primary")
 
 
-def check_first_copy(
-    bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callable[[str], None], *, force: bool
-) -> None:
+def check_first_copy(job: Job) -> None:
     """Check that an empty machine of a new second site can copy the first one. Raises SetupError."""
+    bundle, layout, user = job.bundle, job.record.layout, job.user
     plan, site = bundle.plan, bundle.plan.other_site
     if site is None or not plan.pending_follow or _has_primary(bundle):
         return
@@ -78,7 +73,7 @@ def check_first_copy(
             problems = [
                 *requirements.storage_problems(login, Path(layout.data_dir), user),
                 *requirements.missing_software(login, local, dict(plan.pending_follow.parameters)),
-                *requirements.collation_problems(login, local, warn, force=force),
+                *requirements.collation_problems(login, local, job.warn, force=job.force),
             ]
     except QueryError as error:
         raise SetupError(
@@ -93,7 +88,7 @@ def _has_primary(bundle: Bundle) -> bool:
     return any(status.role == "primary" for status in probes.statuses(bundle.plan, bundle.ca).values())
 
 
-def receives_passwords(bundle: Bundle, layout: Layout | None = None) -> bool:
+def receives_passwords(bundle: Bundle, layout: Layout) -> bool:
     """Return True if the roles get their passwords from the other site. Raises SetupError unless they have them.
 
     A standby site never changes the roles, because that would lock the primary site's members out."""

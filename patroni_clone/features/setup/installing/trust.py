@@ -12,7 +12,7 @@ import click
 from ....domain.member_status import MemberStatus
 from .. import certificates, printing, probes
 from ..bundle import Bundle
-from ..changes import Changes, Owner, read_text
+from ..changes import Changes, Owner, read_text, write_now
 from ..configuration import Layout
 from ..host import running, service
 from ..plan import Plan, SetupError
@@ -129,9 +129,7 @@ def restart_etcd(bundle: Bundle, layout: Layout, seconds: float, *, systemd: boo
 def _pause(bundle: Bundle, layout: Layout, seconds: float) -> None:
     with running.open_dcs(running.read_config(layout)) as dcs:
         if not running.is_paused(dcs.get_cluster()):
-            changes = Changes()
-            changes.file(_marker(layout), _PAUSED, 0o644)
-            changes.make()
+            write_now(_marker(layout), _PAUSED, 0o644)
             running.set_pause(dcs, True)
             click.echo("Paused the cluster, because etcd has no majority while this server restarts.")
     if not service.wait_for(lambda: _is_paused(bundle), seconds):

@@ -55,16 +55,16 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         if bool(options[first]) != bool(options[second]):
             raise SetupError(f"Give both --{first} and --{second}, or neither".replace("_", "-"))
     members = tuple(map(plans.parse_member, options["members"]))
-    witnesses = [replace(plans.parse_member(text), founder=False) for text in options.get("witness") or ()]
+    witnesses = [replace(plans.parse_member(text), founder=False) for text in options["witness"] or ()]
     if len(witnesses) > 1:
         raise SetupError("A cluster can have only one witness. Give --witness once")
-    address = options.get("virtual_ip")
-    if address is None and options.get("no_keepalived"):
+    address = options["virtual_ip"]
+    if address is None and options["no_keepalived"]:
         raise SetupError("--no-keepalived needs --virtual-ip")
-    if options.get("locale") and (options.get("follow") or options.get("source_stanza")):
+    if options["locale"] and (options["follow"] or options["source_stanza"]):
         raise SetupError("The databases keep the locales that they have in their source. Omit --locale")
-    keepalived = not options.get("no_keepalived")
-    default_clients = [] if options.get("follow") else ["samenet"]  # The source determines who has access.
+    keepalived = not options["no_keepalived"]
+    default_clients = [] if options["follow"] else ["samenet"]  # The source determines who has access.
     return Plan(
         cluster=plans.check_name(options["cluster_name"], "cluster name"),
         members=members,
@@ -79,21 +79,21 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         etcd_servers=(*members, *witnesses) if dcs == "new-etcd" else (),
         etcd_peers_by_ip=dcs == "new-etcd",
         own_rules_first=True,
-        replication=options.get("replication") or _default_replication(len(members)),
-        bin_dir=os.path.abspath(options["bin_dir"]) if options.get("bin_dir") else "",
+        replication=options["replication"] or _default_replication(len(members)),
+        bin_dir=os.path.abspath(options["bin_dir"]) if options["bin_dir"] else "",
         repository=repository.from_options(options),
         source=repository.source_from_options(options),
-        memory="" if options.get("memory") is None else sizing.parse_memory(options["memory"]),
+        memory="" if options["memory"] is None else sizing.parse_memory(options["memory"]),
         virtual_ip=None if address is None else plans.VirtualIp(plans.parse_virtual_ip(address), keepalived),
         listen_on_all=address is not None,
         pooler=_pooler(options),
-        locale=options.get("locale") or "",
+        locale=options["locale"] or "",
     )
 
 
 def _pooler(options: Mapping[str, Any]) -> plans.Pooler | None:
-    port, size, mode = options.get("pooler_port"), options.get("pool_size"), options.get("pool_mode")
-    if options.get("pooler"):
+    port, size, mode = options["pooler_port"], options["pool_size"], options["pool_mode"]
+    if options["pooler"]:
         return plans.new_pooler(port, size, mode)
     if port or size or mode:
         raise SetupError("--pooler-port, --pool-mode and --pool-size need --pooler")
@@ -140,13 +140,13 @@ def ask(given: Mapping[str, Any]) -> dict[str, Any]:
         options["dcs"] = click.prompt("DCS", type=click.Choice(get_args(DcsKind)), default="new-etcd")
     if options["dcs"] == "etcd" and not options["etcd_url"]:
         _ask_etcd(options)
-    if len(members) == 2 and not (options["etcd_url"] or options.get("witness")):
+    if len(members) == 2 and not (options["etcd_url"] or options["witness"]):
         click.echo("The DCS needs a third machine, which runs no PostgreSQL for this cluster.")
         options["witness"] = [_ask("Witness, as NAME=ADDRESS", plans.parse_member)]
     options["failover_time"] = options["failover_time"] or click.prompt(
         "Failover time in seconds", type=click.Choice([*map(str, CHOICES)]), default=str(FOR_NEW_CLUSTERS)
     )
-    if not options.get("replication"):
+    if not options["replication"]:
         click.echo("With async, a failover can lose the last commits. The strict modes lose no acknowledged commit.")
         if len(members) == 2:
             click.echo(f"However, {two_members.STRICT_COST}.")
@@ -156,7 +156,7 @@ def ask(given: Mapping[str, Any]) -> dict[str, Any]:
             default=_default_replication(len(members)),
         )
     question = "Networks of the applications (samenet means those of the members)"
-    if not options["clients"] and not options.get("follow"):
+    if not options["clients"] and not options["follow"]:
         options["clients"] = [_ask(question, lambda text: [*map(plans.parse_clients, _words([text]))], "samenet")]
     return options
 

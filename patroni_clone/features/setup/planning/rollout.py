@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 
 from msgspec.structs import replace
 
 from .. import certificates, printing, probes
 from ..bundle import Bundle, read
+from ..changes import temporary_file
 from ..configuration import STEP_TAG, step_label
 from ..host.service import wait_for
 from ..plan import Member, Plan, SetupError
@@ -42,6 +42,7 @@ def proceed(directory: Path, skip: Collection[str], *, dry_run: bool) -> None:
 
 
 def next_step(plan: Plan) -> Plan:
+    """Return the plan in which each change that is under way has advanced by one step."""
     return replace(
         plan.detached().of_existing_cluster() if plan.pending_follow else plan,
         ca_step="switch" if plan.ca_step == "trust" else "",
@@ -67,12 +68,12 @@ def check_installed(bundle: Bundle, skip: Collection[str], seconds: float) -> No
 
 def _obstacles(bundle: Bundle, skip: Collection[str]) -> list[str]:
     """Return a sentence for each member that is not ready for the next step."""
-    plan, ca = bundle.plan, bundle.ca
-    statuses = probes.statuses(plan, ca)
+    plan = bundle.plan
+    statuses = probes.statuses(plan, bundle.ca)
     etcd: Collection[Member] = plan.etcd_servers
     voters: Collection[Member] = plan.members
     if plan.ca_step == "trust" and plan.etcd_servers:
-        etcd = _healthy_etcd_servers(bundle, ca)
+        etcd = _healthy_etcd_servers(bundle, bundle.ca)
     if plan.raft_step == "accept":
         voters = probes.voters_that_accept(plan, bundle.secrets["raft"].strip(), bundle.secrets["raft-old"].strip())
     found = []
@@ -85,7 +86,7 @@ def _obstacles(bundle: Bundle, skip: Collection[str]) -> list[str]:
             found.append(f"{member.name} has not installed the current {member.name}.bundle.")
         elif member.name in skip:
             continue
-        elif plan.pending_follow and member in plan.members and not status.has_wal:
+        elif plan.pending_follow and not status.has_wal:
             found.append(f"{member.name} does not run a copy of the source yet.")
         elif plan.runs_etcd(member) and member.name not in {server.name for server in etcd}:
             found.append(f"The etcd server of {member.name} is down, or was not restarted with the new CA.")
@@ -97,10 +98,8 @@ def _obstacles(bundle: Bundle, skip: Collection[str]) -> list[str]:
 
 
 def _healthy_etcd_servers(bundle: Bundle, ca: str) -> list[Member]:
-    with NamedTemporaryFile("w") as pair:
-        pair.write(bundle.certificate + bundle.key)
-        pair.flush()
-        return probes.healthy_etcd_servers(bundle.plan, ca, Path(pair.name), Path(pair.name))
+    with temporary_file(bundle.certificate + bundle.key) as pair:
+        return probes.healthy_etcd_servers(bundle.plan, ca, Path(pair), Path(pair))
 
 
 def _witness_has_taken_step(bundle: Bundle) -> bool:
@@ -124,29 +123,22 @@ def show_step(directory: Path, plan: Plan, before: Plan | None = None) -> None:
 
 def announce_step(directory: Path, plan: Plan, before: Plan | None) -> None:
     """Print what the bundles of the present step do, and add what the clients need to the next steps."""
-    for line in describe_step(directory, plan, before):
-        printing.say(line)
+    if plan.ca_step == "trust":
+        printing.say("Step 1 of 3: the members trust both CAs.")
+    elif plan.ca_step == "switch":
+        printing.say("Step 2 of 3: the members present certificates from the new CA.")
+    elif before and before.ca_step:
+        printing.say("Step 3 of 3: the members trust only the new CA.")
+    if plan.raft_step == "accept":
+        printing.say("Step 1 of 3: the raft voters accept both passwords.")
+    elif plan.raft_step == "switch":
+        printing.say("Step 2 of 3: the raft voters use the new password.")
+    elif before and before.raft_step:
+        printing.say("Step 3 of 3: the raft voters accept only the new password.")
+    if before and before.pending_follow and not plan.pending_follow:
+        printing.say("The members follow the source. This step removes it from their files, so only the DCS names it.")
     ca, clients = directory / "ca.pem", "all applications, poolers, monitoring and HAProxy"
     if plan.ca_step == "trust":
         printing.add_step("prepare", f"Give {ca}, which has both CAs, to {clients}.")
     elif before and before.ca_step and not plan.ca_step:
         printing.add_step("afterwards", f"Give {ca}, which now has only the new CA, to {clients}.")
-
-
-def describe_step(directory: Path, plan: Plan, before: Plan | None) -> list[str]:
-    lines = []
-    if plan.ca_step == "trust":
-        lines.append("Step 1 of 3: the members trust both CAs.")
-    elif plan.ca_step == "switch":
-        lines.append("Step 2 of 3: the members present certificates from the new CA.")
-    elif before and before.ca_step:
-        lines.append("Step 3 of 3: the members trust only the new CA.")
-    if plan.raft_step == "accept":
-        lines.append("Step 1 of 3: the raft voters accept both passwords.")
-    elif plan.raft_step == "switch":
-        lines.append("Step 2 of 3: the raft voters use the new password.")
-    elif before and before.raft_step:
-        lines.append("Step 3 of 3: the raft voters accept only the new password.")
-    if before and before.pending_follow and not plan.pending_follow:
-        lines.append("The members follow the source. This step removes it from their files, so only the DCS names it.")
-    return lines

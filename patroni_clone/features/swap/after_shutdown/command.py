@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from ....cli import standby_cluster
-from ....cli.member_table import dynamic, timestamp
+from ....cli.member_table import dynamic
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import DcsUnreachable, Session
 from ....domain.cluster import ClusterConfig, Member
@@ -22,7 +22,7 @@ from ....postgresql.copies.sort_order import PENDING_REINDEX
 from ....system.polling import polls
 from ..handshake import Section
 from ..rules import WalEnd, missing_wal
-from ..side import Side
+from ..side import Side, report
 from . import findings, orders, rules
 from .messages import Link, Source
 
@@ -154,10 +154,6 @@ def _refuse(obstacles: Iterable[str]) -> None:
         raise click.ClickException("\n  ".join(("The cluster is not ready. Nothing was changed.", *found)))
 
 
-def _report(text: str) -> None:
-    click.echo(f"{timestamp(fraction=False)} {text}")
-
-
 class _Promotion:
     """One run of the command, for the leader and the section `standby_cluster` with which it has begun."""
 
@@ -167,8 +163,7 @@ class _Promotion:
         self._order, self._may_have_begun = "", False
 
     def _ask(self, timeline: int, seconds: float | None = None) -> Link:
-        order = {findings.FENCE: self._order} if self._order else {}  # Release 1.4.0 rejects the field.
-        return orders.ask(self._side, self._leader, {"timeline": timeline, **order}, seconds)
+        return orders.ask(self._side, self._leader, {"timeline": timeline, findings.FENCE: self._order}, seconds)
 
     def check(self, accepted: Collection[str]) -> Link:
         """Wait briefly until the cluster has caught up, and print what it lacks. Raises ClickException."""
@@ -224,7 +219,7 @@ class _Promotion:
     def promote_after_shutdown(self, source: Source, grace: float | None) -> None:
         """Remove `standby_cluster` directly after a last look at the source. Raises Unsafe."""
         shutdown = rules.Shutdown(source, grace or (0 if self._order else _GRACE_SECONDS), fenced=bool(self._order))
-        progress = Progress(_report)
+        progress = Progress(report)
         shutdown.pending(self._ask(source.timeline), time.monotonic())
         click.echo(
             f"The cluster has caught up. Keep {self._source}, from starting again, "
@@ -272,5 +267,5 @@ class _Promotion:
             raise click.ClickException(f"{error.message}\n{advice}") from error
         self._may_have_begun = written
         if written:
-            _report(f"promoting cluster {self._side.name}, which has all commits of the source")
+            report(f"promoting cluster {self._side.name}, which has all commits of the source")
         return written

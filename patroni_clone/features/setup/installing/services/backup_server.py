@@ -79,13 +79,7 @@ class BackupServer(Service):
             command = f"PGHOST={record.layout.socket_dir} pgbackrest --config={_config_file(record)} server"
             printing.add_step("afterwards", f"Start or restart as {record.layout.os_user}:", command)
             return
-        service.systemctl("enable", unit)
-        was_listening = service.is_listening(record.member.ip, port)
-        service.systemctl("reload-or-restart" if was_listening else "restart", unit)
-        if not service.wait_for(lambda: service.is_listening(record.member.ip, port), self._job.timeout):
-            raise SetupError(f"pgBackRest does not listen on port {port}. See its log: journalctl -u {unit}")
-        if not was_listening:
-            click.echo(f"{unit} listens on port {port}.")
+        service.start_listener(unit, "pgBackRest", record.member.ip, port, self._job.timeout)
 
     def _remove(self) -> None:
         config, unit = _config_file(self._job.record), service.UNITS / self._job.record.layout.name_of(self.unit)

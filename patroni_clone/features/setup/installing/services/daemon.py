@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pwd
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -12,7 +11,7 @@ from ... import clients, configuration, fence, hba, printing, probes
 from ...bundle import Bundle
 from ...changes import UNCHANGED, Action, Changes, Owner, read_text
 from ...configuration import Layout
-from ...host import machine, service
+from ...host import service
 from ...host.running import is_primary
 from ...plan import DAEMON, Plan, SetupError
 from ...record import Record, parse_config
@@ -32,6 +31,7 @@ from .. import (
 )
 from ..checks import HOMES
 from ..etcd_servers import EtcdServers
+from ..job import Job
 from . import losses, witness
 from .base import Service
 
@@ -85,7 +85,7 @@ class Daemon(Service):
             witness.check_voter_restart(layout, job.warn, force=job.force)
             if job.check_source:
                 requirements.check(job.bundle, layout, job.user, job.warn, force=job.force)
-                sites.check_first_copy(job.bundle, layout, job.user, job.warn, force=job.force)
+                sites.check_first_copy(job)
             # `apply` repeats this, because during its dry run the members may not have admitted this address.
             joining.check(job, job.warn if job.check_source else lambda text: click.echo(f"Warning: {text}."))
         for warning in settings.check(job.bundle, job.before, job.record):
@@ -110,33 +110,20 @@ class Daemon(Service):
         yield from witness.plan_conversion(job.record)
 
     def after_files(self) -> Iterator[Action]:
-        job, layout, new = self._job, self._job.record.layout, self._job.before is None
+        job, unit = self._job, self._job.record.layout.unit
         if job.running:
-            yield Action(
-                show=lambda: click.echo("Would reload the daemon."),
-                make=lambda: _reload(job.bundle, layout, job.timeout, systemd=job.systemd, wait=job.settle),
-            )
+            yield Action(show=lambda: click.echo("Would reload the daemon."), make=lambda: _reload(job))
         elif job.start:
-            yield Action(
-                show=lambda: click.echo(f"Would enable and start {layout.unit}."),
-                make=lambda: _start(job.bundle, layout, job.user, job.timeout, new=new, new_dcs=job.new_dcs),
-            )
+            yield Action(show=lambda: click.echo(f"Would enable and start {unit}."), make=lambda: _start(job))
         else:
-            yield Action(
-                show=lambda: click.echo("Would start nothing."),
-                make=lambda: _show_manual_start(job.bundle, layout, job.user, new=new),
-            )
+            yield Action(show=lambda: click.echo("Would start nothing."), make=lambda: _show_manual_start(job))
 
     def after_start(self) -> Iterator[Action]:
         job = self._job
         if job.survivor:
             return
         if job.running or job.start:
-            yield Action(
-                make=lambda: _settle(
-                    job.record, job.etcd, job.timeout, started=not job.running, new_cluster=job.new_cluster
-                )
-            )
+            yield Action(make=lambda: _settle(job))
         if not job.running:
             yield Action(make=lambda: _show_usage(job.record.plan, job.record.layout))
 
@@ -167,65 +154,65 @@ def _write_config(changes: Changes, bundle: Bundle, before: Record | None, recor
     changes.file(path, configuration.as_yaml(generated), 0o640, owner)
 
 
-def _reload(bundle: Bundle, layout: Layout, timeout: float, *, systemd: bool, wait: bool) -> None:
+def _reload(job: Job) -> None:
     """Reload the daemon. One that has never reached the DCS applies no reload, and may need a restart."""
-    plan, member = bundle.plan, bundle.member
+    bundle, plan, member, layout = job.bundle, job.bundle.plan, job.bundle.member, job.record.layout
     if not probes.waits_for_dcs(plan, member, bundle.ca):
         if "settings" in bundle.secrets:
             settings.confirm_reload(bundle, layout)
-        service.reload(plan, member, layout, timeout)
+        service.reload(plan, member, layout, job.timeout)
         return
     has_primary = any(map(is_primary, probes.statuses(plan, bundle.ca).values()))
     locked_out = has_primary and (plan.password_serial or plan.former_cas)
-    if systemd and (locked_out or service.presents_expired_certificate(plan, member)):
+    if job.systemd and (locked_out or service.presents_expired_certificate(plan, member)):
         service.systemctl("restart", "--no-block", layout.unit)
         click.echo(f"Restarted {layout.unit}, which was still waiting for the DCS with its previous credentials.")
-        if has_primary and wait:
-            service.await_member(plan, member, layout, timeout)
+        if has_primary and job.settle:
+            service.await_member(plan, member, layout, job.timeout)
     else:
         service.signal_reload(layout)
         click.echo("The daemon is waiting for the DCS, and reloads when it has reached it.")
 
 
-def _start(
-    bundle: Bundle, layout: Layout, user: pwd.struct_passwd, timeout: float, *, new: bool, new_dcs: bool
-) -> None:
-    plan, options = bundle.plan, () if new and not layout.dcs_dir else ("--ignore-listen-port",)
+def _start(job: Job) -> None:
+    bundle, plan, layout, new = job.bundle, job.bundle.plan, job.record.layout, job.before is None
+    options = () if new and not layout.dcs_dir else ("--ignore-listen-port",)
     incomplete = plan.dcs == "new-etcd" and (
-        new_dcs or (new and not any(status.has_wal for status in probes.statuses(plan, bundle.ca).values()))
+        job.new_dcs or (new and not any(status.has_wal for status in probes.statuses(plan, bundle.ca).values()))
     )
-    service.validate(layout, user, *options, etcd_incomplete=incomplete)
+    service.validate(layout, job.user, *options, etcd_incomplete=incomplete)
     with suppress(SetupError):  # It fails for a unit that has never run.
         service.systemctl("reset-failed", layout.unit)
     witness.retire_voter(layout)
     service.systemctl("enable", "--now", "--no-block", layout.unit)
     click.echo(f"Enabled and started {layout.unit}.")
-    service.await_daemon(bundle.plan, bundle.member, layout, timeout)
+    service.await_daemon(plan, bundle.member, layout, job.timeout)
 
 
-def _show_manual_start(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, *, new: bool) -> None:
-    new = new and not layout.dcs_dir  # The server of a former witness still has its port.
-    etcd = bundle.plan.runs_etcd(bundle.member)  # The checks of this machine would find no etcd yet.
+def _show_manual_start(job: Job) -> None:
+    layout, user = job.record.layout, job.user
+    new = job.before is None and not layout.dcs_dir  # The server of a former witness still has its port.
+    etcd = job.bundle.plan.runs_etcd(job.bundle.member)  # The checks of this machine would find no etcd yet.
     service.validate(layout, user, *(("--other-machine",) if etcd else () if new else ("--ignore-listen-port",)))
     commands = [*([f"etcd --config-file {layout.etcd_file}"] if etcd else []), f"patroni {layout.config_file}"]
     note = "If this etcd server joins a running cluster, then repeat this command to give the server a vote."
     printing.add_step("install", f"Start the member as {user.pw_name}:", *commands, note=note if etcd else "")
 
 
-def _settle(record: Record, etcd: EtcdServers, timeout: float, *, started: bool, new_cluster: bool) -> None:
+def _settle(job: Job) -> None:
     """Do what needs a running daemon, and wait for a member that this command has started."""
-    plan, member, layout = record.plan, record.member, record.layout
-    if new_cluster:
-        founding.create_cluster(plan, member, layout, timeout)
+    plan, member, layout, started = job.record.plan, job.record.member, job.record.layout, not job.running
+    if job.new_cluster:
+        founding.create_cluster(plan, member, layout, job.timeout)
     elif started and (reason := service.reason_to_wait(plan, member, layout)):
         printing.add_step("install", f"{reason}.")
         return
-    if (started or new_cluster) and (reason := pgbackrest_file.reason_to_wait(record, machine.os_user())):
+    if (started or job.new_cluster) and (reason := pgbackrest_file.reason_to_wait(job.record, job.user)):
         printing.add_step("afterwards", reason)
         return
     if started:
-        service.await_member(plan, member, layout, timeout)
-    update_dcs(record, etcd, timeout)
+        service.await_member(plan, member, layout, job.timeout)
+    update_dcs(job.record, job.etcd, job.timeout)
 
 
 def update_dcs(record: Record, etcd: EtcdServers, timeout: float) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ipaddress
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -25,9 +24,10 @@ from ... import printing, probes
 from ...bundle import Bundle
 from ...changes import GENERATED, Action, Changes, is_generated, read_text
 from ...configuration import Layout
-from ...host import neighbors, running, service
+from ...host import machine, neighbors, running, service
 from ...plan import KEEPALIVED, Member, Plan, SetupError
 from ...record import Record
+from ..job import Job
 from .base import Service
 
 _CONFIG = """
@@ -171,24 +171,20 @@ class Keepalived(Service):
                 changes.file(path, GENERATED + text, 0o644)
 
     def after_files(self) -> Iterator[Action]:
-        job = self._job
-        same = job.before is not None and job.before.plan.virtual_ip == job.bundle.plan.virtual_ip
-        yield Action(
-            make=lambda: activate(job.bundle, job.record.layout, job.timeout, systemd=job.systemd, same_address=same)
-        )
+        yield Action(make=lambda: _activate(self._job))
 
     @staticmethod
     def unfinished(record: Record) -> str | None:
-        return "Keepalived is not running" if is_stopped(record.layout) else None
+        return "Keepalived is not running" if _is_stopped(record.layout) else None
 
 
 def _held_address(plan: Plan) -> str | None:
+    """Return the virtual IP address if Keepalived is to manage it."""
     return plan.virtual_ip.address if plan.virtual_ip and plan.virtual_ip.keepalived else None
 
 
 def _find_program(name: str) -> str:
-    program = shutil.which(name, path=os.pathsep.join(("/usr/sbin", "/usr/bin", *os.get_exec_path())))
-    if program is None:
+    if (program := machine.find_program(name)) is None:
         raise SetupError(f"The virtual IP address needs {name}. Install it (apt install {name}, or dnf install {name})")
     return program
 
@@ -256,48 +252,44 @@ def _check_unused(bundle: Bundle, address: str) -> None:
         )
 
 
-def activate(bundle: Bundle, layout: Layout, seconds: float, *, systemd: bool, same_address: bool = False) -> None:
+def _activate(job: Job) -> None:
     """Start, reload or remove Keepalived, and restart PostgreSQL if the address needs that. Raises SetupError."""
-    plan, member, unit = bundle.plan, bundle.member, layout.keepalived_unit
+    plan, member, layout = job.bundle.plan, job.bundle.member, job.record.layout
     if _needs_restart(plan):
-        if systemd:
-            _restart_postgresql(plan, member, layout, seconds)
+        if job.systemd:
+            _restart_postgresql(plan, member, layout, job.timeout)
         else:
             printing.add_step(
                 "afterwards", f"For the virtual IP address, run: {layout.ctl} restart {plan.cluster} {member.name}"
             )
-    if plan.virtual_ip is None or not plan.virtual_ip.keepalived:
-        _remove(layout, systemd=systemd)
+    if (address := _held_address(plan)) is None:
+        _remove(layout, systemd=job.systemd)
         return
-    if not systemd:
+    if not job.systemd:
         printing.add_step(
             "afterwards", f"Start or reload Keepalived as root, with the configuration {layout.keepalived_file}."
         )
         return
-    was_stopped = is_stopped(layout)
+    unit, was_stopped = layout.keepalived_unit, _is_stopped(layout)
     service.systemctl("enable", unit)
     service.systemctl("reload-or-restart", unit)
-    address = plan.virtual_ip.address
 
     def is_ready() -> bool:
-        if service.systemctl("show", "--value", "--property=SubState", unit) != "running":
+        if service.state_of(unit) != "running":
             return False
         primary = running.is_primary(running.status(plan, member, layout))
         return is_local(address) or not primary or not is_generated(layout.keepalived_file)
 
-    if not service.wait_for(is_ready, seconds):
+    if not service.wait_for(is_ready, job.timeout):
         raise SetupError(f"Keepalived does not provide {address}. See its log: journalctl -u {unit}")
-    if was_stopped or not same_address:
+    if was_stopped or job.before is None or job.before.plan.virtual_ip != plan.virtual_ip:
         click.echo(f"{unit} holds {address} whenever {member.name} is the primary.")
 
 
-def is_stopped(layout: Layout) -> bool:
+def _is_stopped(layout: Layout) -> bool:
     """Return True if this machine has the unit of the cluster's Keepalived, but it is not running."""
     unit = layout.keepalived_unit
-    return (
-        is_generated(service.UNITS / unit)
-        and service.systemctl("show", "--value", "--property=SubState", unit) != "running"
-    )
+    return is_generated(service.UNITS / unit) and service.state_of(unit) != "running"
 
 
 def _needs_restart(plan: Plan) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -14,7 +13,7 @@ import click
 from .....domain.values import lookup
 from ... import printing
 from ...bundle import Bundle
-from ...changes import GENERATED, Action, Changes, Owner, is_generated, read_text
+from ...changes import GENERATED, Action, Changes, is_generated, read_text
 from ...configuration import POOLER, Layout
 from ...host import machine, service
 from ...plan import PGBOUNCER, SetupError
@@ -32,8 +31,14 @@ class PgBouncer(Service):
     unit = PGBOUNCER
 
     def add_files(self, changes: Changes) -> None:
-        record = self._job.record
-        write(changes, record, changes.content(record.layout.secret("superuser")) or "", self._job.own)
+        job, plan, layout = self._job, self._job.record.plan, self._job.record.layout
+        if plan.pooler is None:
+            return
+        superuser, secret = plan.roles.superuser, changes.content(layout.secret("superuser")) or ""
+        changes.directory(layout.pooler_dir, 0o700, job.own)
+        changes.file(layout.secret("pgbouncer"), files.users(superuser, secret), 0o600, job.own)
+        _generate(changes, layout.pooler_template, files.TEMPLATE)
+        _generate(changes, layout.pooler_file, files.configuration(plan, job.record.member, layout, superuser))
 
     def check(self) -> None:
         before, record = self._job.before, self._job.record
@@ -51,25 +56,23 @@ class PgBouncer(Service):
             _generate(changes, service.UNITS / layout.pooler_unit, files.unit(layout, _find_program()))
 
     def after_files(self) -> Iterator[Action]:
-        job = self._job
-        yield Action(make=lambda: activate(job.record, job.timeout, systemd=job.systemd))
+        yield Action(make=self._activate)
+
+    def _activate(self) -> None:
+        """Start, reload or remove PgBouncer, before the daemon reads its new configuration. Raises SetupError."""
+        job, pooler, layout = self._job, self._job.record.plan.pooler, self._job.record.layout
+        if pooler is None:
+            _remove(layout, systemd=job.systemd)
+        elif job.systemd and (service.UNITS / layout.pooler_unit).exists():
+            service.start_listener(layout.pooler_unit, "PgBouncer", job.record.member.ip, pooler.port, job.timeout)
+        else:
+            text = f"When the daemon runs, start or reload as {layout.os_user}:"
+            printing.add_step("afterwards", text, f"pgbouncer {layout.pooler_file}")
 
     @staticmethod
     def unfinished(record: Record) -> str | None:
         port = record.plan.ports_in_use(record.member).get("--pooler-port")
         return "PgBouncer is not running" if port and not service.is_listening(record.member.ip, port) else None
-
-
-def write(changes: Changes, record: Record, superuser_secret: str, owner: Owner) -> None:
-    """Add PgBouncer's files, apart from its unit."""
-    plan, layout = record.plan, record.layout
-    if plan.pooler is None:
-        return
-    superuser = plan.roles.superuser
-    changes.directory(layout.pooler_dir, 0o700, owner)
-    changes.file(layout.secret("pgbouncer"), files.users(superuser, superuser_secret), 0o600, owner)
-    _generate(changes, layout.pooler_template, files.TEMPLATE)
-    _generate(changes, layout.pooler_file, files.configuration(plan, record.member, layout, superuser))
 
 
 def _generate(changes: Changes, path: Path, text: str) -> None:
@@ -80,8 +83,7 @@ def _generate(changes: Changes, path: Path, text: str) -> None:
 
 
 def _find_program() -> str:
-    program = shutil.which("pgbouncer", path=os.pathsep.join(("/usr/sbin", "/usr/bin", *os.get_exec_path())))
-    if program is None:
+    if (program := machine.find_program("pgbouncer")) is None:
         raise SetupError("The pooler needs PgBouncer. Install it (apt install pgbouncer, or dnf install pgbouncer)")
     return program
 
@@ -114,32 +116,6 @@ def _check_packaged_pooler(ip: str, port: int) -> None:
             f"{_PACKAGED_FILE} configures your own PgBouncer on port {port}. Change that file, or choose another port "
             "with: patronictl setup set-pooler --pooler-port"
         )
-
-
-def activate(record: Record, seconds: float, *, systemd: bool) -> None:
-    """Start, reload or remove PgBouncer, before the daemon reads its new configuration. Raises SetupError."""
-    pooler, layout, unit = record.plan.pooler, record.layout, record.layout.pooler_unit
-    if pooler is None:
-        _remove(layout, systemd=systemd)
-        return
-    if not (systemd and (service.UNITS / unit).exists()):
-        printing.add_step(
-            "afterwards",
-            f"When the daemon runs, start or reload as {layout.os_user}:",
-            f"pgbouncer {layout.pooler_file}",
-        )
-        return
-
-    def is_listening() -> bool:
-        return service.is_listening(record.member.ip, pooler.port)
-
-    service.systemctl("enable", unit)
-    was_listening = is_listening()
-    service.systemctl("reload-or-restart" if was_listening else "restart", unit)
-    if not service.wait_for(is_listening, seconds):
-        raise SetupError(f"PgBouncer does not listen on port {pooler.port}. See its log: journalctl -u {unit}")
-    if not was_listening:
-        click.echo(f"{unit} listens on port {pooler.port}.")
 
 
 def _remove(layout: Layout, *, systemd: bool) -> None:

@@ -33,7 +33,13 @@ class Witness(Service):
     def check_start(self) -> None:
         job = self._job
         if not job.running:
-            _check_start(job.record, start=job.start, new_dcs=job.new_dcs)
+            if job.start and not service.is_available():
+                raise SetupError("Starting the witness needs root and systemd. To write only the files, add --no-start")
+            if job.new_dcs and not job.start:
+                raise SetupError(
+                    "This bundle changes the DCS, so this command must stop the former server. Omit --no-start"
+                )
+            fence.check_bundle(job.record.plan, job.record.member)
         if job.before is not None and (job.before.plan.dcs, job.record.plan.dcs) == ("raft", "new-etcd"):
             find_program()
             _check_move(job.record)
@@ -82,20 +88,8 @@ def _settle(record: Record, seconds: float) -> None:
         await_vote(record, seconds)
 
 
-def _has_other_dcs(before: Record, record: Record) -> bool:
-    return (before.plan.dcs, before.plan.recoveries) != (record.plan.dcs, record.plan.recoveries)
-
-
 def _unit(record: Record) -> str:
     return record.layout.witness_unit if record.plan.dcs == "raft" else record.layout.etcd_unit
-
-
-def _check_start(record: Record, *, start: bool, new_dcs: bool) -> None:
-    if start and not service.is_available():
-        raise SetupError("Starting the witness needs root and systemd. To write only the files, add --no-start")
-    if new_dcs and not start:
-        raise SetupError("This bundle changes the DCS, so this command must stop the former server. Omit --no-start")
-    fence.check_bundle(record.plan, record.member)
 
 
 def _check_move(record: Record) -> None:
@@ -227,7 +221,7 @@ def plan_conversion(record: Record) -> Iterator[Action]:
     before = read_record(Path(record.layout.config_dir, machine.RECORD))
     if before is None or not before.is_witness:
         return
-    if _has_other_dcs(before, record):
+    if (before.plan.dcs, before.plan.recoveries) != (record.plan.dcs, record.plan.recoveries):
         yield from _leave_former_dcs(before.layout)
     yield Action(make=lambda: before.layout.config_file.unlink(missing_ok=True))
 
