@@ -1,4 +1,4 @@
-"""What this feature attaches to the daemon of a member that has an `etcd3` section."""
+"""Runs the transfer of etcd's leadership in the daemon, in a thread that the HA loop starts periodically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When the primary's etcd server transfers its leadership, and to which server."""
+"""Decides when the primary's etcd server transfers its leadership, and to which server. Nothing here does I/O."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class EtcdServer(Struct, frozen=True):
 
 
 class Memory(Struct, frozen=True):
-    """The times are in monotonic seconds."""
+    """What the rule remembers between two surveys of the servers. The times are in monotonic seconds."""
 
     term: int | None = None
     """The term in which all conditions have held `since` that time, or None if they do not hold."""

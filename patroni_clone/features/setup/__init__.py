@@ -1,8 +1,7 @@
 """`patronictl setup`: creates a cluster with TLS and passwords, and maintains it for the rest of its life.
 
-The *setup directory* on one machine holds the plan, the CA and the passwords. From it comes one *bundle* per member,
-which `install` turns into that machine's files. Every later change rewrites the bundles, and `apply` runs
-`install` on all machines.
+The *setup directory* on one machine holds the *plan* (the operator's choices), the CA and the passwords. From it comes
+one *bundle* per machine, which `install` turns into that machine's files. Every later change rewrites the bundles.
 
-The other modules and folders are shared.
+`planning/` changes the directory, `installing/` installs one bundle, and `apply/` installs all of them through SSH.
 """

@@ -93,7 +93,7 @@ def ca_identity(ca: str) -> str:
 
 
 def _alt_names(hosts: Iterable[str]) -> list[x509.GeneralName]:
-    """An IP address also appears as a DNS name, because libpq before version 15 compares only those."""
+    """Return the alternative names. An IP address is also a DNS name, because libpq before 15 compares only those."""
     unique = list(dict.fromkeys(hosts))
     addresses = [x509.IPAddress(ipaddress.ip_address(host)) for host in unique if is_ip(host)]
     return [*map(x509.DNSName, unique), *addresses]

@@ -1,4 +1,4 @@
-"""What applications need: a connection string, a password file, a service file and a configuration of HAProxy."""
+"""Generates what applications need: connection strings, a password file, a service file and haproxy.cfg."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The configuration of one member's daemon and etcd server, derived from the plan."""
+"""Generates one machine's patroni.yml and etcd configuration from the plan and the machine's paths."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _HEADER = """\
 
 
 class Layout(Struct, frozen=True):
-    """The places on one machine. `bin_dir` may contain `{version}`."""
+    """The paths, unit names and other choices that are specific to one machine. `bin_dir` may contain `{version}`."""
 
     config_dir: str
     data_dir: str
@@ -44,7 +44,7 @@ class Layout(Struct, frozen=True):
     socket_dir: str
     os_user: str
     instance: str = ""
-    """The name of a further cluster on this machine, whose units are instances. It is empty for the first cluster."""
+    """The instance name of the systemd units, which is the cluster's name. It is empty for the first cluster."""
     version: int = 0
     """The major version on which the members have agreed for a new cluster, or 0 for the newest installed one."""
     parameters: dict[str, str] = field(default_factory=dict)
@@ -314,11 +314,16 @@ def _dcs(plan: Plan, member: Member, layout: Layout, secrets: Collection[str]) -
         "self_addr": plan.voter(member),
         "partner_addrs": partners,
         "data_dir": f"{layout.dcs_dir or layout.data_dir}/raft{_recovery_suffix(plan)}",
-        "password_file": str(layout.secret("raft-old" if plan.raft_step == "accept" else "raft")),
+        **raft_password_files(plan, layout.secret("")),
     }
-    if plan.raft_step:
-        raft["second_password_file"] = str(layout.secret("raft" if plan.raft_step == "accept" else "raft-old"))
     return {"raft": raft}
+
+
+def raft_password_files(plan: Plan, directory: Path) -> dict[str, str]:
+    """Return the keys of the section `raft` that name the password files in `directory`."""
+    names = {"": ["raft"], "accept": ["raft-old", "raft"], "switch": ["raft", "raft-old"]}[plan.raft_step]
+    keys = zip(("password_file", "second_password_file"), names, strict=False)
+    return {key: str(directory / name) for key, name in keys}
 
 
 def existing_etcd(plan: Plan, directory: Path, secrets: Collection[str]) -> dict[str, Any]:
@@ -332,7 +337,7 @@ def existing_etcd(plan: Plan, directory: Path, secrets: Collection[str]) -> dict
 
 
 def _postgresql(plan: Plan, member: Member, layout: Layout) -> dict[str, Any]:
-    """The daemon uses the Unix socket, so that an expired certificate cannot lock it out of its own server."""
+    """Return the section `postgresql`. With the Unix socket, an expired certificate cannot lock the daemon out."""
     tls = {
         "sslmode": "verify-full",
         "sslrootcert": str(layout.verifying(layout.sites_ca if plan.other_site else layout.ca)),

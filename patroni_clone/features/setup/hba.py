@@ -30,15 +30,10 @@ def show_planned(before: Plan, after: Plan) -> None:
         )
 
 
-def _pg_hba(config: Mapping[str, Any]) -> list[object] | None:
-    rules = lookup(config, "postgresql.pg_hba")
-    return rules if isinstance(rules, list) else None
-
-
 def show_installed(current: Mapping[str, Any], merged: Mapping[str, Any], before: Plan, after: Plan) -> None:
     """Print the rules that change in a member's file, and a warning where the operator's edits defeat the bundle."""
-    old, new = _pg_hba(current), _pg_hba(merged)
-    if old is None or new is None:
+    old, new = (lookup(config, "postgresql.pg_hba") for config in (current, merged))
+    if not (isinstance(old, list) and isinstance(new, list)):
         heading = "Warning: patroni.yml has no postgresql.pg_hba. Make these changes with patronictl edit-config:"
         _show(heading, network_rules(before), network_rules(after))
         return

@@ -1,4 +1,4 @@
-"""The values of a plan's `locale`."""
+"""The special values of `Plan.locale`, and the syntax of a locale's name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The description of a cluster that all its members share, and the checks of what the operator has typed."""
+"""The *plan*, which describes the cluster as the operator has chosen it, with the parsers and checks of its values.
+
+The plan is stored as JSON in the setup directory, in each bundle and on each machine, so its fields keep their names.
+"""
 
 from __future__ import annotations
 
@@ -271,7 +274,7 @@ class Plan(Struct, frozen=True):
         return f"https://{join_host_port(member.host, self.ports.rest)}"
 
     def etcd_peer_host(self, member: Member) -> str:
-        """etcd looks a name up when it forwards a lease's renewal, so a DNS outage would demote the primary."""
+        """Return the host of a peer URL. With a name, a DNS outage would stop lease renewals and demote the primary."""
         return member.ip if self.etcd_peers_by_ip else member.host
 
     def etcd_peer_url(self, member: Member) -> str:

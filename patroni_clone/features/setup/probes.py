@@ -1,4 +1,4 @@
-"""Asks the running members for their state, with the TLS files of a member or of the setup directory."""
+"""Queries the REST APIs, the etcd servers and the raft voters of the running cluster."""
 
 from __future__ import annotations
 
@@ -45,6 +45,10 @@ def _get(
 def statuses(plan: Plan, ca: str, path: str = "patroni") -> dict[Member, MemberStatus]:
     """Return the response of each member whose REST API answers."""
     return {member: MemberStatus(found) for member, found in _get(plan.members, plan.ports.rest, path, ca).items()}
+
+
+def has_primary(plan: Plan, ca: str) -> bool:
+    return any(status.role == "primary" for status in statuses(plan, ca).values())
 
 
 def whole_config(plan: Plan, member: Member, ca: str, password: str) -> dict[str, Any] | None:

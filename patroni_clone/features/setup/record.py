@@ -1,4 +1,7 @@
-"""The record of what `install` has put on this machine, which may have members of several clusters."""
+"""Reads setup.json, the *record* in which `install` stores the plan and the paths that it has used on this machine.
+
+A machine has one record for each cluster in which it takes part.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps a swap from ending the backups unnoticed. Only a primary cluster takes backups, by its own configuration."""
+"""Warns if a swap would end the backups, which only the primary cluster takes, and only if it has them enabled."""
 
 from __future__ import annotations
 

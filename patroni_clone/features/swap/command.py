@@ -85,7 +85,7 @@ class _Swap:
     def run(self, *, dry_run: bool, force: bool) -> None:
         checked = self._old.read_config()
         self._new.read_config()
-        new, old = self._new.look(), self._old.look()
+        new, old = self._new.snapshot(), self._old.snapshot()
         begun, promoted = old.settings.standby_cluster is not None, new.settings.standby_cluster is None
         addresses = {} if "host" in self._given else rules.addresses(new.cluster)
         section = {**addresses, **rules.mirrored_slot(new), **self._given}
@@ -170,7 +170,7 @@ class _Swap:
         """Wait without a limit, because a promotion cannot be undone."""
 
         def obstacle() -> str | None:
-            seen = side.look()
+            seen = side.snapshot()
             if seen.settings.standby_cluster is not None:
                 raise handshake.Conflict
             paused = ", and the cluster is paused" if seen.settings.pause else ""
@@ -187,8 +187,8 @@ class _Swap:
 
         def obstacle() -> str | None:
             changes_made.append(handshake.restore_upstream(standby, self._given))
-            seen = standby.look()
-            return None if rules.follows(seen, primary.look()) else f"{seen.describe()}, and does not follow yet"
+            seen = standby.snapshot()
+            return None if rules.follows(seen, primary.snapshot()) else f"{seen.describe()}, and does not follow yet"
 
         if problem := _wait(obstacle, self._timeout):
             raise click.ClickException(
@@ -221,12 +221,12 @@ class _Promotion:
 
     def _has_all_wal(self) -> bool:
         """Compare the WAL, and give the target an upstream server that has what it lacks."""
-        other, before = self._other.look(), self._end
+        other, before = self._other.snapshot(), self._end
         self._end = rules.wal_end(other)
         if isinstance(self._end, str) or self._end != before:
             self._obstacle = self._end if isinstance(self._end, str) else f"the WAL of {other.name} is still growing"
             return False
-        target, source = self._target.look(), other.cluster.leader_member
+        target, source = self._target.snapshot(), other.cluster.leader_member
         self._obstacle = rules.missing_wal(target, self._end)
         leader = target.leader
         stuck = leader is not None and not leader.streaming and not rules.has_received(leader, self._end)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct
 
-from ...domain.cluster import Cluster, Member
+from ...domain.cluster import Cluster
 from ...domain.demotion import SWAP_ID_KEY
 from ...domain.dynamic import Dynamic, kind_of_slot
 from ...domain.peer_messages import PeerAnswer
@@ -193,18 +193,13 @@ def wal_end(demoted: Snapshot) -> WalEnd | str:
         if answer.replaying:
             return f"{member.name} is still replaying its own WAL"
         if not member.diverged:
-            ends.append(
-                _published(member) if answer.error else WalEnd(answer.timeline, answer.position, answer.replayed)
-            )
+            published = WalEnd(member.timeline or 0, member.lsn or 0, 0)
+            ends.append(published if answer.error else WalEnd(answer.timeline, answer.position, answer.replayed))
     record = demoted.cluster.status.demotion  # This covers a former primary that has disappeared after its shutdown.
     if record is not None and record.phase != "closed":
         ends.append(WalEnd(record.timeline, record.position, 0))
     newest = [end for end in ends if end.timeline == max(ends).timeline]
     return WalEnd(newest[0].timeline, max(end.position for end in newest), max(end.replayed for end in newest))
-
-
-def _published(member: Member) -> WalEnd:
-    return WalEnd(member.timeline or 0, member.lsn or 0, 0)
 
 
 def has_received(answer: PeerAnswer, end: WalEnd) -> bool:

@@ -1,4 +1,4 @@
-"""The connection to one of the two clusters."""
+"""Reads the state of one of the two clusters in a swap, and writes its dynamic configuration."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def report(text: str) -> None:
 
 
 class Side:
-    """Implements `handshake.ConfigKey`. Every method raises DcsUnreachable if the DCS does not respond."""
+    """One cluster, as a `handshake.ConfigKey`. Every method raises DcsUnreachable if the DCS does not respond."""
 
     def __init__(self, dcs: ClusterConnection) -> None:
         self.dcs, self.name = dcs, dcs.name
@@ -42,7 +42,7 @@ class Side:
         with self.dcs.session.dcs_errors():
             return self.dcs.client.set_config_value(data, revision)
 
-    def look(self) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         """Read the cluster's keys, and ask all its members for their WAL positions."""
         cluster = self.dcs.read()
         replies = map_in_parallel(self._ask, cluster.members)

@@ -132,7 +132,7 @@ class Config:
         self._config = ClusterConfig(data, revision + 1)
         return True
 
-    def look(self) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         return side(self.name, handshake.section_of(self._config))
 
 
@@ -183,7 +183,11 @@ def test_a_swap_may_begin_or_continue() -> None:
     assert list(rules.unrelated(NEW, side("old", {"host": "new1,new2"}))) == []
     new, old = Config("new", {"standby_cluster": SECTION}), Config("old", {"ttl": 30})
     handshake.demote(old, old.read_config(), new, {"host": "balancer"}, "first")
-    assert list(rules.unrelated(new.look(), old.look())) == list(rules.unrelated(old.look(), new.look())) == []
+    assert (
+        list(rules.unrelated(new.snapshot(), old.snapshot()))
+        == list(rules.unrelated(old.snapshot(), new.snapshot()))
+        == []
+    )
 
 
 def test_a_finished_swap_is_not_continued_after_a_third_cluster_has_been_promoted() -> None:
@@ -191,7 +195,7 @@ def test_a_finished_swap_is_not_continued_after_a_third_cluster_has_been_promote
     handshake.demote(old, old.read_config(), new, {"host": "new1"}, "first")
     assert handshake.promote(new, old, lambda: True)
     assert new.write_config({"standby_cluster": {"host": "third1"}}, new.read_config().revision)
-    assert "a third cluster" in next(rules.unrelated(new.look(), old.look()), "")
+    assert "a third cluster" in next(rules.unrelated(new.snapshot(), old.snapshot()), "")
 
 
 def test_the_end_of_the_wal_is_known_only_when_no_member_can_write() -> None:

@@ -187,7 +187,6 @@ class _Round:
             restart_etcd=options.restart_etcd and self._first,
             force=options.force,
             certificate_step=self.certificate_step,
-            lists_steps=True,
             staying=tuple(member.name for member in self.plan.members),
         )
 
@@ -309,7 +308,7 @@ class _Round:
             for warning in report.warnings:
                 printing.say(f"Warning: {member.name}: {warning}.")
             self._outcome.of(member).warnings += report.warnings
-        settings = validation.parse(self._bundles[self.plan.members[0]].secrets.get("settings", "")).data
+        settings = validation.bundled(self._bundles[self.plan.members[0]].secrets)
         if own_rules.are_bypassed(settings, self.plan):
             self._outcome.warnings.append(f"{_BYPASSED}: {printing.setup_command('enforce-hba', self._directory)}")
             printing.say(f"Warning: {self._outcome.warnings[-1]}")

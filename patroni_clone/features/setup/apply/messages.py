@@ -34,8 +34,8 @@ class Request(Struct, frozen=True, kw_only=True):
     restart_etcd: bool = False
     force: bool = False
     certificate_step: company_certificate.Step = "forget"
-    lists_steps: bool = False
-    """The command prints `Report.next_steps`, which earlier releases ignore."""
+    lists_steps: bool = True
+    """Without this field, a machine with release 1.8.1 prints the next steps instead of reporting them."""
     staying: tuple[str, ...] = ()
     """The names of the members that remain in the cluster, in the order in which they were added."""
 

@@ -94,6 +94,7 @@ def successor(rows: Iterable[Mapping[str, Any]], staying: Sequence[str]) -> str:
 
 
 def _stays_paused(reports: Reports) -> bool:
-    """The step of an interrupted command may have resumed the cluster between two reports."""
+    """Return True if all ready members are paused, and no interrupted installation is going to resume the cluster."""
+    # All reports must agree, because such an installation may have resumed it between two of them.
     paused = [report.paused for report in reports.values() if report.ready and not report.witness]
     return bool(paused) and all(paused) and not any(report.resumes for report in reports.values())

@@ -1,4 +1,4 @@
-"""What `apply` has changed on each machine, as a document for other programs."""
+"""Collects what `apply` has changed on each machine, and prints it as JSON or YAML for other programs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The steps of `apply`, which run as root on the machine that they concern."""
+"""The remote side of `apply`, which runs as root on each machine as `patronictl setup apply-step STEP`.
+
+A step reads a `Request` from standard input, checks or changes this machine, and prints a `Report`.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +70,7 @@ def main(step: str) -> None:
             report = run(request)
         except click.ClickException as error:
             report = Report(error=error.message)
-        if request.lists_steps:
-            report = replace(report, next_steps=printing.take_steps(click.get_current_context(silent=True)))
+        report = replace(report, next_steps=printing.take_steps(click.get_current_context(silent=True)))
         click.echo(REPORT_PREFIX + msgspec.json.encode(report).decode())
 
 
@@ -194,7 +196,9 @@ def _describe(request: Request, record: Record) -> Report:
 
 
 def _is_active(former: Member, request: Request, record: Record) -> bool:
-    """With `--skip`, only a daemon of this cluster counts, because another machine may have taken the address."""
+    """Return True if a former member still runs.
+
+    With `--skip`, only a daemon of this cluster counts, because another machine may have taken the address."""
     if former.name in request.skip:
         return bool(running.status(record.plan, former, record.layout).state)
     ports = replace(record.plan, pooler=None).ports_in_use(former)

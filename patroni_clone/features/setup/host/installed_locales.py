@@ -1,4 +1,4 @@
-"""The locales of this machine."""
+"""Finds this machine's default locale, and checks that a locale is usable for a UTF-8 database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checks of this machine, which run before anything is written."""
+"""Checks this machine's addresses, ports and programs, and runs commands as the daemon's OS user."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Starts or reloads the installed member, and waits for the result."""
+"""Controls the systemd units of the installed member, reloads its daemon, and waits until the member is ready."""
 
 from __future__ import annotations
 

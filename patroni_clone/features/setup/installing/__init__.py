@@ -1,1 +1,1 @@
-"""What runs on a member or a witness, and turns its bundle into files and running services."""
+"""The code that runs on a member or a witness, and turns its bundle into files and running services."""

@@ -1,4 +1,4 @@
-"""Checks that a bundle suits this machine, and chooses the places for its files."""
+"""Checks that a bundle suits this machine, and chooses the directories and the version of PostgreSQL for it."""
 
 from __future__ import annotations
 
@@ -172,8 +172,8 @@ def _check_new(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, as_witne
 
 
 def _check_rule_order(before: Record, bundle: Bundle, *, force: bool) -> None:
-    """Refuse a bundle that would exempt the members from the operator's rules again. Release 1.6.0 writes such."""
-    settings = validation.parse(bundle.secrets.get("settings", "")).data
+    """Refuse a bundle that would exempt the members from the operator's rules again, as one of release 1.6.0 does."""
+    settings = validation.bundled(bundle.secrets)
     if before.plan.own_rules_first and not force and own_rules.are_bypassed(settings, bundle.plan):
         raise SetupError(
             f"The bundle would exempt the members' machines from pg_hba in {validation.FILE}, because an earlier "

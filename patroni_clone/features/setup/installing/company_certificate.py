@@ -29,7 +29,7 @@ _EXPIRED, _NOT_YET_VALID, _WRONG_NAME, _WRONG_ADDRESS = 10, 9, 62, 64
 
 
 def _wanted(bundle: Bundle) -> company_certificate.Files:
-    return company_certificate.files(validation.parse(bundle.secrets.get("settings", "")).data)
+    return company_certificate.files(validation.bundled(bundle.secrets))
 
 
 def _read_cas(*paths: str) -> tuple[str, ...]:

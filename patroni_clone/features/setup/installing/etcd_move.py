@@ -1,4 +1,4 @@
-"""What `install` does with the bundles of `patronictl setup move-to-etcd` on a member that uses raft.
+"""Moves a member from raft to etcd when it installs a bundle of `patronictl setup move-to-etcd`.
 
 The cluster is paused meanwhile, so a daemon can be restarted without its PostgreSQL, and no standby is promoted in
 either DCS. The primary moves first. It starts an etcd of one server and copies the keys into it. Each standby then adds
@@ -57,18 +57,15 @@ def _move(
     etcd.set_up(start=True, alone=primary)
     service.systemctl("stop", layout.unit)
     if primary:
-        with running.open_dcs(config) as raft, running.open_dcs(_with_etcd(config, plan, member, layout)) as target:
+        with_etcd = {name: value for name, value in config.items() if name != "raft"}
+        with_etcd["etcd3"] = configuration.daemon(plan, member, layout, ())["etcd3"]
+        with running.open_dcs(config) as raft, running.open_dcs(with_etcd) as target:
             _keep_leader_lock(raft, member)
             _copy_keys(raft, target, member)
 
 
-def _with_etcd(config: Mapping[str, Any], plan: Plan, member: Member, layout: Layout) -> dict[str, Any]:
-    others = {name: value for name, value in config.items() if name != "raft"}
-    return {**others, "etcd3": configuration.daemon(plan, member, layout, ())["etcd3"]}
-
-
 def _check_primary(plan: Plan, member: Member, layout: Layout, raft: Dcs) -> None:
-    """After an interruption, this member's daemon may already be stopped, and its leader lock may have expired."""
+    """Require the leader lock and all members. After an interruption, the daemon may be down and its lock expired."""
     cluster = raft.get_cluster()
     stopped = running.is_paused(cluster) and not service.daemon_pids(layout.config_file)
     if cluster.leader_name != member.name and not (stopped and cluster.unlocked):

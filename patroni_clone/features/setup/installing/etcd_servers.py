@@ -61,7 +61,7 @@ class _MemberRequest(Message, frozen=True):
 
 
 class EtcdServers:
-    """The etcd on the members, as one member sees it. It needs only the bundle, so it can check before a file exists.
+    """The cluster's etcd, as one machine sees it. It needs only the bundle, so it can check before a file exists.
 
     `seconds` limits each wait."""
 
@@ -191,7 +191,7 @@ class EtcdServers:
         return listed
 
     def _name_of(self, server: _Listed) -> str:
-        """A server that has never run has no name in the list. etcd compares only the URLs."""
+        """Return a name for `initial-cluster`. Other servers get a placeholder, because etcd compares only the URLs."""
         return self._member.name if self._find([server], self._member) else f"server-{server.id:x}"
 
     def _start(self) -> None:

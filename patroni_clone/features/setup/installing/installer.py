@@ -110,7 +110,9 @@ def _actions(job: Job, changes: Changes) -> Iterator[Action]:
 
 
 def _add_files(changes: Changes, job: Job, services: Sequence[Service]) -> None:
-    """The first record precedes the files, and a later one follows them, so an interrupted command can be repeated."""
+    """Add all files of the machine to the changes.
+
+    A new machine's record is written first, and an updated one last, so that an interrupted command can be repeated."""
     plan, layout = job.record.plan, job.record.layout
     record_file = Path(layout.config_dir, machine.RECORD)
     for directory in (record_file.parent, layout.ca.parent, layout.secret("")):
@@ -131,7 +133,7 @@ def _add_files(changes: Changes, job: Job, services: Sequence[Service]) -> None:
 
 
 def _add_secrets(changes: Changes, job: Job) -> None:
-    """Only `change-passwords` replaces a member's password, because the operator may have changed it."""
+    """Add the secret files. Only `change-passwords` replaces a password, because the operator may have changed it."""
     bundle, layout = job.bundle, job.record.layout
     replaced = generated_secrets(bundle.plan) if job.before is None or job.new_passwords or bundle.is_witness else ()
     if job.recovered:

@@ -55,7 +55,7 @@ def render(bundle: Bundle, repository: Repository, ca_file: Path) -> str:
     return text
 
 
-def _further(bundle: Bundle) -> dict[int, str]:
+def _further_repositories(bundle: Bundle) -> dict[int, str]:
     return pgbackrest_options.further_repositories(bundle.secrets.get("pgbackrest", ""), bundle.plan.cluster)
 
 
@@ -144,10 +144,10 @@ def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layou
         changes.file(layout.source_file, text, 0o600, owner)
     if plan.repository is not None:
         text = render(bundle, plan.repository, layout.secret("backup-s3-ca.pem"))
-        _write_own(changes, plan, text + _tuning(plan.cluster, layout, text), owner)
+        _write_cluster_file(changes, plan, text + _tuning(plan.cluster, layout, text), owner)
     copy = layout.secret(pgbackrest_options.SECRET)
     installed = pgbackrest_options.further_repositories(read_text(copy) or "", plan.cluster)
-    if before and _further(bundle).keys() != installed.keys():
+    if before and _further_repositories(bundle).keys() != installed.keys():
         text = "The repositories change, and WAL can accumulate. As soon as all members have their bundles, run:"
         printing.add_step("afterwards", text, f"{layout.ctl} backup enable")
     if options := bundle.secrets.get(pgbackrest_options.SECRET):
@@ -162,7 +162,7 @@ def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layou
             changes.remove(layout.secret(name))
 
 
-def _write_own(changes: Changes, plan: Plan, wanted: str, owner: Owner) -> None:
+def _write_cluster_file(changes: Changes, plan: Plan, wanted: str, owner: Owner) -> None:
     path = location(plan.cluster)
     present = read_text(path)
     if present is not None and not present.startswith(_HEADER):
@@ -198,7 +198,7 @@ def check(bundle: Bundle, before: Record | None, user: pwd.struct_passwd) -> Non
     if "pgbackrest" in bundle.secrets:
         _check_options(program, bundle, repository, user)
     problem = ""
-    for number, path in {1: "" if repository.bucket else repository.path, **_further(bundle)}.items():
+    for number, path in {1: "" if repository.bucket else repository.path, **_further_repositories(bundle)}.items():
         problem = (
             problem or _directory_problem(path, user) or _listing_problem(program, bundle, repository, user, number)
         )
@@ -211,7 +211,7 @@ def check(bundle: Bundle, before: Record | None, user: pwd.struct_passwd) -> Non
 def _check_options(program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd) -> None:
     """Raise SetupError if pgBackRest rejects or ignores an option. `help` parses those of a command, and runs none."""
     for command in ("archive-push", "archive-get", "backup", "restore"):
-        done = _ask_repository(program, bundle, repository, user, "help", command, level="warn")
+        done = _run_pgbackrest(program, bundle, repository, user, "help", command, level="warn")
         messages = done.stderr + done.stdout.removesuffix(without_warnings(done.stdout)) if done else ""
         if found := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", messages):
             raise SetupError(
@@ -230,7 +230,7 @@ def reason_to_wait(record: Record, user: pwd.struct_passwd) -> str:
         return ""
     if plan.source is not None:
         return f"The members are waiting for their data. To restore them, run: {layout.ctl} restore --to latest"
-    done = _attempt(user, program, f"--stanza={plan.cluster}", "--io-timeout=10", "--output=json", "info")
+    done = _run_as(user, program, f"--stanza={plan.cluster}", "--io-timeout=10", "--output=json", "info")
     with suppress(ValueError, LookupError, TypeError):
         if _stanzas(done)[0]["backup"]:
             return (
@@ -245,7 +245,7 @@ def _stanzas(done: _Result) -> Any:
     return json.loads(without_warnings(done.stdout) if done else "")
 
 
-def _attempt(user: pwd.struct_passwd, *command: str) -> _Result:
+def _run_as(user: pwd.struct_passwd, *command: str) -> _Result:
     """Run a program as the daemon's OS user. Return None if it does not finish in time."""
     try:
         return machine.run_as(user, *command, timeout=_CHECK_SECONDS)
@@ -256,10 +256,10 @@ def _attempt(user: pwd.struct_passwd, *command: str) -> _Result:
 
 
 def _directory_problem(path: str, user: pwd.struct_passwd) -> str:
-    """Setup never creates the directory, because it would be a local one if the shared storage is not mounted."""
+    """Return why the directory is unusable. It is never created, because the shared storage may not be mounted."""
     if not path:
         return ""
-    done = _attempt(user, "test", "-d", path, "-a", "-w", path)
+    done = _run_as(user, "test", "-d", path, "-a", "-w", path)
     if done is not None and done.returncode == 0:
         return ""
     return (
@@ -268,7 +268,7 @@ def _directory_problem(path: str, user: pwd.struct_passwd) -> str:
     )
 
 
-def _hand_over(private: Path, files: Mapping[str, str], user: pwd.struct_passwd) -> None:
+def _write_for_user(private: Path, files: Mapping[str, str], user: pwd.struct_passwd) -> None:
     """Write files into a temporary directory, and give it to the user."""
     changes, owner = Changes(), (user.pw_uid, user.pw_gid) if os.geteuid() == 0 else UNCHANGED
     for name, text in files.items():
@@ -282,7 +282,7 @@ def backup_versions(bundle: Bundle, user: pwd.struct_passwd) -> list[int]:
     plan, program = bundle.plan, shutil.which("pgbackrest")
     found: list[int] = []
     if program and plan.repository:
-        found = _versions(_ask_repository(program, bundle, plan.repository, user, "--output=json", "info"))
+        found = _versions(_run_pgbackrest(program, bundle, plan.repository, user, "--output=json", "info"))
     if program and plan.source and not found:
         found = _versions(_source_info(program, bundle, plan.source, user))
     return found
@@ -298,14 +298,14 @@ def _versions(info: _Result) -> list[int]:
 
 def _temporary_directory(user: pwd.struct_passwd) -> tempfile.TemporaryDirectory[str]:
     """Return a directory that can be given to the user, who may be unable to enter root's TMPDIR."""
-    entered = _attempt(user, "test", "-x", tempfile.gettempdir())
+    entered = _run_as(user, "test", "-x", tempfile.gettempdir())
     return tempfile.TemporaryDirectory(dir=None if entered and entered.returncode == 0 else "/tmp")
 
 
 def _source_info(program: str, bundle: Bundle, source: Source, user: pwd.struct_passwd) -> _Result:
     with _temporary_directory(user) as name:
         text = _render_source(bundle, source, Path(name, "ca.pem"))
-        _hand_over(Path(name), {"conf": text, "ca.pem": bundle.secrets.get("source-s3-ca.pem", "")}, user)
+        _write_for_user(Path(name), {"conf": text, "ca.pem": bundle.secrets.get("source-s3-ca.pem", "")}, user)
         options = (
             f"--config={name}/conf",
             f"--stanza={source.stanza}",
@@ -313,7 +313,7 @@ def _source_info(program: str, bundle: Bundle, source: Source, user: pwd.struct_
             "--log-level-stderr=error",
             "--output=json",
         )
-        return _attempt(user, program, *options, "info")
+        return _run_as(user, program, *options, "info")
 
 
 def _check_source(program: str, bundle: Bundle, source: Source, user: pwd.struct_passwd) -> None:
@@ -332,7 +332,7 @@ def _check_source(program: str, bundle: Bundle, source: Source, user: pwd.struct
     )
 
 
-def _ask_repository(
+def _run_pgbackrest(
     program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd, *command: str, level: str = "error"
 ) -> _Result:
     """Run pgBackRest with the new file in a private copy of the include directory."""
@@ -343,14 +343,14 @@ def _ask_repository(
             if other != path.name and other.endswith(".conf"):
                 (private / other).symlink_to(path.parent / other)
         text = render(bundle, repository, private / "ca.pem")
-        _hand_over(private, {path.name: text, "ca.pem": bundle.secrets.get("backup-s3-ca.pem", "")}, user)
+        _write_for_user(private, {path.name: text, "ca.pem": bundle.secrets.get("backup-s3-ca.pem", "")}, user)
         options = (f"--stanza={bundle.plan.cluster}", *_QUIET, f"--log-level-stderr={level}")
-        return _attempt(user, program, f"--config-include-path={private}", *options, *command)
+        return _run_as(user, program, f"--config-include-path={private}", *options, *command)
 
 
 def _listing_problem(program: str, bundle: Bundle, repository: Repository, user: pwd.struct_passwd, number: int) -> str:
-    """List the repository, which proves the address, the CA and the key, and that no other file sets its options."""
-    done = _ask_repository(program, bundle, repository, user, f"--repo={number}", "repo-ls")
+    """List the repository, which verifies the address, the CA and the key, and that no other file sets its options."""
+    done = _run_pgbackrest(program, bundle, repository, user, f"--repo={number}", "repo-ls")
     if done is not None and done.returncode == 0:
         return ""
     # Only the first line is shown, because the others quote the request and the response, which has the key's ID.

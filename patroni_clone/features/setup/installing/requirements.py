@@ -12,6 +12,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from ....config import version_placeholder
@@ -52,9 +53,7 @@ SELECT collprovider, max(pg_collation_actual_version(oid)) FROM pg_collation
 def check(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callable[[str], None], *, force: bool) -> None:
     """Raise SetupError with everything that an empty machine lacks. `force` accepts the uncertain ones."""
     plan, follow = bundle.plan, bundle.plan.pending_follow
-    if follow is None or not follow.system_identifier:
-        return
-    if any(status.role == "primary" for status in probes.statuses(plan, bundle.ca).values()):
+    if follow is None or not follow.system_identifier or probes.has_primary(plan, bundle.ca):
         return
     if pgbackrest_file.backup_versions(bundle, user):
         raise SetupError(f"The repository has backups of {plan.cluster}, so a new cluster needs another name. {_LOST}")
@@ -63,11 +62,10 @@ def check(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callabl
     programs = Path(layout.bin_dir.replace(version_placeholder.MARK, str(plan.version)))
     try:
         with _logged_in(bundle, follow) as login, empty_server(programs, user) as local:
-            settings = validation.parse(bundle.secrets.get("settings", "")).data
             configured = {
                 name: str(value)
                 for section in ("parameters_default", "parameters")
-                for name, value in (lookup(settings, f"postgresql.{section}") or {}).items()
+                for name, value in (lookup(validation.bundled(bundle.secrets), f"postgresql.{section}") or {}).items()
             }
             problems = [
                 *_source_problems(login, bundle, follow),
@@ -196,7 +194,7 @@ def missing_software(login: Login, local: Login, configured: dict[str, str]) -> 
             yield f"The library {name} is missing. Install its package"
     locales = {name for provider, name in in_all_databases(login, _COLLATIONS) if provider == "c"}
     for name in sorted(locales.union(value for name, value in values if name.startswith("lc_"))):
-        if not _has_locale(local, name):
+        if failure_of(partial(query, local, "SET lc_time = %s", name)):
             yield installed_locales.missing(name)
 
 
@@ -206,10 +204,6 @@ def _has_library(local: Login, name: str) -> bool:
     except QueryError as error:  # Some libraries refuse to be loaded into a session.
         return error.sqlstate != _UNDEFINED_FILE and not re.search("(could not load|incompatible) library", str(error))
     return True
-
-
-def _has_locale(local: Login, name: str) -> bool:
-    return not failure_of(lambda: query(local, "SET lc_time = %s", name))
 
 
 def collation_problems(login: Login, local: Login, warn: Callable[[str], None], *, force: bool) -> Iterator[str]:

@@ -130,7 +130,7 @@ def _try(job: Job, programs: Path, data_dir: str, variant: _Variant) -> Iterator
 
 
 def _log_directory_problems(job: Job, given: Mapping[str, str]) -> Iterator[str]:
-    """The temporary server must not write to the member's log. PostgreSQL creates the last part of the path."""
+    """Check `log_directory` directly, because the temporary server must not write there. PostgreSQL can create it."""
     path = Path(given.get("log_directory", ""))
     in_new_directory = job.before is None and path.is_relative_to(job.record.layout.data_dir)
     if parse_bool(given.get("logging_collector")) and path.is_absolute() and not in_new_directory:

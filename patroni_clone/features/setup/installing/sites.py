@@ -1,4 +1,4 @@
-"""What the installation of a bundle checks and changes because the cluster has a second site."""
+"""The checks and the changes of the dynamic configuration that `install` makes if the cluster has a second site."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def check_first_copy(job: Job) -> None:
     """Check that an empty machine of a new second site can copy the first one. Raises SetupError."""
     bundle, layout, user = job.bundle, job.record.layout, job.user
     plan, site = bundle.plan, bundle.plan.other_site
-    if site is None or not plan.pending_follow or _has_primary(bundle):
+    if site is None or not plan.pending_follow or probes.has_primary(bundle.plan, bundle.ca):
         return
     if pgbackrest_file.backup_versions(bundle, user):
         raise SetupError(f"The repository has backups of {plan.cluster}, so a new second site needs another name")
@@ -84,16 +84,12 @@ def check_first_copy(job: Job) -> None:
         raise SetupError(f"This machine cannot copy {site.cluster}:" + "".join(f"\n    {text}." for text in problems))
 
 
-def _has_primary(bundle: Bundle) -> bool:
-    return any(status.role == "primary" for status in probes.statuses(bundle.plan, bundle.ca).values())
-
-
 def receives_passwords(bundle: Bundle, layout: Layout) -> bool:
     """Return True if the roles get their passwords from the other site. Raises SetupError unless they have them.
 
     A standby site never changes the roles, because that would lock the primary site's members out."""
     site = bundle.plan.other_site
-    if site is None or _has_primary(bundle):
+    if site is None or probes.has_primary(bundle.plan, bundle.ca):
         return False
     try:
         with _logged_in(bundle, layout, site, own_site=True):

@@ -1,5 +1,7 @@
-"""What `install` does on a machine whose DCS a recovery has replaced: on the survivor, or on a lost machine that is
-back."""
+"""Stops the old servers of a member whose DCS `patronictl setup recover` has replaced.
+
+This happens on the survivor, which keeps its data, and on a lost machine that has returned, which must clone again.
+"""
 
 from __future__ import annotations
 

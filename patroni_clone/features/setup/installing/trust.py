@@ -1,4 +1,7 @@
-"""Installs a member's TLS files, also while the cluster changes to a new CA."""
+"""Installs a member's TLS files, and restarts its etcd server if the trusted CAs have changed.
+
+If etcd would have no majority during that restart, the cluster is paused meanwhile, so that the primary keeps running.
+"""
 
 from __future__ import annotations
 
@@ -21,23 +24,23 @@ _PAUSED = "The cluster was paused for this restart.\n"
 """The content of the marker that distinguishes this pause from the operator's."""
 
 
-def _marker(layout: Layout) -> Path:
+def _restart_marker(layout: Layout) -> Path:
     """Return the file that exists from a change of the CAs until etcd's restart. etcd reads them only at its start."""
     return layout.ca.with_name("etcd-needs-restart")
 
 
 def awaits_etcd_restart(layout: Layout) -> bool:
-    return os.path.exists(_marker(layout))
+    return os.path.exists(_restart_marker(layout))
 
 
 def has_paused(layout: Layout) -> bool:
     """Return True if an installation on this machine has paused the cluster, and has not resumed it yet."""
-    return read_text(_marker(layout)) == _PAUSED
+    return read_text(_restart_marker(layout)) == _PAUSED
 
 
 def request_etcd_restart(changes: Changes, layout: Layout) -> None:
     if not awaits_etcd_restart(layout):
-        changes.file(_marker(layout), "", 0o644)
+        changes.file(_restart_marker(layout), "", 0o644)
 
 
 def kept_pair(bundle: Bundle, layout: Layout) -> str:
@@ -49,7 +52,7 @@ def kept_pair(bundle: Bundle, layout: Layout) -> str:
 
 
 def _changes_cas(bundle: Bundle, layout: Layout) -> bool:
-    """An extended CA counts too, because etcd would refuse all clients when its own copy expires."""
+    """Return True if etcd must load other CAs. An extended CA counts, because etcd's copy would otherwise expire."""
     installed = read_text(layout.ca)
     old, new = (set(certificates.split(text)) for text in (installed or "", bundle.ca))
     return bundle.plan.runs_etcd(bundle.member) and installed is not None and old != new
@@ -123,13 +126,13 @@ def restart_etcd(bundle: Bundle, layout: Layout, seconds: float, *, systemd: boo
         printing.add_step(
             "prepare", "The CAs have changed. Restart this machine's etcd before you install the next bundle."
         )
-    _marker(layout).unlink()
+    _restart_marker(layout).unlink()
 
 
 def _pause(bundle: Bundle, layout: Layout, seconds: float) -> None:
     with running.open_dcs(running.read_config(layout)) as dcs:
         if not running.is_paused(dcs.get_cluster()):
-            write_now(_marker(layout), _PAUSED, 0o644)
+            write_now(_restart_marker(layout), _PAUSED, 0o644)
             running.set_pause(dcs, True)
             click.echo("Paused the cluster, because etcd has no majority while this server restarts.")
     if not service.wait_for(lambda: _is_paused(bundle), seconds):

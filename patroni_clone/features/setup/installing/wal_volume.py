@@ -23,7 +23,7 @@ _KEY = f"postgresql.basebackup.waldir in {validation.FILE}"
 
 def wanted_directory(bundle: Bundle, record: Record) -> str:
     """Return the WAL directory, or an empty string if the WAL belongs in the data directory."""
-    settings = validation.parse(bundle.secrets.get("settings", "")).data
+    settings = validation.bundled(bundle.secrets)
     return basebackup.wal_directory(patched(record.config(), settings)) if settings else ""
 
 

@@ -1,1 +1,1 @@
-"""The commands that run where the setup directory is. Each turns one plan into the next, and writes the bundles."""
+"""The commands that change the setup directory. Each derives a new plan from the stored one, and writes new bundles."""

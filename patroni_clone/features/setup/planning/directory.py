@@ -130,7 +130,7 @@ def write_directory(
     secrets = _secrets(changes, directory / "secrets", stored, plan, supplied)
     secrets |= _settings(changes, directory, plan, settings)
     if not quiet:
-        for warning in own_rules.pooler_warnings(validation.parse(secrets.get("settings", "")).data, plan):
+        for warning in own_rules.pooler_warnings(validation.bundled(secrets), plan):
             printing.say(f"Warning: {warning}")
     installed_options = (supplied.repository_secrets or supplied.secrets or {}).get("pgbackrest")
     secrets |= pgbackrest_options.add_files(changes, directory, plan, installed_options)
@@ -182,7 +182,7 @@ def _bundle(name: str, plan: Plan, ca: str, certificate: str, key: str, secrets:
     """Return a machine's bundle, in the oldest format that no release would install wrongly."""
     if plan.member(name) is None:
         secrets = {secret: secrets[secret] for secret in witness_secrets(plan)}
-    settings = validation.parse(secrets.get("settings", "")).data
+    settings = validation.bundled(secrets)
     # With an older format, release 1.6.0 would exempt the members from the operator's rules, or stop trusting them.
     needs_3 = (plan.own_rules_first and lookup(settings, "postgresql.pg_hba")) or any(
         company_certificate.files(settings)

@@ -1,4 +1,7 @@
-"""Plans a cluster from what the source reports, and tells the operator what the move changes."""
+"""`patronictl setup create --follow CONNINFO`: plans a standby cluster of an existing server, the *source*.
+
+It reads the source's parameters and access rules, and reports which of them the new cluster gets.
+"""
 
 from __future__ import annotations
 

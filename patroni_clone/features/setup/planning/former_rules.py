@@ -20,8 +20,8 @@ MOVE_HEADER = "# Carried over from the source by patronictl setup. After an edit
 def revise_settings(directory: Path, stored: Plan, plan: Plan, *, lost: bool) -> str | None:
     """Return the text of settings.yml without such rules, or None to keep it, and print the rules.
 
-    Only a file that a move has written is changed, and only for a `lost` machine, because any other may still run an
-    application. The remaining rules get a warning."""
+    The file is changed only if `create --follow` has written it, and only for a `lost` machine, because any other may
+    still run an application. Otherwise the rules get a warning."""
     text = validation.read(directory, plan)
     data = validation.parse(text).data
     rules = lookup(data, "postgresql.pg_hba")

@@ -1,4 +1,4 @@
-"""`add-clients`, `remove-clients` and `enforce-hba`, which change from where applications may connect."""
+"""`patronictl setup add-clients`, `remove-clients` and `enforce-hba`: change from where applications may connect."""
 
 from __future__ import annotations
 

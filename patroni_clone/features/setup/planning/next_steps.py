@@ -1,4 +1,4 @@
-"""The messages and next steps that several commands share."""
+"""Tells the operator what to do after a command has changed the setup directory."""
 
 from __future__ import annotations
 

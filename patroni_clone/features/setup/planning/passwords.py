@@ -1,4 +1,4 @@
-"""`patronictl setup change-passwords`: writes bundles with new passwords, which `roles` and `install` put into use."""
+"""`patronictl setup change-passwords`: writes bundles with new passwords. Installing them alters the database roles."""
 
 from __future__ import annotations
 

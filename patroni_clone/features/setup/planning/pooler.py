@@ -1,4 +1,4 @@
-"""`set-pooler` and `remove-pooler`."""
+"""`patronictl setup set-pooler` and `remove-pooler`: add, change or remove the PgBouncer on each member."""
 
 from __future__ import annotations
 

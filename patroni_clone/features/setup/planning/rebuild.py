@@ -55,7 +55,7 @@ def _own_ca(directory: Path) -> list[str]:
 
 
 def _is_outdated(directory: Path, stored: Plan, record: Record) -> bool:
-    """A directory that knows of a later recovery is never outdated, because the member has then been left behind."""
+    """Return True if the directory lacks a change of the member, unless the member has missed a recovery."""
     related = record.ca in _own_ca(directory) and stored.recoveries <= record.plan.recoveries
     return related and not revisions.includes(stored, record.plan)
 

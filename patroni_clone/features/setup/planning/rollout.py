@@ -103,7 +103,7 @@ def _healthy_etcd_servers(bundle: Bundle, ca: str) -> list[Member]:
 
 
 def _witness_has_taken_step(bundle: Bundle) -> bool:
-    """A witness has no tag, so connect to it as the members will after the next step."""
+    """Return True if the witness accepts the credentials of the next step. Unlike a member, it reports no tag."""
     plan = bundle.plan
     if plan.dcs == "raft":
         new, old = bundle.secrets["raft"], bundle.secrets["raft-old" if plan.raft_step == "accept" else "raft"]

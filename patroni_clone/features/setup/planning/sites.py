@@ -1,4 +1,4 @@
-"""`patronictl setup create --follow DIRECTORY`, `link` and `unlink`."""
+"""`patronictl setup create --follow DIRECTORY`, `link` and `unlink`: create, reconnect or detach a second site."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def create(
     if settings:  # The same clients must be able to connect after the sites swap roles.
         plan = replace(plan, own_rules_first=first.own_rules_first)
     _show_inherited(plan, first, settings=bool(settings))
-    _warn_of_own_options(first_directory, directory)
+    _warn_of_pgbackrest_options(first_directory, directory)
 
     def update_first() -> None:
         linked = link.updated(first, first_directory, require_plan(directory), directory)[0]
@@ -150,8 +150,8 @@ def _show_inherited(plan: Plan, first: Plan, *, settings: bool) -> None:
     )
 
 
-def _warn_of_own_options(first_directory: Path, directory: Path) -> None:
-    """They are not copied, because they name storage that the second site may not reach."""
+def _warn_of_pgbackrest_options(first_directory: Path, directory: Path) -> None:
+    """Warn that pgbackrest.conf is not copied, because it names storage that the second site may not reach."""
     first, second = (each / pgbackrest_options.FILE for each in (first_directory, directory))
     if first.exists() and not second.exists():
         printing.say(

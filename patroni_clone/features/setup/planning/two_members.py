@@ -1,4 +1,4 @@
-"""What the operator of a cluster with only two members must know about its replication mode."""
+"""Prints the advice on the replication mode for a cluster that has only two members."""
 
 from __future__ import annotations
 

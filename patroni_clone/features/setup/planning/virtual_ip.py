@@ -1,4 +1,4 @@
-"""`set-virtual-ip` and `remove-virtual-ip`, which change the address that follows the primary."""
+"""`patronictl setup set-virtual-ip` and `remove-virtual-ip`: change the address that follows the primary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The content of PgBouncer's files."""
+"""Generates PgBouncer's configuration, its `auth_file` and its systemd unit."""
 
 from __future__ import annotations
 

@@ -19,6 +19,7 @@ from ....configtool import content, machine
 from ....domain.values import lookup, patched
 from ....system.addresses import is_address
 from .. import configuration
+from ..bundle import SecretName
 from ..changes import entries
 from ..plan import Plan, SetupError
 from . import company_certificate
@@ -55,6 +56,11 @@ def parse(text: str, source: str = FILE) -> Document:
         raise SetupError(str(problem)) from None
     document.data = without_empty(document.data)
     return document
+
+
+def bundled(secrets: Mapping[SecretName, str]) -> dict[str, Any]:
+    """Return the parsed settings from a bundle's secrets. They are empty if it has none. Raises SetupError."""
+    return parse(secrets.get("settings", "")).data
 
 
 def file_text(path: Path) -> str:

@@ -4,6 +4,6 @@ Each has its own setup directory, CA, DCS and stanza. Its plan describes the oth
 passwords for the database roles. No file records which site is the primary one, so a swap changes none.
 
 * `planning.sites` has `create --follow DIRECTORY`, `link` and `unlink`.
-* `link` derives what one directory gives to the other, which `directory.write_directory` passes on after every change.
+* `link` derives what one directory gives to the other, which `write_directory` passes on after every change.
 * `installing.sites` has the checks and the dynamic settings of an installation.
 """

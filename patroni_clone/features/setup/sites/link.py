@@ -102,9 +102,7 @@ def _dcs(directory: Path, plan: Plan, secrets: Collection[str]) -> dict[str, Any
         pair = directory / "members" / plan.members[0].name
         files = {"cacert": str(directory / "ca.pem"), "cert": f"{pair}.pem", "key": f"{pair}.key"}
         return {"etcd3": {"hosts": hosts, "protocol": "https", **files}}
-    names = {"": ["raft"], "accept": ["raft-old", "raft"], "switch": ["raft", "raft-old"]}[plan.raft_step]
-    keys = zip(("password_file", "second_password_file"), names, strict=False)
-    passwords = {key: str(directory / "secrets" / name) for key, name in keys}
+    passwords = configuration.raft_password_files(plan, directory / "secrets")
     return {"raft": {"partner_addrs": [*map(plan.voter, plan.machines)], **passwords}}
 
 

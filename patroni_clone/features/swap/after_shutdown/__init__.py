@@ -1,4 +1,4 @@
-"""`patronictl promote-cluster --after-shutdown`, which replaces a server that we do not manage, the *source*.
+"""`patronictl promote-cluster --after-shutdown`, which replaces a server outside the cluster, the *source*.
 
 The command decides. The standby leader observes and acts for it, because only the members are sure to reach the source.
 

@@ -1,4 +1,4 @@
-"""What the promotion attaches to the daemon: `POST /source`, and the watch on the former source."""
+"""The daemon's part of the promotion: it serves `POST /source`, and checks that the former source stays down."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the watch on the former source adds to `patronictl`."""
+"""Adds the findings about a fenced or former source to the reports of `patronictl`."""
 
 from __future__ import annotations
 

@@ -172,7 +172,7 @@ class _Promotion:
             _refuse([f"An earlier command has fenced the source. {self._how_to_cancel()}"])
         seconds = _CATCH_UP_SECONDS if link.source.state == "primary" and not link.obstacles else 0
         for _ in polls(seconds, _RUNNING_PAUSE):
-            if not (found := list(rules.obstacles(self._side.look(), link.source))):
+            if not (found := list(rules.obstacles(self._side.snapshot(), link.source))):
                 break
         risks = [f"{text}, or use --accept-{name}" for name, text in link.risks.items() if name not in accepted]
         _refuse([*link.obstacles, *found, *risks])
@@ -245,7 +245,7 @@ class _Promotion:
     def _readiness(self, end: WalEnd) -> ClusterConfig | str:
         """Return the configuration if the members have the WAL up to `end`, or else what is missing."""
         try:
-            own = self._side.look()
+            own = self._side.snapshot()
         except DcsUnreachable as error:
             return error.message
         config = own.cluster.config

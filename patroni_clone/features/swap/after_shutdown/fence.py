@@ -33,6 +33,7 @@ def why_impossible(login: Login) -> str:
 
 
 def create(login: Login) -> None:
+    """Create standby.signal, or recovery.conf before PostgreSQL 12."""
     if _in_recovery(login):
         raise QueryError("the source is a standby")
     if _uses_signal_files(login):

@@ -61,6 +61,7 @@ def watched(cluster: Cluster, now: float) -> Mapping[str, Any]:
 
 
 def contribution(cluster: Cluster, now: float) -> Contribution:
+    """Return the findings about the source, from the state that the leader has published in its member key."""
     followed = Dynamic(cluster.config.data).standby_cluster if cluster.config else None
     if followed and fence_order(followed):
         has_started = any(member.data.get(KEY) == "standby" for member in cluster.members)

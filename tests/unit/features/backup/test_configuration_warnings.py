@@ -43,5 +43,5 @@ def test_an_empty_repository_is_passed_over(settings: Settings) -> None:
 
 def test_setup_parses_the_result(settings: Settings) -> None:
     command = settings.program, f"--config={settings.config}", "--repo=1", "--output=json", "info"
-    done = pgbackrest_file._attempt(pwd.getpwuid(os.geteuid()), *command)
+    done = pgbackrest_file._run_as(pwd.getpwuid(os.geteuid()), *command)
     assert pgbackrest_file._stanzas(done) == []

@@ -185,11 +185,11 @@ def test_an_installation_by_hand_creates_no_primary_beside_the_other_site() -> N
 def test_the_operator_learns_that_the_second_site_lacks_the_further_repositories(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    commands._warn_of_own_options(DIRECTORY, WEST)
+    commands._warn_of_pgbackrest_options(DIRECTORY, WEST)
     (DIRECTORY / "pgbackrest.conf").write_text("[global]\nrepo2-path=/offsite\n")
     assert not capsys.readouterr().out
-    commands._warn_of_own_options(DIRECTORY, WEST)
+    commands._warn_of_pgbackrest_options(DIRECTORY, WEST)
     assert "west/pgbackrest.conf" in capsys.readouterr().out
     shutil.copy(DIRECTORY / "pgbackrest.conf", WEST)
-    commands._warn_of_own_options(DIRECTORY, WEST)
+    commands._warn_of_pgbackrest_options(DIRECTORY, WEST)
     assert not capsys.readouterr().out

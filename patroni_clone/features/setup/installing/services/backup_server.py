@@ -1,4 +1,4 @@
-"""What `install` does for `pgbackrest server`, from which the primary reads a standby's files for a backup."""
+"""Configures and runs `pgbackrest server`, from which the primary reads a standby's files for a backup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The questions that the installer asks each service."""
+"""The interface through which the installer checks, configures and starts each service."""
 
 from __future__ import annotations
 

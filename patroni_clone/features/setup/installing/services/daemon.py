@@ -1,4 +1,4 @@
-"""The daemon of a member, with the configuration of the programs that it runs: PostgreSQL and pgBackRest."""
+"""Checks, configures and starts a member's daemon, together with PostgreSQL and pgBackRest, which the daemon runs."""
 
 from __future__ import annotations
 

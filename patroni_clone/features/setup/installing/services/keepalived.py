@@ -1,4 +1,4 @@
-"""What `install` does for the virtual IP address: it runs Keepalived, and makes PostgreSQL listen on the address.
+"""Configures and runs Keepalived for the virtual IP address, and makes PostgreSQL listen on that address.
 
 Keepalived holds the address while the local daemon answers `GET /primary` with 200, so it does not need the DCS. Each
 cluster has its own Keepalived process, with its own unit and files. /etc/keepalived belongs to the operator.

@@ -1,4 +1,4 @@
-"""Names what a bundle would do irreversibly on an installed member."""
+"""Finds the changes in a bundle that would delete data on an installed member, such as a shorter retention."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `install` does for the pooler: it checks the machine, and starts, reloads or removes PgBouncer."""
+"""Checks, configures, starts and removes a member's PgBouncer."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def _check_own_entries(bundle: Bundle, record: Record) -> None:
 
 
 def _check_packaged_pooler(ip: str, port: int) -> None:
-    """The distribution's PgBouncer listens only on localhost, unless the operator has configured it."""
+    """Refuse the port if the operator has made the distribution's PgBouncer listen there beyond localhost."""
     text = ""
     with suppress(SetupError):
         text = read_text(_PACKAGED_FILE) or ""

@@ -1,4 +1,4 @@
-"""The machine of a witness, which runs only an etcd server or a raft voter.
+"""Installs a witness, a machine that runs only an etcd server or a raft voter.
 
 The machine may run a PostgreSQL server of its own, so nothing here uses PostgreSQL's programs, port or directories.
 Its patroni.yml describes only the DCS, for the raft voter and for `patronictl`. A witness that becomes a member keeps
@@ -93,7 +93,7 @@ def _unit(record: Record) -> str:
 
 
 def _check_move(record: Record) -> None:
-    """The witness moves to etcd last, because raft needs its vote while the primary copies the keys."""
+    """Check that the witness moves to etcd last, because raft needs its vote while the primary copies the keys."""
     plan = record.plan
     for option, port in plan.ports_in_use(record.member).items():
         machine.check_port(option, record.member.ip, port, "move-to-etcd")
