@@ -20,7 +20,8 @@ _CHECK_RECOVERY = """
 from pathlib import Path
 import msgspec
 from msgspec.structs import replace
-from patroni_clone.features.setup import bundle, etcd_servers, record
+from patroni_clone.features.setup import bundle, record
+from patroni_clone.features.setup.installing import etcd_servers
 
 own = bundle.read("patroni-setup/db1.bundle")
 own = replace(own, plan=replace(own.plan.with_members([own.member]), recoveries=1))
