@@ -1,4 +1,4 @@
-"""The checks of a dynamic configuration that need the members: their parameter catalogue, and their state."""
+"""The checks of a change to the dynamic configuration for which patronictl must query the members."""
 
 from __future__ import annotations
 
@@ -49,11 +49,9 @@ def refuse_unsafe_change(
         if remark := config_changes.lost_pause(before, after):
             click.echo(f"Warning: {remark}", err=True)
     if config_changes.ends_pause(before, after):
-        leader, suspects = (
-            config_changes.remaining_primary(cluster, after),
-            config_changes.primaries_without_lock(cluster),
-        )
-        found: dict[str, str] = {}
+        leader = config_changes.remaining_primary(cluster, after)
+        suspects = config_changes.primaries_without_lock(cluster)
+        system_identifiers: dict[str, str] = {}
         for member in (*suspects, *([leader] if leader else [])):
             try:
                 status = dcs.session.status_of(member)
@@ -62,10 +60,10 @@ def refuse_unsafe_change(
             if not status:
                 continue
             if member is not leader:
-                found[member.name] = status.system_identifier
+                system_identifiers[member.name] = status.system_identifier
             elif status.watchdog_failed:
                 refusal = refusal or config_changes.without_watchdog(member.name)
-        refusal = refusal or config_changes.refusal(dcs.name, cluster, found)
+        refusal = refusal or config_changes.refusal(dcs.name, cluster, system_identifiers)
     if refusal and skip_checks:
         click.echo(f"Warning: --skip-checks overrides this check: {with_group(refusal, dcs.group)}", err=True)
     elif refusal:

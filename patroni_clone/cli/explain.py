@@ -119,16 +119,16 @@ def _fetch_explanation(
 
 
 def _responding_first(session: Session, members: list[Member]) -> Iterator[Member]:
-    """Yield the silent members last, because the timeout of a dead leader can outlast its failover."""
-    silent = []
+    """Yield the members that do not respond last, because the timeout of a dead leader can outlast its failover."""
+    unresponsive = []
     for member in members:
         try:
             session.request(member, "GET", "/liveness", seconds=_LIVENESS_SECONDS)
         except ApiError:
-            silent.append(member)
+            unresponsive.append(member)
         else:
             yield member
-    yield from silent
+    yield from unresponsive
 
 
 def _first_explanation(session: Session, members: list[Member], query: dict[str, str]) -> dict[str, Any]:

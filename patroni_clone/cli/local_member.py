@@ -1,4 +1,4 @@
-"""What this machine knows about the members' addresses without the DCS."""
+"""Finds the addresses of this machine's member and of its peers, for commands that also work without the DCS."""
 
 from __future__ import annotations
 

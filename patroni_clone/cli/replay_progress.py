@@ -1,4 +1,4 @@
-"""What `switchover` and `failover` report about the replay of the candidate. All of it goes to standard error."""
+"""Reports on standard error how far the candidate of a switchover or failover has replayed its WAL."""
 
 from __future__ import annotations
 

@@ -135,7 +135,7 @@ class Session:
     refuses_unknown: bool = field(default=False, kw_only=True)
     """Whether the first read of an unknown cluster raises UnknownCluster. Patroni's commands show an empty cluster."""
     _reading: Reading | None = field(default=None, kw_only=True)
-    """How the cluster of the last connection reads ambiguous DCS settings."""
+    """Which reading of ambiguous DCS settings the last connected cluster uses. See `config.dcs_readings`."""
 
     def with_timing(self, timing: Timing) -> Session:
         """Return a session with the same configuration, and connections of its own that use these timeouts."""
@@ -164,7 +164,7 @@ class Session:
             return configured_group(self.config)
 
     def connect(self, name: str | None, group: int | None = None) -> ClusterConnection:
-        """Return the DCS connection for a cluster, by default the configured one. Connections are reused."""
+        """Return the connection to a cluster, by default the configured one. Connections are reused."""
         name = name or self.scope
         if not name:
             raise click.ClickException(

@@ -41,7 +41,7 @@ EXIT_STATUS = {
     State.UNKNOWN: UNKNOWN,
 }
 _COLOURS = ("green", "yellow", "red", None)
-_MAX_LINES = 27  # Each member adds one.
+_MAX_LINES = 27  # The report may have this many lines without -v, and one more for each member.
 _MAX_UNCHECKED = 2
 _QUOTE = re.compile(r"[^(]*?(: .{50,}?| \(.{50,}\)| \(.*?\); .{50,}?)(?:, and .* the same problem)?")
 """Matches a finding that quotes a long error after a colon or in parentheses. The group is the quotation."""
@@ -133,7 +133,9 @@ def ask_members(session: Session, groups: list[Evidence], read: Callable[[], lis
 
 
 def _seconds_to_wait(groups: Sequence[Evidence]) -> float:
-    """Return how long a report may take. It waits less if a fault is known, and not if a member is down."""
+    """Return how long to wait for probes that the members are still running or repeating.
+
+    The wait is shorter if a fault is already known, and there is none if a member is down."""
     report, facts = combined([overview(each) for each in groups]), [one for each in groups for one in each.facts]
     repeating = any(each.inspection.repeating for each in facts)
     if report.state is State.UNKNOWN or (report.state is State.HEALTHY and repeating):
@@ -156,7 +158,9 @@ def evidence_of(session: Session, scope: str, group: int | None, cluster: Cluste
 
 
 def _confirm_outage(facts: Sequence[MemberFacts]) -> bool:
-    """Return True if a member cannot use the DCS either, or if half of them are down, perhaps with DCS servers."""
+    """Return True if the members' responses suggest that the DCS is down.
+
+    They do if a member cannot use it either, or if half of the members are down, whose machines may also run it."""
     responding = [each for each in facts if each.status or each.waiting]
     return any(each.waiting or each.reported.dcs_error for each in responding) or 0 < 2 * len(responding) <= len(facts)
 

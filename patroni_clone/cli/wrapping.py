@@ -7,7 +7,7 @@ import shutil
 import sys
 import textwrap
 
-_WIDEST = 120
+_MAX_WIDTH = 120
 _INDENT = re.compile(r" *(?:->? )?")
 _COMMAND = re.compile(r"`[^`]*`|(?<=\b[Rr]un: ).*")
 
@@ -31,7 +31,7 @@ def fitted(note: str) -> str:
 def wrapped(text: str, indent: int = 0) -> str:
     """Escape the text, and wrap it if standard output is a terminal. Otherwise a line stays whole, for grep."""
     text = escaped(text, keep="\n\t")
-    return wrap(text, min(shutil.get_terminal_size().columns, _WIDEST), indent) if sys.stdout.isatty() else text
+    return wrap(text, min(shutil.get_terminal_size().columns, _MAX_WIDTH), indent) if sys.stdout.isatty() else text
 
 
 def wrap(text: str, width: int, indent: int = 0) -> str:
@@ -39,9 +39,9 @@ def wrap(text: str, width: int, indent: int = 0) -> str:
     return "\n".join(_wrap_line(line, width, indent) for line in text.split("\n"))
 
 
-def _wrap_line(line: str, width: int, least: int) -> str:
+def _wrap_line(line: str, width: int, min_indent: int) -> str:
     start = _INDENT.match(line)
     joined = _COMMAND.sub(lambda command: command[0].replace(" ", "\0"), line)
-    indent = " " * max(least, start.end() if start else 0)
+    indent = " " * max(min_indent, start.end() if start else 0)
     filled = textwrap.fill(joined, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return filled.replace("\0", " ")

@@ -1,4 +1,4 @@
-"""The check of the stored dynamic configuration, for `patronictl doctor` and the overall state."""
+"""Checks the dynamic configuration in the DCS, for `patronictl doctor` and `patronictl status`."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ DOCUMENT_VERSION = 1
 _COLOURS = {Severity.OK: "green", Severity.HINT: None, Severity.WARNING: "yellow", Severity.ERROR: "red"}
 _NOUNS = {Severity.ERROR: "error", Severity.WARNING: "warning", Severity.HINT: "hint", Severity.OK: "check"}
 _TOPICS = {"store": "DCS", "ability": "health"}
-"""How the text names two checks. Their names in the JSON output cannot change."""
+"""The headings of two checks in the text output. Their names in the JSON output cannot change."""
 _MARGIN = 8
 
 _UNREADABLE_DCS = Topic("store").error(
@@ -93,9 +93,9 @@ def _examine_cluster(
     local = str(session.config.get("name"))
     if cluster.member(local):
         of_machine = [replace(result, member=local) if result.definition else result for result in of_machine]
-    # The report names the check anyway.
+    # Each line of the report begins with the name of its check, so the text need not repeat it.
     shared = [replace(r, text=r.text.removeprefix(f"fails the check of {r.check}: ")) for r in shared]
-    remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `shared` has them, or quotes them.
+    remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `shared` already reports these.
     own = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
     added = root_causes.not_among([*of_machine, *own], shared)
     results = [*shared, *(fitted(result, evidence.facts, cluster.leader_name, pods=evidence.pods) for result in added)]

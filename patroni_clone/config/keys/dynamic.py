@@ -1,4 +1,4 @@
-"""The keys of the dynamic configuration: the settings of `domain.dynamic`, their nested keys, and the features'."""
+"""The keys of the dynamic configuration: those of `domain.dynamic`, the keys under them, and those of the features."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from itertools import chain
 from ...domain import dynamic
 from ...domain.config_key import Key
 
-_INSIDE = {
+_NESTED = {
     "slots": (
         Key("slots.*", "mapping", None, "a permanent slot. An empty value means a physical slot", "dynamic"),
         Key("slots.*.type", "text", "physical", "kind of the slot", "dynamic", choices=("physical", "logical")),
@@ -134,7 +134,7 @@ _PENDING_REINDEX = Key("pending_reindex", "mapping", None, "set by `promote-clus
     "dynamic", open=True, privileged=False)  # fmt: skip
 
 KEYS = (
-    *chain.from_iterable((key, *_INSIDE.get(key.path, ())) for key in dynamic.KEYS),
+    *chain.from_iterable((key, *_NESTED.get(key.path, ())) for key in dynamic.KEYS),
     *_POOLERS,
     *_BACKUP,
     _FORMER_SOURCE,

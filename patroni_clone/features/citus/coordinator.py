@@ -27,7 +27,7 @@ _POLL_SECONDS = 0.25
 _RETRY_SECONDS = 1.0
 _REMARKS = "pg_dist_node"
 _ATTEMPTS = 3
-"""For one event. A change can collide with the Citus process that copies the table to the workers."""
+"""The attempts for one event. A change can collide with the Citus process that copies the table to the workers."""
 
 
 @dataclass
@@ -59,7 +59,7 @@ class _Hold:
 
 
 class Coordinator:
-    """Runs on each member of group 0, and acts while that member is the primary."""
+    """Changes pg_dist_node. It runs on each member of group 0, but acts only on the primary."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -30,7 +30,7 @@ _ANNOUNCE_SECONDS = 1.0
 
 
 class Worker:
-    """Runs on each member of a worker group."""
+    """Queues and sends the events. It runs on each member of a worker group."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

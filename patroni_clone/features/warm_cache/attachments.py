@@ -16,7 +16,7 @@ from .subscriber import Subscriber
 
 
 class WarmCache:
-    """The feature on one member, which has at most one worker at a time."""
+    """Runs a publisher on the leader or a subscriber on a standby, and never more than one of them at a time."""
 
     checks = staticmethod(no_checks)
 

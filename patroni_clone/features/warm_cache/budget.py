@@ -41,7 +41,9 @@ def is_full(available: int, free: int) -> bool:
 
 
 class Budget:
-    """The standby's sessions come first. Other users of the memory are noticed when listed blocks are evicted."""
+    """Limits the memory for the listed blocks, so that the standby's own sessions keep theirs.
+
+    Other programs that need memory are noticed when the kernel evicts listed blocks."""
 
     def __init__(self) -> None:
         self.demand = 0.0

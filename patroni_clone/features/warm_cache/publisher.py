@@ -39,7 +39,7 @@ def is_due(intervals: float, is_repeated: bool, before: Activity, now: Activity)
 
 
 class Publisher:
-    """The feature on the leader, until `child` is cancelled."""
+    """Serves the list on the leader, until `child` is cancelled."""
 
     def __init__(self, runtime: ServerRuntime) -> None:
         self._runtime = runtime

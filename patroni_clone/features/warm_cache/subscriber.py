@@ -24,7 +24,7 @@ _REPLAY_LAG_BYTES = 16 << 20
 
 
 class Subscriber:
-    """The feature on a standby, until `child` is cancelled. While there is no leader, it keeps the last list."""
+    """Warms the cache of a standby until `child` is cancelled. Without a leader, it keeps the last list."""
 
     def __init__(self, config: Config, runtime: ServerRuntime, state: LoopState) -> None:
         self._config, self._runtime, self._state = config, runtime, state
