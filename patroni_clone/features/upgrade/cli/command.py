@@ -18,7 +18,7 @@ from .plan import LeaderStep, Wanted
 
 
 class _Arguments(Struct, frozen=True):
-    """The options as the user has given them. `cli/upgrade_options.py` describes them."""
+    """The options as the user has given them. `cli/command_options.py` describes them."""
 
     to: str | None
     bin_dir: str | None
