@@ -20,7 +20,7 @@ from ..log.log_once import LogOnce
 from ..postgresql import PgSettings
 from ..postgresql.configuration import recovery
 from ..postgresql.configuration.conninfo import parse_conninfo, source_conn
-from ..postgresql.copies.rewind import identify
+from ..postgresql.copies.positions import identify
 from ..postgresql.directory import note_names
 from ..postgresql.directory.sidecar_notes import Note
 from ..postgresql.server import controldata

@@ -30,7 +30,10 @@ PATRONI_LOGGERS = {
     "patroni.postgresql.config": ("patroni_clone.postgresql.configuration",),
     "patroni.postgresql.connection": ("patroni_clone.postgresql.server.connection",),
     "patroni.postgresql.postmaster": ("patroni_clone.postgresql.server.postmaster",),
-    "patroni.postgresql.rewind": ("patroni_clone.postgresql.copies.rewind",),
+    "patroni.postgresql.rewind": (
+        "patroni_clone.postgresql.copies.rewind",
+        "patroni_clone.postgresql.copies.positions",
+    ),
     "patroni.postgresql.validator": ("patroni_clone.postgresql.configuration.guc",),
     "patroni.postmaster": ("patroni_clone.postgresql.server.postmaster",),
     "patroni.request": ("patroni_clone.peers.requests",),

@@ -41,8 +41,9 @@ from .archiving.archive_gap import ArchiveGap
 from .archiving.saved_segments import save_unarchived, undo_moves
 from .configuration import Configuration, recovery
 from .configuration.parameters import manages_standby_slots
+from .copies import positions
 from .copies.bootstrap import Bootstrapper
-from .copies.rewind import Rewinder
+from .copies.rewind import Rewinder, rewind_support
 from .detach import detach
 from .directory.kept_copies import Keeper
 from .directory.tablespace_use import missing_tablespace
@@ -50,7 +51,7 @@ from .feature import ServerFeature, ServerFeatures
 from .follow import Follower
 from .health.libraries import LibraryCheck
 from .health.wal_end import has_record_after, stored_commit_end
-from .housekeeping import Cleanup, Housekeeper
+from .housekeeping import Housekeeper
 from .lifecycle import crash_recovery as single_user
 from .lifecycle import foreign_history, restore_commands, stop
 from .lifecycle import promote as promotion
@@ -66,7 +67,7 @@ from .server.connection import QueryError, run_once
 from .server.flushed_wal import wal_ends_before
 from .server.installed import InstalledVersion
 from .server.queries import LocalQueries
-from .server.runtime import ServerRuntime
+from .server.runtime import FAILED_STATES, ServerRuntime
 from .server.settings import PgSettings
 from .slots import Slots
 from .slots.logical_slots import LogicalSlots
@@ -80,7 +81,6 @@ _GENERATE_WAL = (
     " WHERE NOT pg_catalog.pg_is_in_recovery()"
 )
 """This is plain SQL, because a running server may be unable to load PL/pgSQL after an update of the packages."""
-_FAILED_STATES = (PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CRASHED)
 
 
 class Postgresql:
@@ -100,7 +100,7 @@ class Postgresql:
         on_change: Callable[[], None],
         on_stream: Callable[[], None] = lambda: None,
         place_of: Callable[[str], str] = lambda _: "",
-        features: Iterable[ServerFeature | Cleanup],
+        features: Iterable[ServerFeature],
     ) -> None:
         """Raises ValueError if the path of the password file exists but is not a regular file."""
         if os.path.exists(settings.pgpass) and not os.path.isfile(settings.pgpass):
@@ -118,25 +118,27 @@ class Postgresql:
         self._provisioner = Provisioner(self.runtime, self._monitor, self._bootstrapper)
         self._archive_gap = ArchiveGap(self.runtime)
         self._queries = queries = LocalQueries(self.runtime)
-        managed = ManagedSlots(settings.data_dir)
         self._slots = Slots(
             queries.run,
             queries.in_database,
-            managed=managed,
-            patient_in=queries.in_database_without_timeout,
+            managed=ManagedSlots(settings.data_dir),
+            query_without_timeout_in=queries.in_database_without_timeout,
             record_deletion=self.runtime.inventory.record_deletion,
         )
-        self._logical_slots = LogicalSlots(self.runtime, self._wal_level, self._restart_standby)
+        self._logical_slots = LogicalSlots(
+            self.runtime, lambda: self.configuration.wanted().get("wal_level"), self._restart_standby
+        )
         self._installed = InstalledVersion(lambda: self.settings.program("postgres"), settings.limits)
         self._libraries = LibraryCheck(self.runtime, self._installed, on_change)
         self._last, self._control = ServerSnapshot(), ControlData()
-        self._complaints: set[str] = set()
+        self._logged_warnings: set[str] = set()
         self._options: tuple[PgSettings, ServerOptions] | None = None
         self.restart_refusal = ""
+        """Why the last `check_restart` has failed, or ''."""
         self.published_url: str | None = None
         """The last result of `conn_url`. A new daemon sets it from the member key of its predecessor."""
         promotion.withdraw(settings.data_dir)  # a daemon may have been killed while requesting a promotion
-        self._release_timelines()
+        timelines.release(self.settings.wal_dir)
         role = controldata.role_of(settings.data_dir)
         # A primary that is found stopped counts as demoted, because another member may have been promoted.
         running = self.runtime.postmaster() is not None  # this also starts watching for its exit
@@ -233,11 +235,11 @@ class Postgresql:
         self.runtime.set_state(state)
 
     def set_role(self, role: Role) -> None:
-        """Run on_role_change for a failed primary that is demoted: only that script releases its virtual address."""
+        """Set the role. A failed primary that is demoted runs on_role_change, which releases its virtual address."""
         old, section = self.runtime.role, self.runtime.config_role
         self.runtime.set_role(role)
         demoted = role in (Role.DEMOTED, Role.UNINITIALIZED) and old in (Role.PRIMARY, Role.STANDBY_LEADER)
-        if demoted and self.runtime.state in _FAILED_STATES:
+        if demoted and self.runtime.state in FAILED_STATES:
             # Normally the start as a standby reports `replica` next, but no start follows without pg_control.
             final = role is Role.DEMOTED and not self.control_data().system_identifier
             self.runtime.fire("on_role_change", Role.REPLICA if final else None)
@@ -248,9 +250,10 @@ class Postgresql:
         """Return True if the configuration depends on the server's role."""
         names = ("primary", "replica", "standby_leader")
         keys = ("parameters", "pg_hba", "pg_ident")
-        other = "idle_replication_slot_timeout" in {str(name).lower() for name in self.settings.parameters}
-        other = other or manages_standby_slots(self.settings)
-        return other or any(self.settings.role_section(key, name) for key in keys for name in names)
+        for_slots = "idle_replication_slot_timeout" in self.settings.lower_case_parameters or manages_standby_slots(
+            self.settings
+        )
+        return for_slots or any(self.settings.role_section(key, name) for key in keys for name in names)
 
     # -- configuration
 
@@ -422,7 +425,7 @@ class Postgresql:
 
     def promote(self, *, wait_seconds: float, task: CriticalTask | None = None) -> bool:
         if self.runtime.commands.cancelled:
-            self._release_timelines()
+            timelines.release(self.settings.wal_dir)
             return False
         section = self.runtime.config_role
         attempt = PromotionAttempt(self.configuration, self._last, self._starter.recovery_error)
@@ -431,7 +434,7 @@ class Postgresql:
             self._slots.keep_for_rewind(self._queries.run_before_promotion)
             promoted = promotion.promote(self.runtime, wait_seconds, task, attempt)
         if not promoted:
-            self._release_timelines()
+            timelines.release(self.settings.wal_dir)
         if self.runtime.config_role != section and self._depends_on_role():
             self.configuration.outdated = True  # the next observation applies them, so that clients need not wait
         return promoted
@@ -443,9 +446,6 @@ class Postgresql:
             timelines.reserve(wal_dir, data_dir, local, known)
         except OSError as error:
             logger.error("The timeline numbers of other members could not be reserved in %s: %s", wal_dir, error)
-
-    def _release_timelines(self) -> None:
-        timelines.release(self.settings.wal_dir)
 
     def archives_wal(self) -> bool:
         return remaining_wal.archives_wal(self.settings)
@@ -493,15 +493,16 @@ class Postgresql:
     # -- divergence
 
     def rewind_support(self) -> RewindSupport:
-        """Decide from the last pg_control that could be read."""
+        """Return whether pg_rewind is usable, judging by the last pg_control that could be read."""
         control = self._monitor.control_settings() if self._last.receiving else self.control_data()
         self._control = control if control.labels else self._control
-        return self._rewinder().support(self._control)
+        return rewind_support(self.settings, self._control)
 
     def local_position(self) -> LocalPosition | None:
-        # It may have stopped since the last observation.
+        # The server may have stopped since the last observation.
         seen = self._last if self.runtime.postmaster() else ServerSnapshot()
-        found = self._rewinder().local_position(seen, self.control_data(), self.runtime.replication_kwargs())
+        control, conn = self.control_data(), self.runtime.replication_kwargs()
+        found = positions.local_position(self.settings, seen, control, conn, self._logged_warnings)
         return found and replace(found, history=self.timeline_history(found.timeline))
 
     def wal_ends_before(self, timeline: int, position: int) -> bool:
@@ -517,31 +518,24 @@ class Postgresql:
         return controldata.shutdown_lsns(self.settings, controldata.read_control_data(self.settings))
 
     def remote_position(self, source: Upstream) -> RemotePosition | None:
-        return self._rewinder().remote_position(source)
+        return positions.remote_position(self.settings, source)
 
     def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
-        return self._rewinder().same_wal(source, local, remote, stopped=not self.runtime.postmaster())
+        return positions.same_wal(self.settings, source, local, remote, stopped=not self.runtime.postmaster())
 
     def rewind(self, source: Upstream, *, replicated: bool = False) -> RewindResult:
         if self.runtime.commands.cancelled or not self._provisioner.claim_data_directory():
             return RewindResult.RETRY
         with self._monitor.acting(), self.runtime.remarks.attempt("rewind"):
             undo_moves(self.settings)
-            result = self._rewinder().rewind(source, replicated=replicated)
+            runtime = self.runtime
+            rewinder = Rewinder(
+                self.settings, runtime.commands, runtime.set_progress, runtime.wal_budget, runtime.inventory
+            )
+            result = rewinder.rewind(source, replicated=replicated)
         if result is RewindResult.OK:
             self.runtime.remarks.put("rewind")
         return result
-
-    def _rewinder(self) -> Rewinder:
-        runtime = self.runtime
-        return Rewinder(
-            self.settings,
-            runtime.commands,
-            runtime.set_progress,
-            self._complaints,
-            runtime.wal_budget,
-            runtime.inventory,
-        )
 
     # -- slots and synchronous replication
 
@@ -559,9 +553,6 @@ class Postgresql:
         if self.runtime.commands.cancelled or not self.configuration.recovery:
             return False
         return self._logical_slots.copy(source, wanted, task)
-
-    def _wal_level(self) -> str | None:
-        return self.configuration.wanted().get("wal_level")
 
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
         done = self.configuration.set_synchronous_standby_names(value, prevail=prevail)

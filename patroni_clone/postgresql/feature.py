@@ -25,10 +25,10 @@ class ServerFeature(Struct, frozen=True, kw_only=True):
 
 
 class ServerFeatures:
-    """Applies several features in their order. A plain function counts as a feature that has only a `cleanup`."""
+    """Applies several features in their order."""
 
-    def __init__(self, features: Iterable[ServerFeature | Cleanup]) -> None:
-        self._features = [one if isinstance(one, ServerFeature) else ServerFeature(cleanup=one) for one in features]
+    def __init__(self, features: Iterable[ServerFeature]) -> None:
+        self._features = list(features)
         self.cleanups = [feature.cleanup for feature in self._features]
 
     def adjust_parameters(self, settings: PgSettings, parameters: dict[str, str]) -> dict[str, str]:

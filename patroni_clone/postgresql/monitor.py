@@ -34,45 +34,29 @@ from .lifecycle.unexpected_exit import note_exit
 from .server import conflicts, controldata
 from .server.connection import Connection, QueryError, Unreachable, run_once
 from .server.postmaster import read_pid_file
-from .server.runtime import ServerRuntime
+from .server.runtime import FAILED_STATES, ServerRuntime
 from .server.status import CONNECTIONS_QUERY, StatusRow, monitoring_statement
-from .wal import incomplete_record, timelines
+from .timeline_tracker import TimelineTracker
+from .wal import incomplete_record
 
 logger = logging.getLogger(__name__)
 
 _PROMPT_SECONDS = 1.0  # at least this much of the timeout remains if the server refused promptly instead of hanging
-_FAILED = (PgState.CRASHED, PgState.START_FAILED, PgState.RESTART_FAILED)
 _UP = (PgState.RUNNING, PgState.STARTING, PgState.BOOTSTRAP_STARTING)
 
 
 class _Position(NamedTuple):
-    """A WAL position. Like the following values, it is valid only for the postmaster with this `pid`."""
+    """A WAL position. It is valid only for the postmaster with this `pid`."""
 
     pid: int = 0
     lsn: int = 0
 
 
-class _Timeline(NamedTuple):
-    pid: int = 0
-    number: int = 0
-
-
 class _Identifier(NamedTuple):
+    """The system identifier of the postmaster with this `pid`."""
+
     pid: int = 0
     value: str = ""
-
-
-class _TimelineStart(NamedTuple):
-    timeline: _Timeline
-    lsn: int
-
-
-class _Identified(NamedTuple):
-    """The timeline that IDENTIFY_SYSTEM has returned. It is valid until one of the other fields changes."""
-
-    replayed: _Position
-    control_timeline: int
-    timeline: int
 
 
 class _ControlFile(NamedTuple):
@@ -110,16 +94,12 @@ class Monitor:
         self._acting = 0
         self._lock = threading.Lock()
         self._adopting = False
-        self._identified: _Identified | None = None
-        self._timeline_start: _TimelineStart | None = None
+        self._timelines = TimelineTracker(runtime, self._pid)
         self._version = 0
         self._redo_lsn = 0  # from the last observation
         self._archiving = False  # from the last observation
         self._at_end = _Position()  # the WAL has no complete record after it
         self._replayed = _Position()  # from the last observation
-        self._latest_timeline = _Timeline()  # the latest of which the server has had WAL
-        self._primary_timeline = _Timeline()  # from the last answer of a primary
-        self._unidentified = 0  # the postmaster for which IDENTIFY_SYSTEM has last failed
         self._control: _ControlFile | None = None
         self._identifier = _Identifier()
         self._directory = _Directory(DataDir.UNREADABLE, "its disk has not responded yet")
@@ -171,8 +151,8 @@ class Monitor:
     def _warn_if_down(self, snapshot: ServerSnapshot) -> None:
         """Log the warning on which Patroni's users alert, once for each failure and if the daemon finds it stopped."""
         before, self._seen_state_since = self._seen_state_since, snapshot.state_since
-        news = before is None or (before != snapshot.state_since and snapshot.state in _FAILED)
-        if news and not snapshot.postmaster_alive and snapshot.data_dir is DataDir.PRESENT:
+        is_new = before is None or (before != snapshot.state_since and snapshot.state in FAILED_STATES)
+        if is_new and not snapshot.postmaster_alive and snapshot.data_dir is DataDir.PRESENT:
             logger.warning("Postgresql is not running.")
 
     def _is_shutting_down(self, snapshot: ServerSnapshot) -> bool:
@@ -206,10 +186,12 @@ class Monitor:
         self._logged_error, self._version, self._redo_lsn = "", row.server_version, int(row.redo)
         self._archiving = row.archiving
         self.runtime.positions = row.positions()
-        self.receiver = Receiver(*row.receiver_conninfo()) if row.in_recovery else None
+        self.receiver = (
+            Receiver(row.receiving.get("conninfo"), row.receiving.get("slot_name")) if row.in_recovery else None
+        )
         self._commit_settings.refresh(synchronous_primary=not row.in_recovery and bool(row.synchronous_standby_names))
-        filled = row.fill(self._facts(look=False))
-        self._primary_timeline = _Timeline() if row.in_recovery else _Timeline(self._pid(), filled.timeline)
+        filled = row.fill(self._facts(inspect=False))
+        self._timelines.note_primary(None if row.in_recovery else filled.timeline)
         if self._adopting:
             self._finish_adoption(row)
             filled = replace(filled, role=self.runtime.role)
@@ -218,17 +200,19 @@ class Monitor:
             filled = replace(filled, pending_restart=self.runtime.pending_restart)
         self.replication.seen(filled, row.receiving)
         if not self._acting and not self.runtime.restapi.backend_pid:
-            self._open_session()
+            try_start_thread("rest session", self._run_startup_checks)  # Otherwise the first request opens it.
         if self._collations.mismatch(standby=row.in_recovery and not self._acting):
             filled = replace(filled, collation_mismatch=True)
         if filled.replay_paused:
             filled = replace(filled, limits_too_low=self._limits_too_low(deadline))
         self.cut_off = self._find_cut_off(filled)
-        self._look_for_wal_end(filled)
+        self._detect_wal_end(filled)
         filled = self._with_replay(self._with_wal_end(filled))
         waiting = filled.replay_blocked or filled.replay_paused or filled.replay_delayed
         self._replay_meter.sample(time.monotonic(), filled.replay_lsn, filled.receive_lsn, waiting=waiting)
-        return self._with_timeline_start(self._with_timeline(_without_false_position(filled, self.cut_off), deadline))
+        return self._timelines.with_start(
+            self._timelines.with_timeline(_without_false_position(filled, self.cut_off), deadline)
+        )
 
     def _limits_too_low(self, deadline: Deadline) -> tuple[str, ...]:
         """Return the parameters whose running values are lower than the replayed WAL requires."""
@@ -239,7 +223,7 @@ class Monitor:
             return ()
         return tuple(wal_limits.too_low(dict(rows), self.control_data()))
 
-    def _look_for_wal_end(self, snapshot: ServerSnapshot) -> None:
+    def _detect_wal_end(self, snapshot: ServerSnapshot) -> None:
         """Check in pg_wal whether a standby whose replay stands still has reached the end of its own WAL.
 
         The server shows that by sleeping between attempts to get more, but with a slow restore_command it never
@@ -252,7 +236,7 @@ class Monitor:
             self._at_end = here
 
     def _with_wal_end(self, snapshot: ServerSnapshot) -> ServerSnapshot:
-        """Once a standby has reached the end of its own WAL, whatever else it replays comes from the archive."""
+        """Clear `replaying` once a standby has reached the end of its own WAL. Any more WAL comes from the archive."""
         reached = snapshot.replaying and self._at_end.pid == self._pid()
         return replace(snapshot, replaying=False) if reached else snapshot
 
@@ -269,26 +253,19 @@ class Monitor:
             replay_delayed=snapshot.replay_delayed or bool(parse_int(delay, "ms")),
         )
 
-    def _open_session(self) -> None:
-        """Open the session of `live_status` in advance.
-
-        Connecting takes ten times as long as a query, and in an election all members wait for each other's status.
-        """
-        try_start_thread("rest session", self._run_startup_checks)  # no more threads: then the first request opens it
-
     def _run_startup_checks(self) -> None:
-        """Run the checks that are due once after each start. This runs in the background."""
+        """Open the session of `live_status` in advance, and run the checks that are due once after each start.
+
+        Connecting takes ten times as long as a query, and in an election all members wait for each other's status."""
         snapshot = self.live_status(published=True)
         if self._examined == self._pid() or snapshot.in_recovery is None or self.runtime.known_major < pg.START_CHECKS:
             return
         self._examined = self._pid()
         ask = partial(self.runtime.restapi.query, timeout=self.runtime.query_seconds)
-        told: list[str] = []
         with suppress(QueryError):
-            told.append(plugins.complaint(ask(plugins.QUERY)))
+            if warning := plugins.warning(ask(plugins.QUERY)):
+                logger.warning("%s", warning)
             self._collations.after_start(self._known_locale, standby=snapshot.in_recovery)
-        for text in filter(None, told):
-            logger.warning("%s", text)
 
     def _known_locale(self, name: str) -> bool:
         text = name.replace("'", "''")
@@ -347,11 +324,11 @@ class Monitor:
         self.configuration.read_back(in_recovery=row.in_recovery)
         runtime.fire("on_start")
 
-    def _facts(self, *, look: bool = True) -> ServerSnapshot:
-        """Collect the facts that need no query. With `look`, also examine the data directory."""
+    def _facts(self, *, inspect: bool = True) -> ServerSnapshot:
+        """Collect the facts that need no query. With `inspect`, also examine the data directory."""
         runtime = self.runtime
         state, since = runtime.state_and_since()
-        if look and not runtime.disk_silent():
+        if inspect and not runtime.disk_silent():
             before, self._directory = self._directory.state, _Directory(*controldata.inspect(runtime.settings.data_dir))
             appeared = before is DataDir.EMPTY and self._directory.state is DataDir.PRESENT
             if appeared and not (self._acting or runtime.bootstrapping):
@@ -368,7 +345,7 @@ class Monitor:
             postmaster_alive=postmaster is not None,
             data_dir=where,
             data_dir_error=error,
-            system_identifier=self._system_identifier(postmaster.pid if postmaster else 0) if look else known,
+            system_identifier=self._system_identifier(postmaster.pid if postmaster else 0) if inspect else known,
             pending_restart=runtime.pending_restart,
             standbys_required=self.configuration.synchronous_standby_names is not None,
             progress=runtime.progress,
@@ -391,8 +368,7 @@ class Monitor:
 
     @staticmethod
     def _query_status(session: Connection, statement: str, deadline: Deadline) -> StatusRow:
-        """Run the monitoring statement. Retry once after a broken connection, because the server may just have
-        restarted."""
+        """Run the monitoring statement. A broken connection is retried once, because the server may have restarted."""
         try:
             return _row(session, statement, deadline)
         except Unreachable:
@@ -422,8 +398,7 @@ class Monitor:
             )
             if "pg_hba.conf" in str(error) and not self._acting:
                 self.configuration.reconsider_hba()
-        pid, timeline = self._primary_timeline
-        last = timeline if pid and pid == self._pid() else None
+        last = self._timelines.last_of_primary()
         return self._by_replication(replace(self._facts(), error=str(error), last_timeline=last), deadline)
 
     def _by_replication(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
@@ -453,7 +428,7 @@ class Monitor:
             self._at_end = here
         replaying = self._at_end != here
         standby = replace(snapshot, in_recovery=True, server_version=self._version, timeline=timeline)
-        return self._with_timeline_start(replace(standby, replay_lsn=position, replaying=replaying))
+        return self._timelines.with_start(replace(standby, replay_lsn=position, replaying=replaying))
 
     def _rejecting(self, deadline: Deadline) -> bool:
         """Return True if the server is starting up again, after a crash or a restart that was too short to be seen."""
@@ -473,61 +448,6 @@ class Monitor:
             return None
         return incomplete_record.find(self.runtime.settings.wal_dir, snapshot.replay_lsn, snapshot.receive_lsn)
 
-    def _with_timeline(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
-        """Add the timeline of a standby that has no walreceiver, using the replication protocol.
-
-        The result is never older than a timeline that the standby has received, because members compare their positions
-        by it.
-        """
-        if snapshot.timeline or not snapshot.in_recovery:
-            self._latest_timeline = _Timeline(self._pid(), snapshot.timeline)
-            return snapshot
-        if snapshot.role is not Role.STANDBY_LEADER or not snapshot.control_timeline:
-            return self._with_own_timeline(snapshot, deadline)
-        if self._unidentified != self._pid():  # Each refused login would appear in the server's log.
-            self._with_own_timeline(snapshot, deadline)  # `live_status` reuses the result.
-        return replace(snapshot, timeline=snapshot.control_timeline)
-
-    def _with_own_timeline(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
-        """Add the timeline that the standby itself reports, and remember it."""
-        if self.runtime.disk_silent():
-            return replace(snapshot, timeline=max(snapshot.control_timeline, self._known_timeline()))
-        known = self._known_timeline()
-        if 0 < timelines.newest_segment(self.runtime.settings.wal_dir) <= known:
-            # Saves a query while all members wait for this answer in a failover.
-            return replace(snapshot, timeline=known)
-        here, last = _Position(self._pid(), snapshot.replay_lsn), self._identified
-        if last is None or last.replayed != here or last.control_timeline != snapshot.control_timeline:
-            try:
-                rows = run_once(
-                    self.runtime.replication_kwargs(), "IDENTIFY_SYSTEM", timeout=max(deadline.remaining(), 0.1)
-                )
-                last = self._identified = _Identified(here, snapshot.control_timeline, int(rows[0][1]))
-            except (QueryError, ValueError, IndexError) as error:
-                logger.debug("IDENTIFY_SYSTEM on the local server: %s", error)
-                self._unidentified = self._pid()
-                return replace(snapshot, timeline=max(snapshot.control_timeline, self._known_timeline()))
-        timeline = max(last.timeline, self._known_timeline())
-        self._latest_timeline = _Timeline(self._pid(), timeline)
-        return replace(snapshot, timeline=timeline)
-
-    def _with_timeline_start(self, snapshot: ServerSnapshot) -> ServerSnapshot:
-        """Add the LSN at which the timeline began. For a running server it changes only with the timeline."""
-        if snapshot.timeline <= 1:
-            return snapshot
-        timeline, known = _Timeline(self._pid(), snapshot.timeline), self._timeline_start
-        if known is None or known.timeline != timeline:
-            history = timelines.local_history(self.runtime.settings.wal_dir, snapshot.timeline)
-            if not history:
-                return snapshot
-            known = self._timeline_start = _TimelineStart(timeline, history[-1].lsn)
-        return replace(snapshot, timeline_begun=known.lsn)
-
-    def _known_timeline(self) -> int:
-        """Return the last seen timeline of the running server, or 0."""
-        pid, timeline = self._latest_timeline
-        return timeline if pid == self._pid() else 0
-
     def _pid(self) -> int:
         postmaster = self.runtime.postmaster()
         return postmaster.pid if postmaster else 0
@@ -535,13 +455,12 @@ class Monitor:
     # -- for other threads
 
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
-        """See `Server.live_status`. The loop's findings about a running server's data directory are reused, to avoid
-        disk access."""
+        """See `Server.live_status`. To avoid disk access, it reuses what the loop knows about a running server."""
         held, (pid, identifier) = self.runtime.held_postmaster, self._identifier
         known = held is not None and held.alive and pid == held.pid and identifier != ""
         if not known:
             self.runtime.ask_disk()
-        snapshot = self._facts(look=not known)
+        snapshot = self._facts(inspect=not known)
         if not snapshot.postmaster_alive or not (snapshot.running or (published and self._primary_is_ready(snapshot))):
             return snapshot
         deadline = Deadline(self.runtime.query_seconds)
@@ -556,10 +475,10 @@ class Monitor:
         filled = self._with_wal_end(_without_false_position(filled, self._find_cut_off(filled)))
         filled = self._with_replay(filled)
         if not filled.timeline:
-            return self._with_timeline_start(replace(filled, timeline=self._known_timeline()))
+            return self._timelines.with_start(replace(filled, timeline=self._timelines.known()))
         # The upstream may fail before the loop's next observation, and other members judge this one by its timeline.
-        self._latest_timeline = _Timeline(self._pid(), max(filled.timeline, self._known_timeline()))
-        return self._with_timeline_start(filled)
+        self._timelines.remember(filled.timeline)
+        return self._timelines.with_start(filled)
 
     def _primary_is_ready(self, snapshot: ServerSnapshot) -> bool:
         """Return True if a primary that counts as starting accepts connections. Its clients may notice that first."""

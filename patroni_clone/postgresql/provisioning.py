@@ -1,6 +1,6 @@
 """Creates, clears and abandons the data directory, and records how far that work has come.
 
-The record (see `directory.unfinished`) lets the next daemon tell an incomplete data directory from a complete one.
+The record (see `directory.unfinished`) shows the next daemon whether the data directory is complete.
 """
 
 from __future__ import annotations
@@ -19,18 +19,22 @@ from .archiving import saved_segments as saved
 from .copies.bootstrap import Bootstrapper
 from .copies.clone import ReplicaBuilder
 from .copies.damaged_pages import has_damaged_page
-from .copies.rewind import Rewinder
+from .copies.source_sessions import rewind_conn
 from .directory import links, other_files, reuse, unfinished
 from .directory.disk_usage import CloneSpace
 from .directory.kept_copies import Keeper, keeps_good_page, kept_directories
 from .directory.removal import invalidate, linked_directories, move_aside
 from .monitor import Monitor
 from .server import controldata, orphans
+from .server.connection import QueryError, run_once
 from .server.logins import Logins
 from .server.runtime import ServerRuntime
 from .server.settings import PgSettings
 
 logger = logging.getLogger(__name__)
+
+_SIZE = "SELECT sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
+_SIZE_SECONDS = 60.0  # the source examines every file of every database
 
 
 class Provisioner:
@@ -100,7 +104,7 @@ class Provisioner:
         with self._monitor.acting(), self.runtime.remarks.attempt("clone"):
             kind = Unfinished.BOOTSTRAP if creating else Unfinished.COPY
             unfinished.begin(data_dir, kind, emptying=leftover is not None and not reused)
-            begun_in = unfinished.place(data_dir)
+            begun_in = unfinished.parent_identity(data_dir)
             self.runtime.set_state(PgState.CREATING_REPLICA)
             builder = ReplicaBuilder(
                 self.settings, self.runtime.commands, self.runtime.set_progress, self.runtime.umask
@@ -116,7 +120,7 @@ class Provisioner:
             if created and creating:
                 self.runtime.unfinished = Unfinished.KEY
                 unfinished.mark_complete(data_dir)
-            elif begun_in not in (None, unfinished.place(data_dir)):
+            elif begun_in not in (None, unfinished.parent_identity(data_dir)):
                 # A volume with its own record was mounted late.
                 self.runtime.unfinished = unfinished.find_leftover(data_dir)
             elif not half_made:
@@ -181,7 +185,13 @@ class Provisioner:
     def _clone_size(self, keep: str, source: Upstream | None) -> int:
         """Return the size of the source's databases, or 0 if it is unknown or no old data compete with the clone."""
         matters = keep or kept_directories(self.settings.data_dir) or saved.location(self.settings).exists()
-        return Rewinder(self.settings, self.runtime.commands).size_of(source) if matters and source else 0
+        if not (matters and source):
+            return 0
+        try:
+            return int(run_once(rewind_conn(self.settings, source), _SIZE, timeout=_SIZE_SECONDS)[0][0])
+        except QueryError as error:
+            logger.warning("%s did not report its size: %s", source.name, error)
+            return 0
 
     def clear_data_directory(
         self, keep: str = "", *, source: Upstream | None = None, reusable: bool = False, disposal: Disposal = PROTECTED

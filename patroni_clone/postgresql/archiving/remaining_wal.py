@@ -76,7 +76,8 @@ def request_absent_file(settings: PgSettings, restore_command: str, timeout: flo
     return done.code is not None
 
 
-def _ready_segments(directory: str) -> list[str]:
+def ready_segments(directory: str) -> list[str]:
+    """Return the existing files of a WAL directory that wait to be archived, the oldest first."""
     try:
         found = sorted(match[1] for match in map(_READY.fullmatch, os.listdir(status_directory(directory))) if match)
     except OSError:
@@ -90,10 +91,10 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, budget: Wal
     The remaining segments also stay ready when the time of the `budget` is used up, or after a slow failure, which
     means that the archive is unreachable."""
     mark_finished(settings)
-    segments = _ready_segments(settings.wal_dir)
+    segments = ready_segments(settings.wal_dir)
     if not segments or not _archive_mode(settings):
         return
-    command = _command(settings)
+    command = archive_command(settings)
     if not command:
         logger.warning(
             "%d WAL segments are waiting to be archived, but there is no archive_command to run", len(segments)
@@ -113,32 +114,32 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, budget: Wal
             end = time.monotonic() + min(_QUICK_SECONDS, timeout)
             if not archived and not _archive(command, settings, segment, commands, timeout, overdue):
                 may_check = time.monotonic() < end and budget.allows(Share.NEW_COMMAND)
-                if not (may_check and _is_archived(settings, path, commands, refused=True)):
+                if not (may_check and is_archived(settings, path, commands, refused=True)):
                     if time.monotonic() >= end:
                         return
                     continue
             try:
-                _mark_archived(settings, segment)
+                mark_archived(settings, segment)
             except OSError as error:
                 logger.error("WAL segment %s is archived, but its status file could not be renamed: %s", segment, error)
 
 
-def _mark_archived(settings: PgSettings, name: str) -> None:
+def mark_archived(settings: PgSettings, name: str) -> None:
     """Mark a ready file as done, and move the beginning of a reported gap past it. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):  # The archiver was faster.
         os.rename(status_path(settings.wal_dir, name, "ready"), status_path(settings.wal_dir, name, "done"))
     note = Note(settings.data_dir, ARCHIVE_GAP)
     # A restartpoint that has removed this file meanwhile may have removed the following ones too.
     if note.read() == name and os.path.exists(os.path.join(settings.wal_dir, name)):
-        rest = _ready_segments(settings.wal_dir)
+        rest = ready_segments(settings.wal_dir)
         note.write_or_leave_empty(min(rest)) if rest else note.remove()
 
 
-def _would_overwrite(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
+def would_overwrite(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
     """Return True if the archive has the file already, because a `command` such as `cp` could truncate that copy.
 
     pgBackRest never overwrites a file, and another of its repositories may still lack it."""
-    return "pgbackrest" not in command and _is_archived(settings, path, commands)
+    return "pgbackrest" not in command and is_archived(settings, path, commands)
 
 
 def _archived_by_successor(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
@@ -147,10 +148,10 @@ def _archived_by_successor(settings: PgSettings, path: str, commands: Commands, 
     That primary archives its history first. Without it, the file comes from a failed run on this member, which may
     have missed a second archive."""
     next_history = history_name(timeline_of(os.path.basename(path)) + 1)
-    return _would_overwrite(settings, path, commands, command) and can_restore(settings, next_history, commands)
+    return would_overwrite(settings, path, commands, command) and can_restore(settings, next_history, commands)
 
 
-def _is_archived(settings: PgSettings, path: str, commands: Commands, *, refused: bool = False) -> bool:
+def is_archived(settings: PgSettings, path: str, commands: Commands, *, refused: bool = False) -> bool:
     """Return True if restore_command finds the same file. `refused` means that archive_command has just failed."""
     name, partial = os.path.basename(path), path.endswith(".partial")  # Recovery never reads it, and members differ.
     same = can_restore(settings, name, commands, lambda found: partial or filecmp.cmp(path, found, shallow=False))
@@ -169,9 +170,9 @@ def mark_already_archived(
     A command that never overwrites would refuse them forever, and so block all later files.
     """
     directory = settings.wal_dir
-    for name in _ready_segments(directory):
-        if timeline_of(name) < timeline and go_on() and _is_archived(settings, os.path.join(directory, name), commands):
-            _mark_archived(settings, name)
+    for name in ready_segments(directory):
+        if timeline_of(name) < timeline and go_on() and is_archived(settings, os.path.join(directory, name), commands):
+            mark_archived(settings, name)
 
 
 def has_restore_command(settings: PgSettings) -> bool:
@@ -200,7 +201,7 @@ def can_restore(
 
 def archive_file(settings: PgSettings, name: str, commands: Commands) -> bool:
     """Run archive_command for one file of the WAL directory. A failure is logged."""
-    command = _command(settings)
+    command = archive_command(settings)
     return bool(command) and _archive(command, settings, name, commands, settings.limits.archive_command)
 
 
@@ -302,8 +303,7 @@ def _set_status(directory: str, name: str, status: str) -> None:
 
 
 def _was_written(path: str) -> bool:
-    """Return True if the server has written to this segment. A recycled one still has the content of an older
-    segment."""
+    """Return True if the server has written to this segment. A recycled one still has an older one's content."""
     with open(path, "rb") as stream:
         head, size = stream.read(_PAGE.size), os.fstat(stream.fileno()).st_size
     if len(head) < _PAGE.size:
@@ -314,7 +314,7 @@ def _was_written(path: str) -> bool:
 
 def archives_wal(settings: PgSettings) -> bool:
     """Return True if the server archives its WAL with an archive_command."""
-    return _archive_mode(settings) and bool(_command(settings))
+    return _archive_mode(settings) and bool(archive_command(settings))
 
 
 def archive_shutdown_checkpoint(settings: PgSettings, commands: Commands, control: ControlData) -> bool:
@@ -327,7 +327,7 @@ def archive_shutdown_checkpoint(settings: PgSettings, commands: Commands, contro
             control.state,
         )
         return False
-    if not _archive(_command(settings), settings, segment, commands):
+    if not _archive(archive_command(settings), settings, segment, commands):
         return False
     logger.info("Archived WAL segment %s, which holds the shutdown checkpoint", segment)
     return True
@@ -337,14 +337,15 @@ def _archive_mode(settings: PgSettings) -> bool:
     return value_after_restart(settings, "archive_mode") in ("on", "always")
 
 
-def _has_archive(settings: PgSettings) -> bool:
+def has_archive(settings: PgSettings) -> bool:
     """Return True if archiving is on, and has a command or a library. One that cannot be read counts as set."""
     major = major_version(settings.data_dir)
     names = ["archive_command", *(["archive_library"] if major >= pg.ARCHIVE_LIBRARY else [])]
     return _archive_mode(settings) and any(value_after_restart(settings, name) for name in names)
 
 
-def _command(settings: PgSettings) -> str:
+def archive_command(settings: PgSettings) -> str:
+    """Return the server's archive_command, or '' if it has none or that cannot be read."""
     value = value_after_restart(settings, "archive_command")
     return "" if value in ("?", "(disabled)") else value
 

@@ -67,17 +67,15 @@ def is_linked(settings: PgSettings, name: str) -> bool:
 
 
 def unsaved(settings: PgSettings) -> list[str]:
-    return [
-        name for name in remaining_wal._ready_segments(settings.wal_dir) if not (location(settings) / name).exists()
-    ]
+    return [name for name in remaining_wal.ready_segments(settings.wal_dir) if not (location(settings) / name).exists()]
 
 
 def save_unarchived(settings: PgSettings, budget: WalBudget, planned: int = 0) -> None:
     """Copy the unarchived segments of a stopped server, the oldest first, and report a gap for those that do not fit.
 
     `planned` is the number of bytes that pg_rewind is about to write."""
-    segments = [Path(settings.wal_dir, name) for name in remaining_wal._ready_segments(settings.wal_dir)]
-    if not segments or not remaining_wal._has_archive(settings):
+    segments = [Path(settings.wal_dir, name) for name in remaining_wal.ready_segments(settings.wal_dir)]
+    if not segments or not remaining_wal.has_archive(settings):
         return
     directory = location(settings)
     space = usable_space(settings, directory, value_after_restart(settings, "max_wal_size"), planned)

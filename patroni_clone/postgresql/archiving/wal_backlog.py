@@ -62,7 +62,7 @@ def keep_before_following(runtime: ServerRuntime, *, may_copy: bool) -> None:
     if at_risk and value_after_restart(settings, "archive_mode") == "on":
         if may_copy:
             saved.save_unarchived(settings, runtime.wal_budget)
-        elif remaining_wal._has_archive(settings):
+        elif remaining_wal.has_archive(settings):
             saved.report_gap(settings, "The running standby may remove its unarchived WAL", unsaved)
 
 
@@ -117,7 +117,7 @@ class WalBacklog:
         runtime = self._runtime
         if runtime.role in PRIMARY_ROLES and runtime.state is not PgState.START_FAILED:
             return False
-        waiting = remaining_wal._ready_segments(runtime.settings.wal_dir)
+        waiting = remaining_wal.ready_segments(runtime.settings.wal_dir)
         return bool(waiting) and value_after_restart(runtime.settings, "archive_mode") == "on"
 
     # ------------------------------------------------------------------------------------ archiving
@@ -129,7 +129,7 @@ class WalBacklog:
         short copy of the newest segment in the WAL directory would make promotions fail. Only the saved files are also
         tried from the newest, because the operator may have copied the oldest ones to the archive."""
         settings = self._runtime.settings
-        role, ready = self._runtime.role, remaining_wal._ready_segments(settings.wal_dir)
+        role, ready = self._runtime.role, remaining_wal.ready_segments(settings.wal_dir)
         left_to_server = set[str]() if self._daemon_archives() else set(ready)
         kept = {path.name: path for path in saved.own_files(settings) if path.name not in left_to_server}
         waiting = {name: Path(settings.wal_dir, name) for name in set(ready) - left_to_server - set(kept)}
@@ -146,7 +146,7 @@ class WalBacklog:
         ready, done = (str(saved.status_file(self._runtime.settings, path.name, each)) for each in ("ready", "done"))
         if not os.path.exists(ready) or not self._run(path, path.name, ["mv", "-f", ready, done]):
             return False
-        remaining_wal._mark_archived(self._runtime.settings, path.name)
+        remaining_wal.mark_archived(self._runtime.settings, path.name)
         return True
 
     def _archive_saved(self, path: Path) -> bool:
@@ -154,7 +154,7 @@ class WalBacklog:
         with _linked(Path(settings.wal_dir, _SAVED_LINK), path.parent):
             if not receipt.exists() and not self._run(path, f"{_SAVED_LINK}/{path.name}", ["touch", str(receipt)]):
                 return False
-        remaining_wal._mark_archived(settings, path.name)
+        remaining_wal.mark_archived(settings, path.name)
         if saved.is_linked(settings, path.name):
             removal.put_segment_back(str(path), settings.wal_dir)
         else:
@@ -169,15 +169,15 @@ class WalBacklog:
         The shell runs `record` after a success, because the daemon may have been stopped by then. A command that never
         overwrites would otherwise refuse the file forever."""
         settings, commands = self._runtime.settings, Commands()
-        if not (command := remaining_wal._command(settings)):
+        if not (command := remaining_wal.archive_command(settings)):
             return False
-        if remaining_wal._would_overwrite(settings, str(path), commands, command):
+        if remaining_wal.would_overwrite(settings, str(path), commands, command):
             return True
         script = f"(\n{command}\n) && {{ {shlex.join(record).replace('%', '%%')} || true; }}"
         done = remaining_wal.run_command(
             script, settings.data_dir, path.name, commands, settings.limits.archive_command, local_name
         )
-        if done.ok or remaining_wal._is_archived(settings, str(path), commands, refused=True):
+        if done.ok or remaining_wal.is_archived(settings, str(path), commands, refused=True):
             return True
         self._log_once.log(
             logging.ERROR,
@@ -195,7 +195,7 @@ class WalBacklog:
         settings = self._runtime.settings
         names = removable_segments(self._runtime) if self._may_act() else []
         names = [name for name in names if not saved.is_linked(settings, name)]
-        if not names or not remaining_wal._has_archive(settings) or not self._may_act():
+        if not names or not remaining_wal.has_archive(settings) or not self._may_act():
             return
         for name in names:
             removal.remove_segment(os.path.join(settings.wal_dir, name))

@@ -16,7 +16,7 @@ from ...config.recovery import RECOVERY_PARAMETERS
 from ...domain import pg_versions as pg
 from ...domain.conf_syntax import assigned_name, format_settings, parse_line, quoted
 from ...system.addresses import resolve
-from ..permissions import file_mode, write_atomically, write_even_if_full
+from ..permissions import directory_mode, file_mode, inside, write_atomically, write_even_if_full
 from ..server.controldata import major_version
 from ..server.settings import PgSettings
 
@@ -177,6 +177,23 @@ class ConfigFiles:
         self._write(path, b"".join(kept))
         return True
 
+    def make_directories(self, wanted: Mapping[str, str]) -> None:
+        """Create the missing directories for sockets, temporary statistics and the password file."""
+        settings = self._settings
+        named = {name.lower(): value for name, value in wanted.items()}
+        paths = [d.strip().strip('"') for d in named.get("unix_socket_directories", "").split(",")]
+        paths = [os.path.join(settings.data_dir, d) for d in (*paths, named.get("stats_temp_directory", "")) if d]
+        if not settings.krbsrvname:
+            paths.append(os.path.dirname(settings.pgpass))
+        for path in paths:
+            if path.startswith("@") or os.path.isdir(path):
+                continue
+            mode = directory_mode(settings.data_dir) if inside(path, settings.data_dir) else 0o777
+            try:
+                os.makedirs(path, mode)
+            except OSError as error:
+                raise ConfigError(f"the directory {path} cannot be created: {error.strerror}") from None
+
     # -- pg_hba.conf, pg_ident.conf and pg_hosts.conf
 
     def write_hba(self, role: str, *, again: bool = False) -> bool:
@@ -285,7 +302,7 @@ class ConfigFiles:
 
     def _points_elsewhere(self, parameter: str, path: str) -> bool:
         """Return True if the user's parameter, relative to the configuration directory, names another file."""
-        given = {str(name).lower(): value for name, value in self._settings.parameters.items()}.get(parameter)
+        given = self._settings.lower_case_parameters.get(parameter)
         configured = os.path.join(self._settings.config_dir, str(given))
         return bool(given) and os.path.realpath(configured) != os.path.realpath(path)
 

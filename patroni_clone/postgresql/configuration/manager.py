@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
-import shutil
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -16,7 +14,6 @@ from ...domain import pg_versions as pg
 from ...domain.server import ControlData, PgState, Role
 from ...system.declared_waits import DiskMutex
 from ...system.polling import wait_until
-from ..permissions import directory_mode, inside
 from ..server import syncfs
 from ..server.connection import Connection, QueryError, Unreachable
 from ..server.runtime import ServerRuntime
@@ -25,14 +22,12 @@ from ..server.status import reload_pending
 from . import next_start, parameters, recovery
 from .configfiles import HBA_QUERY, HEADER, NEVER_CONF, ConfigError, ConfigFiles
 from .data_needs import raised_for_data
-from .guc import SETTINGS_QUERY, Correction, GucCheck, SettingRow
+from .guc import SETTINGS_QUERY, GucCheck, SettingRow
 from .libraries import SESSION_LIBRARIES, load_error
 from .unapplied import FILE_ERRORS_QUERY, UnappliedParameters
 from .users_file import UsersFile
 
 logger = logging.getLogger(__name__)
-
-NO_RESPONSE = "the program postgres has not responded"
 
 _LOAD_TIME = "SELECT pg_catalog.pg_conf_load_time()"
 _CHECKPOINTER_SECONDS = 0.1  # an idle checkpointer has read the configuration by then, even on a busy machine
@@ -60,7 +55,7 @@ class Configuration:
         self._users_file = UsersFile(runtime.settings, self.files.base, self._check)
         self.written: dict[str, str] = {}
         self._unknown: set[str] = set()  # The running server lacks these parameters of the installed version.
-        self.outdated = False
+        self.outdated = False  # the running server may lack some of the current settings
         self.recovery: dict[str, str] | None = None
         self.history_only = False  # restore_command fetches no segments
         self._rejected_recovery: dict[str, str] = {}
@@ -192,8 +187,7 @@ class Configuration:
         return {name: value for name, value in wanted.items() if self._rejected_recovery.get(name) != value}
 
     def write_for_start(self, control: ControlData) -> list[str]:
-        """Write all files for a server that is about to start, and return its command-line arguments. Raises
-        ConfigError.
+        """Write all files for a start of the server, and return its command-line arguments. Raises ConfigError.
 
         `control` is empty for a primary, which needs no minimum values from pg_control.
         """
@@ -220,12 +214,10 @@ class Configuration:
             wanted, self.runtime.pending_restart = parameters.raised_for_standby(wanted, control, self.runtime.major)
         wanted, more = raised_for_data(wanted, control, self.runtime.settings, self.runtime.major)
         self.runtime.pending_restart = {**self.runtime.pending_restart, **more}
-        configured, wanted = (
-            wanted,
-            self._check.startable(wanted, self.runtime.settings.data_dir, parameters.COMMAND_LINE),
-        )
+        configured = wanted
+        wanted = self._check.startable(configured, self.runtime.settings.data_dir, parameters.COMMAND_LINE)
         self._unapplied.starting(configured, wanted)
-        self._make_directories(wanted)
+        self.files.make_directories(wanted)
         self._write(wanted)
         if self.runtime.settings.dynamic.synchronous_mode != "off":
             # Otherwise commits might not wait for any standby until the next cycle.
@@ -251,22 +243,6 @@ class Configuration:
             if omitted and name.lower() not in next_start.altered_parameters(self.runtime.settings):
                 return load_error(name, self._unapplied.reason(name))
         return ""
-
-    def _make_directories(self, wanted: Mapping[str, str]) -> None:
-        settings = self.runtime.settings
-        named = {name.lower(): value for name, value in wanted.items()}
-        paths = [d.strip().strip('"') for d in named.get("unix_socket_directories", "").split(",")]
-        paths = [os.path.join(settings.data_dir, d) for d in (*paths, named.get("stats_temp_directory", "")) if d]
-        if not settings.krbsrvname:
-            paths.append(os.path.dirname(settings.pgpass))
-        for path in paths:
-            if path.startswith("@") or os.path.isdir(path):
-                continue
-            mode = directory_mode(settings.data_dir) if inside(path, settings.data_dir) else 0o777
-            try:
-                os.makedirs(path, mode)
-            except OSError as error:
-                raise ConfigError(f"the directory {path} cannot be created: {error.strerror}") from None
 
     # -- a running server
 
@@ -458,7 +434,7 @@ class Configuration:
         try:
             with self._lock:
                 self.files.write_again()
-                self._make_directories(self.written)
+                self.files.make_directories(self.written)
         except (ConfigError, OSError) as error:
             return str(error)
         try:
@@ -476,26 +452,7 @@ class Configuration:
         """Return what `problem` would find, and why that may be incomplete. `running` has `next_start.RUNNING`.
 
         Any thread may call this, because it writes none of the server's files and shares no lock with the HA loop."""
-        settings, written = self.runtime.settings, dict(self.written)
-        omitted: list[Correction] = []
-        check = GucCheck(settings.program("postgres"), omitted.append, settings.limits)
-        if not shutil.which(settings.program("postgres")):
-            return f"{settings.program('postgres')} is missing or not executable", ""
-        if not any(os.access(path, os.W_OK) for path in (settings.config_dir, settings.postgresql_conf)):
-            return f"{settings.postgresql_conf} cannot be written", ""
-        users_file = UsersFile(settings, self.files.base, check)
-        if why := users_file.fault(written):
-            return f"{users_file.path} cannot be read: {why}", ""
-        libraries = {
-            name: str(settings.parameters[name]) for name in SESSION_LIBRARIES if settings.parameters.get(name)
-        }
-        check.connectable(written | libraries, settings.data_dir, settings.postgresql_conf)
-        if omitted and omitted[0].name.lower() not in next_start.altered_parameters(settings):
-            return load_error(omitted[0].name, omitted[0].why), ""
-        problem = next_start.fault(settings, written, running, check)
-        if check.gap and not problem:  # An error in this file keeps the program from answering any question.
-            problem = check.unreadable(os.path.join(settings.data_dir, "postgresql.auto.conf"), {}, "/")
-        return problem, NO_RESPONSE if check.timed_out else check.gap
+        return next_start.probe(self.runtime.settings, self.files.base, dict(self.written), running)
 
     def library_problem(self) -> str:
         """Return why a library cannot be preloaded, or ''. Before PostgreSQL 15, `postgres -C` does not show that."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import socket
 import time
 from collections.abc import Mapping
@@ -16,8 +17,11 @@ from ...domain.conf_syntax import assigned_name
 from ...domain.values import parse_bool
 from ...system.files import read_or_empty
 from ..server.settings import PgSettings
-from .guc import GucCheck
+from .guc import Correction, GucCheck
+from .libraries import SESSION_LIBRARIES, load_error
+from .users_file import UsersFile
 
+NO_RESPONSE = "the program postgres has not responded"
 RUNNING = """
 SELECT name, setting FROM pg_catalog.pg_settings
  WHERE (name IN ('port', 'logging_collector', 'log_directory', 'log_filename') OR name ~ '^ssl')
@@ -52,6 +56,27 @@ def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str
     return check.certificate_problem(tls, settings.data_dir)
 
 
+def probe(settings: PgSettings, base: str, written: dict[str, str], running: Mapping[str, str]) -> tuple[str, str]:
+    """See `Configuration.probe_start`. `base` is the path of the original postgresql.conf."""
+    omitted: list[Correction] = []
+    check = GucCheck(settings.program("postgres"), omitted.append, settings.limits)
+    if not shutil.which(settings.program("postgres")):
+        return f"{settings.program('postgres')} is missing or not executable", ""
+    if not any(os.access(path, os.W_OK) for path in (settings.config_dir, settings.postgresql_conf)):
+        return f"{settings.postgresql_conf} cannot be written", ""
+    users_file = UsersFile(settings, base, check)
+    if why := users_file.fault(written):
+        return f"{users_file.path} cannot be read: {why}", ""
+    libraries = {name: str(settings.parameters[name]) for name in SESSION_LIBRARIES if settings.parameters.get(name)}
+    check.connectable(written | libraries, settings.data_dir, settings.postgresql_conf)
+    if omitted and omitted[0].name.lower() not in altered_parameters(settings):
+        return load_error(omitted[0].name, omitted[0].why), ""
+    problem = fault(settings, written, running, check)
+    if check.gap and not problem:  # An error in this file keeps the program from answering any question.
+        problem = check.unreadable(os.path.join(settings.data_dir, "postgresql.auto.conf"), {}, "/")
+    return problem, NO_RESPONSE if check.timed_out else check.gap
+
+
 def altered_parameters(settings: PgSettings) -> set[str]:
     """Return the lower-case names that `ALTER SYSTEM` has set. The server ignores their configured values."""
     content = read_or_empty(os.path.join(settings.data_dir, "postgresql.auto.conf"))
@@ -59,8 +84,7 @@ def altered_parameters(settings: PgSettings) -> set[str]:
 
 
 def _unusable_file(written: Mapping[str, str], running: Mapping[str, str], settings: PgSettings) -> str:
-    """Check the files that PostgreSQL must read or write at its start. It creates the last part of `log_directory`
-    itself."""
+    """Check the files that PostgreSQL needs at its start. It creates the last part of `log_directory` itself."""
     hba = written.get("hba_file", "")
     if os.path.isabs(hba) and not os.access(hba, os.R_OK):
         return f"hba_file: {hba} cannot be read"

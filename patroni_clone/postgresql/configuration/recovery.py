@@ -55,7 +55,7 @@ _COMMENT = re.compile(r"(?:^|[\s;&|()])#|\n")
 
 
 class Receiver(Struct, frozen=True):
-    """The running walreceiver, as pg_stat_get_wal_receiver() shows it."""
+    """The running walreceiver, as pg_stat_get_wal_receiver() shows it. Its password is masked."""
 
     conninfo: str | None = None
     slot_name: str | None = None

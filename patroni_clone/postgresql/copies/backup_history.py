@@ -15,7 +15,7 @@ from ..server.connection import QueryError, run_once
 from ..server.controldata import read_control_data
 from ..server.settings import PgSettings
 from ..wal.timelines import parse_history
-from .rewind import identify
+from .positions import identify
 
 _SECONDS = 5.0  # for one query
 

@@ -1,9 +1,9 @@
-"""Detects that a member has diverged from the primary, and repairs it with pg_rewind.
+"""Repairs a member that has diverged from the primary, using pg_rewind.
 
 A promotion ends the old timeline at a switch point. A member that has WAL past that point on the old timeline has
 diverged: it has records that the new primary never had. It cannot stream until those are undone.
 
-1. `local_position` and `remote_position` collect the facts, and `rules.startup.divergence` decides.
+1. `positions` collects the facts, and `rules.startup.divergence` decides.
 2. `rewind` first archives the remaining WAL files, because pg_rewind removes them. Those that stay unarchived, and
    those with commits that the source lacks, are saved after the dry run, as far as `server.wal_budget` allows.
 3. The source must have completed its first checkpoint as a primary. Until then its pg_control shows the old timeline,
@@ -25,25 +25,22 @@ import logging
 import os
 import re
 import shutil
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ...domain import pg_versions as pg
-from ...domain.reporting.hints import access_rules_of
 from ...domain.server import (
     ControlData,
     HistoryLine,
-    LocalPosition,
     Progress,
     RemotePosition,
     RewindResult,
     RewindSupport,
-    ServerSnapshot,
     Upstream,
 )
-from ...domain.values import format_lsn, parse_lsn
+from ...domain.values import format_lsn
 from ...domain.wal_names import timeline_of
 from ..archiving.remaining_wal import archive_ready_segments, mark_copied_wal_archived
 from ..archiving.saved_segments import save_unarchived
@@ -60,24 +57,26 @@ from ..server.copy_progress import ProgressReader, without_counts
 from ..server.fsync import make_durable
 from ..server.kept_inventory import Inventory
 from ..server.orphans import marker_environment
-from ..server.settings import Credentials, PgSettings
-from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
+from ..server.settings import PgSettings
 from ..server.wal_budget import WalBudget
-from ..wal.timelines import local_history, newest_segment, parse_history
+from ..wal.timelines import local_history
 from . import lineage, rehearsal
 from .diverged_wal import DivergedWal
 from .flushing import prepare_flush
-from .last_records import checkpoint_end, last_record
 from .missing_wal import MissingWal, missing_segment
+from .positions import TIMELINE_LABELS, remote_position
 from .server_log import preserved_log
-from .source_sessions import address, each_host, generate_wal, open_session, open_writable_session, shows_recovery
-from .source_watch import SourceWatch, keepalives
+from .source_sessions import (
+    generate_wal,
+    open_session,
+    rewind_conn,
+    rewind_user,
+)
+from .source_watch import SourceWatch
 
 logger = logging.getLogger(__name__)
 
 _CHECKPOINT_SECONDS = 300.0  # the default checkpoint_timeout; a busy primary may write that long
-_SIZE_SECONDS = 60.0  # the source examines every file of every database
-_SIZE = "SELECT sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
 _CHECKSUMS_ON = 1
 _TRIES = 2
 _SEGMENT_ROUNDS = 200  # pg_rewind reports one missing segment per run; this allows 3 GB of WAL
@@ -85,11 +84,8 @@ _REFUSED = (
     *("target-pgdata", "source-pgdata", "source-server", "write-recovery-conf", "dry-run", "restore-target-wal"),
     *("config-file", "no-ensure-shutdown", "version", "help"),
 )
-_HEADER_BYTES = 24  # the size of a record header, which contains the checksum
-_CRASHED = ("in production", "shutting down", "in crash recovery")
 _SAME_TIMELINE = "on the same timeline"
 _OWN_ERROR = re.compile(r"^pg_rewind: (?:error|fatal): (?!.*restore_command)(.*)$", re.M)
-_TIMELINES = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
 _CLEAN = ("shut down", "shut down in recovery")
 
 
@@ -101,184 +97,29 @@ class _Archives(NamedTuple):
 
 
 class Rewinder:
-    """Collects the facts for a divergence check, and repairs a diverged server."""
+    """Rewinds the stopped server of one data directory."""
 
     def __init__(
         self,
         settings: PgSettings,
         commands: Commands,
         publish: Callable[[Progress | None], None] = lambda _: None,
-        complaints: set[str] | None = None,
         budget: WalBudget | None = None,
         inventory: Inventory | None = None,
     ) -> None:
-        """`publish` receives the progress of a rewind. `complaints` has the warnings that were already logged.
+        """`publish` receives the progress of a rewind.
 
         `budget` limits the saving of WAL, and `inventory` receives the diverged WAL that was not saved."""
         self._budget, self._inventory = budget or WalBudget(), inventory or Inventory(settings.name)
         self._settings = settings
         self._commands = commands
         self._publish = publish
-        self._complaints = set() if complaints is None else complaints
         self._source_history: tuple[HistoryLine, ...] = ()  # the source's timeline history
         self._interrupted = False  # the last failure shows nothing about the data, and no clone is configured
-
-    # -- facts
-
-    def support(self, control: ControlData) -> RewindSupport:
-        """Return whether pg_rewind can work on this data directory, given its pg_control."""
-        if not self._settings.use_pg_rewind:
-            return RewindSupport(False, "postgresql.use_pg_rewind is off")
-        fault = _program_problem(self._settings.program("pg_rewind"))
-        if fault:
-            return fault
-        if not control.labels:
-            return RewindSupport(False, "pg_control could not be read", known=False)
-        checksums = control.number("Data page checksum version")
-        if control.labels.get("wal_log_hints setting") == "on" or checksums == _CHECKSUMS_ON:
-            return RewindSupport(True)
-        return RewindSupport(
-            False, "pg_control shows neither data checksums nor wal_log_hints = on; one of them is needed for pg_rewind"
-        )
-
-    def local_position(
-        self, snapshot: ServerSnapshot, control: ControlData, replication_kwargs: Mapping[str, Any]
-    ) -> LocalPosition | None:
-        """Return where the local WAL ends, or None if that cannot be determined yet.
-
-        A running server is queried through `replication_kwargs`. For a stopped one, pg_control decides.
-        """
-        if marked(self._settings.data_dir):
-            return LocalPosition(0, 0, damaged=True)
-        if snapshot.running and snapshot.in_recovery:
-            timeline = self._replayed_timeline(control, replication_kwargs)
-            if not timeline:
-                return None
-            more = snapshot.replaying or snapshot.receive_lsn > snapshot.replay_lsn
-            return LocalPosition(timeline, snapshot.replay_lsn, history=self._history(timeline), unreplayed=more)
-        if snapshot.postmaster_alive and not snapshot.starting:
-            return None
-        return self._stopped_position(control)
-
-    def _replayed_timeline(self, control: ControlData, replication_kwargs: Mapping[str, Any]) -> int:
-        """Return the timeline that the running standby has replayed, or 0 if that cannot be determined yet.
-
-        If it refuses the replication login, pg_control gives a lower bound and the segments in pg_wal an upper one.
-        They count only if they agree.
-        """
-        try:
-            timeline = identify(replication_kwargs, limits=self._settings.limits)[0]
-            self._complaints.clear()
-            return timeline
-        except QueryError as error:
-            least = max(control.number(name) for name in _TIMELINES)
-            most = newest_segment(self._settings.wal_dir)
-            known = least if least == most else 0
-            text = f"The local server did not report its timeline over a replication connection: {error}"
-            if text not in self._complaints:
-                self._complaints.add(text)
-                found = (
-                    f"According to its files, the timeline is {known}."
-                    if known
-                    else "pg_rewind cannot run until it does."
-                )
-                hint = f"Add a replication rule for the server's own address to {access_rules_of('this member')}"
-                logger.warning("%s. %s %s", text.rstrip("."), found, hint)
-            return known
-
-    def _stopped_position(self, control: ControlData) -> LocalPosition | None:
-        labels = control.labels
-        if not newest_segment(self._settings.wal_dir):
-            return None  # its file system is not mounted
-        try:
-            if control.of_standby:
-                lsn = parse_lsn(labels["Minimum recovery ending location"])
-                timeline = int(labels["Min recovery ending loc's timeline"])
-                if lsn and timeline:
-                    return LocalPosition(timeline, lsn, history=self._history(timeline), unreplayed=True)
-            elif control.state != "shut down" and control.state not in _CRASHED:
-                return None
-            checkpoint = parse_lsn(labels["Latest checkpoint location"])
-            timeline = int(labels["Latest checkpoint's TimeLineID"])
-        except (KeyError, ValueError):
-            return None
-        if control.state in _CRASHED:
-            # If reading gigabytes of WAL times out, the checkpoint will do: a server that ran on its own has written
-            # that, too.
-            last = last_record(self._settings, timeline, checkpoint) or checkpoint
-            end = last + _HEADER_BYTES
-            return LocalPosition(timeline, last, True, end, self._history(timeline), crashed=True)
-        end = checkpoint_end(self._settings, timeline, checkpoint)
-        return LocalPosition(timeline, checkpoint, True, end, self._history(timeline))
-
-    def _history(self, timeline: int) -> tuple[HistoryLine, ...]:
-        return local_history(self._settings.wal_dir, timeline)
-
-    def remote_position(self, source: Upstream) -> RemotePosition | None:
-        """Return the timeline and history of the source, or None if it cannot be asked (logged).
-
-        If the source has several hosts, the primary among them answers, or else the standby with the most WAL."""
-        standbys, errors = [], []
-        for server in each_host(source):
-            try:
-                conn = {**address(server, self._settings.replication), "replication": "1"}
-                with open_writable_session(conn) as session:
-                    in_recovery = shows_recovery(session, self._settings.limits, self._sql_conn(server))
-                    timeline, history, system_identifier, position = _identify(
-                        session, self._settings.limits, with_history=True
-                    )
-            except QueryError as error:
-                errors.append(str(error))
-                continue
-            lines = parse_history(history, f"history of timeline {timeline}")
-            found = RemotePosition(timeline, in_recovery, lines, system_identifier, position)
-            if not in_recovery:
-                return found
-            standbys.append(found)
-        if not standbys:
-            logger.warning("%s did not report its timeline: %s", source.name, "; ".join(errors))
-        return max(standbys, key=lambda standby: (standby.timeline, standby.position), default=None)
-
-    def same_wal(
-        self, source: Upstream, local: LocalPosition, remote: RemotePosition, *, stopped: bool = True
-    ) -> bool | None:
-        """See `lineage`."""
-        if stopped and not local.was_primary:
-            local = lineage.received_position(self._settings, local)
-        if not stopped and local.timeline == remote.timeline and local.lsn > remote.position:
-            current = self.remote_position(source)  # the standby may have advanced since the source was asked
-            if current is None or current.in_recovery:
-                return None
-            remote = current
-        return lineage.same_wal(self._settings, self._sql_conn(source), local, remote)
-
-    def size_of(self, source: Upstream) -> int:
-        """Return the total size of the source's databases in bytes, or 0 if it cannot be queried."""
-        try:
-            with open_session(self._sql_conn(source)) as session:
-                return int(session.query(_SIZE, timeout=_SIZE_SECONDS)[0][0])
-        except QueryError as error:
-            logger.warning("%s did not report its size: %s", source.name, error)
-            return 0
-
-    def _login(self) -> Credentials:
-        """Return the login for SQL on the source. Before PostgreSQL 11, the rewind role cannot be given the
-        privileges."""
-        if 0 < major_version(self._settings.data_dir) < pg.REWIND_ROLE:
-            return self._settings.superuser if self._settings.use_pg_rewind else self._settings.replication
-        return self._settings.rewind
-
-    def _sql_conn(self, source: Upstream) -> dict[str, Any]:
-        conn = {**address(source, self._login()), "dbname": self._settings.database, **keepalives(self._settings)}
-        if "," in str(conn.get("host", "")):
-            conn["target_session_attrs"] = "read-write"
-        return conn
 
     def _in_recovery(self, session: Connection) -> bool:
         rows = session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=self._settings.limits.source_query)
         return bool(rows[0][0])
-
-    # -- the repair
 
     def rewind(self, source: Upstream, *, replicated: bool = False) -> RewindResult:
         """Make the stopped server's data usable for a standby of `source`. Failures are logged.
@@ -294,7 +135,7 @@ class Rewinder:
             archive_ready_segments(self._settings, self._commands, self._budget)
         if not self._source_ready(source):
             return RewindResult.RETRY
-        remote = self.remote_position(source)
+        remote = remote_position(self._settings, source)
         if remote is None or remote.in_recovery:
             return RewindResult.RETRY
         if marked(data_dir) and marked_source(data_dir) != _origin(remote):
@@ -305,8 +146,10 @@ class Rewinder:
                 *(data_dir, source.name, mark_path(data_dir)),
             )
             return RewindResult.FAILED
-        timeline = max(map(read_control_data(self._settings).number, _TIMELINES))
-        if not marked(data_dir) and lineage.misleads_pg_rewind(timeline, self._history(timeline), remote):
+        timeline = read_control_data(self._settings).timeline
+        if not marked(data_dir) and lineage.misleads_pg_rewind(
+            timeline, local_history(self._settings.wal_dir, timeline), remote
+        ):
             logger.error("pg_rewind cannot run, because a point-in-time recovery went back before an earlier promotion")
             return RewindResult.FAILED
         self._source_history = remote.history
@@ -335,7 +178,7 @@ class Rewinder:
             return RewindResult.RETRY
         planned, archives = 0, self._archives()
         if state in _CLEAN:  # in other states, pg_rewind begins with a crash recovery
-            done = self._run(source, archives, "--dry-run")
+            done = self._run(source, archives, dry_run=True)
             if not done.ok:
                 return self._handle_failure(source, done)
             if _SAME_TIMELINE in done.stdout + done.stderr:
@@ -370,7 +213,7 @@ class Rewinder:
             return self._same_timeline(source, repeated)
         logger.info("pg_rewind from %s has succeeded", source.name)
         result = self._finish()
-        generate_wal(self._sql_conn(source), self._settings.limits)
+        generate_wal(rewind_conn(self._settings, source), self._settings.limits)
         return result
 
     def _behind_its_timeline(self, control: ControlData) -> bool:
@@ -382,14 +225,16 @@ class Rewinder:
         """
         if control.state != "shut down in recovery" or major_version(self._settings.data_dir) >= pg.REWIND_TIMELINE_FIX:
             return False
-        checkpoint, newest = (control.number(name) for name in _TIMELINES)
+        checkpoint, newest = (control.number(name) for name in TIMELINE_LABELS)
         return checkpoint < newest
 
     def _check_privilege(self, source: Upstream) -> RewindResult:
         """Check that the source allows the rewind role to read blocks. A refusal is logged."""
         try:
-            with open_session(self._sql_conn(source)) as session:
-                refused = rehearsal.missing_privilege(session, self._login().username or "", self._settings.limits)
+            with open_session(rewind_conn(self._settings, source)) as session:
+                refused = rehearsal.missing_privilege(
+                    session, rewind_user(self._settings).username or "", self._settings.limits
+                )
         except QueryError as error:
             logger.error(
                 "pg_rewind is postponed, because the privileges of its user could not be checked on %s: %s",
@@ -408,7 +253,7 @@ class Rewinder:
         """
         logger.error(
             "pg_rewind from %s (user %s) failed with code %s; stdout: %s; stderr: %s",
-            *(source.name, self._login().username, done.code, done.stdout.strip(), done.stderr.strip()),
+            *(source.name, rewind_user(self._settings).username, done.code, done.stdout.strip(), done.stderr.strip()),
             extra={"remark": " ".join((f"pg_rewind from {source.name} failed.", *_OWN_ERROR.findall(done.stderr)))},
         )
         if not read_control_data(self._settings).state:
@@ -419,7 +264,7 @@ class Rewinder:
         if self._commands.cancelled or ("No space left on device" in done.stderr and not replaceable):
             return RewindResult.RETRY
         try:
-            with open_session(self._sql_conn(source)) as session:
+            with open_session(rewind_conn(self._settings, source)) as session:
                 healthy = not self._in_recovery(session)
         except QueryError:
             healthy = False
@@ -454,10 +299,10 @@ class Rewinder:
         """Compare the histories after pg_rewind, which compares only timeline numbers, has found nothing to do."""
         if repeated:
             return self._not_repeatable()
-        remote = self.remote_position(source)
+        remote = remote_position(self._settings, source)
         if remote is None or remote.in_recovery:
             return RewindResult.RETRY
-        if remote.continues(self._history(remote.timeline)):
+        if remote.continues(local_history(self._settings.wal_dir, remote.timeline)):
             return RewindResult.OK
         logger.error(
             "pg_rewind cannot repair this server from %s, because timeline %d has a different history there. This "
@@ -467,18 +312,17 @@ class Rewinder:
         return RewindResult.FAILED
 
     def _source_ready(self, source: Upstream) -> bool:
-        """Return True if the source's pg_control shows its current timeline. Until then pg_rewind would use the old
-        one."""
+        """Return True if the source's pg_control, on which pg_rewind relies, shows its current timeline."""
         if source.checkpoint_after_promote is False:
             logger.info("Waiting for checkpoint on %s before rewind", source.name)
             return False
         try:
-            with open_session(self._sql_conn(source)) as session:
+            with open_session(rewind_conn(self._settings, source)) as session:
                 return self._ensure_checkpoint(session, source)
         except QueryError as error:
             logger.error(
                 "pg_rewind is postponed, because %s could not be queried with the rewind credentials (user %s): %s",
-                *(source.name, self._login().username, error),
+                *(source.name, rewind_user(self._settings).username, error),
             )
             return False
 
@@ -495,7 +339,7 @@ class Rewinder:
 
         if checkpointed():
             return True
-        if self._login() == self._settings.superuser:
+        if rewind_user(self._settings) == self._settings.superuser:
             session.query("CHECKPOINT", timeout=_CHECKPOINT_SECONDS)
             return checkpointed()
         logger.info("Waiting for checkpoint on %s before rewind", source.name)
@@ -508,25 +352,26 @@ class Rewinder:
         # pg_rewind uses only the restore_command in the server's files, and a primary's files have none.
         return _Archives(commands, wal.options() if len(commands) == 1 and wal.restore_command() else [])
 
-    def _run(self, source: Upstream, archives: _Archives, *more: str) -> Completed:
-        conn, options = self._sql_conn(source), archives.options
+    def _run(self, source: Upstream, archives: _Archives, *, dry_run: bool = False) -> Completed:
+        """Run pg_rewind, and repeat it for as long as it lacks a segment that can be fetched."""
+        conn, options = rewind_conn(self._settings, source), archives.options
         wal = MissingWal(self._settings, self._commands)
         arguments, problems = user_options(self._settings.rewind_options, _REFUSED, "pg_rewind", numbers=False)
         for problem in problems:
             logger.error("postgresql.rewind: %s. The option is ignored", problem)
         text = public_conninfo({key: value for key, value in conn.items() if key != "connect_timeout"})
         argv = [self._settings.program("pg_rewind"), *options, "-D", self._settings.data_dir]
-        argv += ["--source-server", text, "--progress", *arguments, *more]
+        argv += ["--source-server", text, "--progress", *arguments, *(["--dry-run"] if dry_run else [])]
         major = major_version(self._settings.data_dir)
-        syncing = not more and "--no-sync" not in arguments and major >= pg.REWIND_NO_SYNC
+        syncing = not dry_run and "--no-sync" not in arguments and major >= pg.REWIND_NO_SYNC
         if syncing:
             argv.append("--no-sync")  # see prepare_flush
         fetched: set[str] = set()
         reader = ProgressReader(
-            f"pg_rewind from {source.name}{' (dry run)' if more else ''}", self._publish, self._settings.limits
+            f"pg_rewind from {source.name}{' (dry run)' if dry_run else ''}", self._publish, self._settings.limits
         )
         watch = SourceWatch(self._settings, source, f"pg_rewind from {source.name}")
-        hooks = OutputHooks(reader.line, rehearsal.is_plan_line if more else None, watch)
+        hooks = OutputHooks(reader.line, rehearsal.is_plan_line if dry_run else None, watch)
         with contextlib.closing(reader), secret_environment(conn) as secrets, contextlib.ExitStack() as cleanup:
             flush = prepare_flush(self._settings, cleanup) if syncing else None
             env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
@@ -565,6 +410,23 @@ class Rewinder:
 _usable: set[str] = set()
 
 
+def rewind_support(settings: PgSettings, control: ControlData) -> RewindSupport:
+    """Return whether pg_rewind can work on this data directory, given its pg_control."""
+    if not settings.use_pg_rewind:
+        return RewindSupport(False, "postgresql.use_pg_rewind is off")
+    problem = _program_problem(settings.program("pg_rewind"))
+    if problem:
+        return problem
+    if not control.labels:
+        return RewindSupport(False, "pg_control could not be read", known=False)
+    checksums = control.number("Data page checksum version")
+    if control.labels.get("wal_log_hints setting") == "on" or checksums == _CHECKSUMS_ON:
+        return RewindSupport(True)
+    return RewindSupport(
+        False, "pg_control shows neither data checksums nor wal_log_hints = on; one of them is needed for pg_rewind"
+    )
+
+
 def _program_problem(program: str) -> RewindSupport | None:
     """Return why the program cannot be used, or None if it can.
 
@@ -586,27 +448,3 @@ def _origin(remote: RemotePosition) -> str:
     """Return the string that identifies the target history in the marker."""
     before = [f"{line.timeline}:{format_lsn(line.lsn)}" for line in remote.history]
     return f"timeline {remote.timeline} after {' '.join(before) or 'none'}\n"
-
-
-# -- querying servers
-
-
-def identify(
-    conn: Mapping[str, Any], *, with_history: bool = False, limits: TimeLimits = DEFAULT_LIMITS
-) -> tuple[int, str, str, int]:
-    """Return a server's timeline, history (if requested), system identifier and WAL position. Raises QueryError.
-
-    `conn` must describe a replication connection.
-    """
-    with open_session(conn) as session:
-        return _identify(session, limits, with_history=with_history)
-
-
-def _identify(session: Connection, limits: TimeLimits, *, with_history: bool) -> tuple[int, str, str, int]:
-    row = session.query("IDENTIFY_SYSTEM", timeout=limits.source_query)[0]
-    timeline, identifier, position = int(row[1]), str(row[0]), parse_lsn(str(row[2]))
-    if not with_history or timeline <= 1:
-        return timeline, "", identifier, position
-    content = session.query(f"TIMELINE_HISTORY {timeline}", timeout=limits.source_query)[0][1]
-    text = content if isinstance(content, str) else bytes(content).decode(errors="replace")
-    return timeline, text, identifier, position

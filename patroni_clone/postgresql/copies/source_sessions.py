@@ -1,4 +1,4 @@
-"""Sessions on the server that a member is compared with or rewound from."""
+"""Opens sessions on the source, which is the server that a member is cloned from, compared with or rewound from."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from ...domain import pg_versions as pg
 from ...domain.server import Upstream
 from ..configuration.conninfo import source_conn
 from ..server.connection import Connection, QueryError
-from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials
+from ..server.controldata import major_version
+from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials, PgSettings
 from ..server.time_limits import TimeLimits
+from .source_watch import keepalives
 
 
 def open_session(conn: Mapping[str, Any]) -> contextlib.closing[Connection]:
@@ -33,6 +35,21 @@ def each_host(source: Upstream) -> list[Upstream]:
 def address(source: Upstream, login: Credentials) -> dict[str, Any]:
     """Return the parameters of a connection to the source with this login."""
     return source_conn(source, login, connect_timeout=CONNECT_TIMEOUT)
+
+
+def rewind_user(settings: PgSettings) -> Credentials:
+    """Return the login for SQL on the source. Before PostgreSQL 11, the rewind role cannot be given the privileges."""
+    if 0 < major_version(settings.data_dir) < pg.REWIND_ROLE:
+        return settings.superuser if settings.use_pg_rewind else settings.replication
+    return settings.rewind
+
+
+def rewind_conn(settings: PgSettings, source: Upstream) -> dict[str, Any]:
+    """Return the parameters of an SQL connection to the source, or to the primary among its hosts."""
+    conn = {**address(source, rewind_user(settings)), "dbname": settings.database, **keepalives(settings)}
+    if "," in str(conn.get("host", "")):
+        conn["target_session_attrs"] = "read-write"
+    return conn
 
 
 def open_writable_session(conn: Mapping[str, Any]) -> contextlib.closing[Connection]:

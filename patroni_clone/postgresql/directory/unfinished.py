@@ -25,7 +25,7 @@ def _note(data_dir: str) -> Note:
     return Note(data_dir, note_names.UNFINISHED)
 
 
-def place(data_dir: str) -> tuple[int, int] | None:
+def parent_identity(data_dir: str) -> tuple[int, int] | None:
     """Identify the directory that contains the note. Another one, with its own note, may be mounted over it."""
     try:
         found = os.stat(os.path.dirname(data_dir.rstrip("/")) or ".")

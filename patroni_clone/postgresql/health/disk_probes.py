@@ -10,14 +10,13 @@ import time
 from ...domain.health import DISKS, SCARCE, DiskSpace, Fault, Probe, Vitals, segment_fits
 from ...domain.server import PgState
 from ..server.controldata import wal_dir
-from ..server.runtime import ServerRuntime
+from ..server.runtime import FAILED_STATES, ServerRuntime
 from .disk import DiskAnswer, DiskProber
 from .probe_history import ProbeHistory, fault_of, words
 from .progress_signs import Writes
 
 SILENT_SECONDS = 1.0  # after this long without an answer, no other thread accesses the disk
 _RESERVE_SEGMENTS, _RESERVE_SHARE = 2, 10
-_FAILED = (PgState.CRASHED, PgState.START_FAILED, PgState.RESTART_FAILED)
 
 
 class DiskProbes:
@@ -176,7 +175,7 @@ class DiskProbes:
         promoted. Almost a whole segment may still be free then, so small files do fit.
         """
         holds_wal = probe is Probe.WAL or not answer.apart
-        needs_segment = holds_wal and (self._to_promote or self._runtime.state in _FAILED)
+        needs_segment = holds_wal and (self._to_promote or self._runtime.state in FAILED_STATES)
         return answer.free < SCARCE or (needs_segment and not segment_fits(answer.free, self.wal_segment))
 
     def _update_wal_prober(self, apart: bool) -> None:

@@ -17,7 +17,7 @@ SELECT slot_name, plugin FROM pg_catalog.pg_replication_slots WHERE plugin <> AL
 """For PostgreSQL 10 and later. It returns no rows if the server does not know the parameter."""
 
 
-def complaint(rows: Sequence[Sequence[Any]]) -> str:
+def warning(rows: Sequence[Sequence[Any]]) -> str:
     """Return the warning for the rows of `QUERY`, or '' if there are none."""
     if not rows:
         return ""

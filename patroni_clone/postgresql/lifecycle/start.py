@@ -146,8 +146,7 @@ class Starter:
         runtime.umask = script_umask(settings.data_dir)
         own_files.put_back(settings.data_dir)
         own_files.forget(settings.data_dir)
-        parameters = {str(name).lower(): value for name, value in settings.parameters.items()}
-        key = str(parameters.get("ssl_key_file") or "server.key")
+        key = str(settings.lower_case_parameters.get("ssl_key_file") or "server.key")
         fix_key_mode(os.path.join(settings.data_dir, key), settings.data_dir)
         recall_archived(settings.wal_dir)
         if standby is not None:

@@ -24,6 +24,7 @@ from .postmaster import ExitWatcher, Postmaster
 from .settings import PgSettings, without_timeouts
 from .wal_budget import WalBudget
 
+FAILED_STATES = (PgState.CRASHED, PgState.START_FAILED, PgState.RESTART_FAILED)
 _CRASHES = 100  # more than any sensible limit
 
 
@@ -63,6 +64,7 @@ class ServerRuntime:
     unfinished: Unfinished | None = None
     # -- owned by `copies.bootstrap`
     bootstrapping = False
+    """True while a new cluster is incomplete. No callback runs meanwhile."""
     # -- owned by `lifecycle.start`
     pending_callback: Action | None = None
     # -- owned by `lifecycle.promote`

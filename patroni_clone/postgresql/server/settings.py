@@ -173,6 +173,10 @@ class PgSettings:
             limits=limits,
         )
 
+    @property
+    def lower_case_parameters(self) -> dict[str, Any]:
+        return {str(name).lower(): value for name, value in self.parameters.items()}
+
     # -- paths
 
     config_base_name = _Setting[str]()
@@ -236,7 +240,7 @@ class PgSettings:
 
         If no directory is configured, the result is empty, so that libpq uses its default.
         """
-        named = {str(k).lower(): v for k, v in self.parameters.items()}.get("unix_socket_directories")
+        named = self.lower_case_parameters.get("unix_socket_directories")
         if named is None:
             return {}
         usable = (d.strip().strip('"') for d in str(named).split(","))

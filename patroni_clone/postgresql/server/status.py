@@ -86,8 +86,7 @@ def _receiver(major: int) -> str:
 
 
 def _replaying(major: int) -> str:
-    """Return an expression that is true while a standby replays its local WAL after a start, before it requests
-    more."""
+    """Return an expression that is true while a standby that has just started replays its local WAL."""
     if 0 < major < pg.BACKEND_TYPES:
         # pg_stat_activity does not show the startup process, so the monitor finds the end in the WAL files.
         return "(pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_last_wal_receive_lsn() IS NULL)"
@@ -125,7 +124,7 @@ def reload_pending(major: int) -> str:
 
 
 _NOT_PUBLISHED = {
-    "deaf": "false",
+    "reload_pending": "false",
     "control_timeline": "0",
     "synchronous_commit": "''",
     "synchronous_standby_names": "''",
@@ -144,7 +143,7 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
     recovery = "pg_catalog.pg_is_in_recovery()"
     restore = "pg_catalog.current_setting('restore_command')" if major >= pg.RECOVERY_PARAMETERS else "''"
     columns = {
-        "deaf": reload_pending(major),
+        "reload_pending": reload_pending(major),
         "in_recovery": recovery,
         "server_version": "pg_catalog.current_setting('server_version_num')::int",
         "started": "pg_catalog.pg_postmaster_start_time()",
@@ -191,7 +190,7 @@ CONNECTIONS_QUERY = (
 class StatusRow(Struct, frozen=True, dict=True):
     """The row of `monitoring_statement`. The server computes its columns in this order."""
 
-    deaf: bool  # evaluated before the WAL positions, so that later commits are known to wait
+    reload_pending: bool  # evaluated before the WAL positions, so that later commits are known to wait
     in_recovery: bool
     server_version: int
     started: Any
@@ -232,10 +231,6 @@ class StatusRow(Struct, frozen=True, dict=True):
         senders = tuple([sender.pid for sender in self._senders if sender.state in ("streaming", "catchup")])
         return Positions(int(self.inserted), int(self.flush), senders)
 
-    def receiver_conninfo(self) -> tuple[str | None, str | None]:
-        """Return the running walreceiver's conninfo (with a masked password) and slot name."""
-        return self.receiving.get("conninfo"), self.receiving.get("slot_name")
-
     def fill(self, snapshot: ServerSnapshot) -> ServerSnapshot:
         """Return the snapshot with the values of this row added."""
         receiver = self.receiving
@@ -268,7 +263,7 @@ class StatusRow(Struct, frozen=True, dict=True):
             receiver_slot=receiver.get("slot_name"),
             synchronous_commit=self.synchronous_commit,
             synchronous_standby_names=self.synchronous_standby_names,
-            deaf=bool(self.deaf),
+            deaf=bool(self.reload_pending),
             walsenders=self._senders,
             slots=_slot_infos(self.slots or ""),
         )

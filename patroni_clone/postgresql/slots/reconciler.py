@@ -99,12 +99,12 @@ class Slots:
         query_in: Callable[[str], Query],
         seconds: float = _SECONDS,
         managed: ManagedSlots | None = None,
-        patient_in: Callable[[str], Query] | None = None,
+        query_without_timeout_in: Callable[[str], Query] | None = None,
         record_deletion: Callable[[str, int, str], None] = lambda what, size, why: None,
     ) -> None:
         """No statement begins later than `seconds` into a cycle; the next cycle does the rest.
 
-        `patient_in` is like `query_in` without a timeout, for background threads. `record_deletion` is called for each
+        `query_without_timeout_in` is like `query_in` without a timeout, for background threads. `record_deletion` is called for each
         slot that is dropped for disk space.
         """
         self._query = query
@@ -113,7 +113,7 @@ class Slots:
         self._seconds = seconds
         self._deadline = Deadline(seconds)
         self.managed = managed or ManagedSlots()
-        self._slow_query_in = patient_in or query_in
+        self._query_without_timeout_in = query_without_timeout_in or query_in
         self._creating: set[str] = set()  # logical slots that a background thread is creating
         self._confirmed: dict[str, int] = {}  # the last published position of each permanent logical slot
         self._system_identifier = ""  # of the cluster that those positions belong to
@@ -397,7 +397,7 @@ class Slots:
 
         def make() -> None:
             try:
-                self._create(self._slow_query_in(database), name, database, plugin)
+                self._create(self._query_without_timeout_in(database), name, database, plugin)
             except QueryError as error:
                 logger.warning("Logical replication slot %s could not be created in %s: %s", name, database, error)
             finally:

@@ -10,7 +10,8 @@ from contextlib import suppress
 
 from ...domain.reporting.inspection import ONLY_REWIND, Need, ProbeResult
 from ...postgresql.configuration import next_start
-from ...postgresql.configuration.manager import NO_RESPONSE, Configuration
+from ...postgresql.configuration.manager import Configuration
+from ...postgresql.configuration.next_start import NO_RESPONSE
 from ...postgresql.health import collations
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.logins import SECONDS, Logins

@@ -136,7 +136,7 @@ def test_a_full_archive_gets_no_more_short_files_than_from_the_server(tmp_path: 
         write_segments(member, 4)
         restart_read_only(member)
         WalBacklog(member.server.runtime).attempt()
-        assert os.listdir(tmp_path / "archive") == remaining_wal._ready_segments(member.settings.wal_dir)[:1]
+        assert os.listdir(tmp_path / "archive") == remaining_wal.ready_segments(member.settings.wal_dir)[:1]
 
 
 @pytest.mark.parametrize("occasion", ["full disk", "saved"])
@@ -154,7 +154,7 @@ def test_a_segment_that_the_successor_has_archived_is_not_overwritten(tmp_path: 
             member.server.archive_complete_segments(only_save=True)
         member.server.runtime.set_state(PgState.START_FAILED)
         WalBacklog(member.server.runtime).attempt()
-        assert not remaining_wal._ready_segments(member.settings.wal_dir)
+        assert not remaining_wal.ready_segments(member.settings.wal_dir)
         assert filecmp.cmp(original, directory / name, shallow=False)
 
 
@@ -194,7 +194,7 @@ def test_a_file_is_marked_as_archived_even_if_the_daemon_stops_meanwhile(
         monkeypatch.setattr(remaining_wal, "run_command", run_command)
         Member.of(member.config, DYNAMIC).server.observe()
         eventually(lambda: not present(member, names[:1]))
-        assert not remaining_wal._ready_segments(member.settings.wal_dir)
+        assert not remaining_wal.ready_segments(member.settings.wal_dir)
 
 
 @pytest.mark.parametrize("diverges", [False, True])
@@ -245,7 +245,7 @@ def test_saved_segments_that_the_archive_refuses_do_not_hold_up_the_others(tmp_p
         restart_read_only(member)
         member.server.archive_complete_segments(only_save=True)
         (tmp_path / "archive").mkdir()
-        for name in remaining_wal._ready_segments(member.settings.wal_dir)[:-2]:
+        for name in remaining_wal.ready_segments(member.settings.wal_dir)[:-2]:
             shutil.copy(Path(member.settings.wal_dir, name), tmp_path / "archive")
         WalBacklog(member.server.runtime).attempt()
         assert set(names) <= archived(tmp_path)
@@ -325,9 +325,7 @@ def test_no_gap_is_reported_for_wal_that_is_archived_before_the_standby_removes_
             note.write_text("000000010000000000000000")
         assert member.server.stop(StopMode.IMMEDIATE)
         assert member.server.follow(NO_SERVER, Role.REPLICA) is StartResult.UP
-        remaining_wal._mark_archived(
-            member.settings, first := remaining_wal._ready_segments(member.settings.wal_dir)[0]
-        )
+        remaining_wal.mark_archived(member.settings, first := remaining_wal.ready_segments(member.settings.wal_dir)[0])
         assert note.exists()
         (tmp_path / "archive").mkdir()
         WalBacklog(member.server.runtime).attempt()
@@ -370,10 +368,10 @@ def test_the_gap_stays_reported_if_the_standby_removes_the_wal_during_an_upload(
         write_segments(member, 2)
         assert member.server.stop(StopMode.IMMEDIATE)
         member.server.archive_complete_segments(only_save=True)
-        names = remaining_wal._ready_segments(member.settings.wal_dir)
+        names = remaining_wal.ready_segments(member.settings.wal_dir)
         for name in names:  # A restartpoint does this.
             os.unlink(f"{member.settings.wal_dir}/{name}")
-        remaining_wal._mark_archived(member.settings, names[0])
+        remaining_wal.mark_archived(member.settings, names[0])
         assert Path(f"{member.settings.data_dir}.archive-gap").exists()
 
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.server import HistoryLine, PgState, RewindResult, Role, SlotPlan, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.copies.missing_wal import MissingWal, common_wal
+from patroni_clone.postgresql.copies.positions import local_position
 from patroni_clone.postgresql.server.child_programs import Commands
 from testbed.postgresql.postgres import eventually
 from tests.support.servers import checkpointed, comes_back, pair, promote
@@ -61,14 +62,13 @@ def test_while_the_server_starts_pg_control_reports_the_position(tmp_path: Path)
     with pair(tmp_path) as (_, two):
         assert two.server.stop()
         snapshot, control = two.server.observe(), two.server.control_data()
-        rewinder = two.server._rewinder()
-        stopped = rewinder.local_position(snapshot, control, {})
+        stopped = local_position(two.settings, snapshot, control, {}, set())
         assert stopped is not None
         assert stopped.lsn == parse_lsn(control.labels["Minimum recovery ending location"])
         starting = replace(snapshot, state=PgState.STARTING, postmaster_alive=True, in_recovery=None)
-        assert rewinder.local_position(starting, control, {}) == stopped
+        assert local_position(two.settings, starting, control, {}, set()) == stopped
         silent = replace(starting, state=PgState.RUNNING)
-        assert rewinder.local_position(silent, control, {}) is None, "its WAL moves"
+        assert local_position(two.settings, silent, control, {}, set()) is None, "its WAL moves"
 
 
 def test_a_rewound_server_finds_the_wal_that_it_starts_from(tmp_path: Path) -> None:

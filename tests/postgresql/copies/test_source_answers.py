@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.server import HistoryLine, LocalPosition, RemotePosition, RewindResult, Role, Upstream
 from patroni_clone.domain.values import format_lsn
 from patroni_clone.domain.wal_names import segment_name
-from patroni_clone.postgresql.copies import lineage
+from patroni_clone.postgresql.copies import lineage, positions
 from patroni_clone.postgresql.copies.backup_history import why_unusable
 from patroni_clone.postgresql.copies.clone import ReplicaBuilder
 from patroni_clone.postgresql.copies.rewind import Rewinder
@@ -161,7 +161,9 @@ def test_only_complete_wal_from_before_the_divergence_is_fetched_from_the_source
 def test_no_position_is_reported_unless_the_server_or_its_files_prove_it(member: ScriptedMember) -> None:
     def position(snapshot: object, state: str) -> LocalPosition | None:
         member.set_control({STATE: state})
-        return rewinder(member).local_position(snapshot, read_control_data(member.settings), {"host": str(member.top)})
+        return positions.local_position(
+            member.settings, snapshot, read_control_data(member.settings), {"host": str(member.top)}, set()
+        )
 
     member.create_data()
     assert position(down(), "in production").crashed
@@ -214,7 +216,7 @@ def test_the_wal_of_a_standby_counts_as_equal_only_with_proof(
     member.create_data()
     store(member.settings.wal_dir, 7, mine)
     store(source.settings.wal_dir, 8, theirs)
-    assert rewinder(member).same_wal(source.upstream, LOCAL, replace(REMOTE, **remote)) is same
+    assert positions.same_wal(member.settings, source.upstream, LOCAL, replace(REMOTE, **remote)) is same
 
 
 def test_a_stopped_standby_is_compared_up_to_its_last_received_record(member: ScriptedMember, source: Member) -> None:
@@ -223,7 +225,7 @@ def test_a_stopped_standby_is_compared_up_to_its_last_received_record(member: Sc
     store(source.settings.wal_dir, 8, page(INSERT, 2))
     member.set_program("pg_waldump", f"echo 'error in WAL record at {format_lsn(BEGIN + 32)}: end' >&2")
     replayed = replace(LOCAL, lsn=BEGIN)
-    assert rewinder(member).same_wal(source.upstream, replayed, REMOTE) is False
+    assert positions.same_wal(member.settings, source.upstream, replayed, REMOTE) is False
     switched, beyond = (replace(LOCAL, lsn=PAGE + SEGMENT_SIZE + more) for more in (0, 8))
     assert lineage.received_position(member.settings, switched).lsn == BEGIN + 56
     assert lineage.received_position(member.settings, beyond) == beyond
@@ -234,11 +236,11 @@ def test_a_stopped_standby_is_compared_up_to_its_last_received_record(member: Sc
 def test_a_running_standby_is_not_judged_by_outdated_facts(member: ScriptedMember, source: Member) -> None:
     member.create_data()
     silent, earlier = Upstream("n2", {"host": str(member.top)}), replace(REMOTE, timeline=7, position=BEGIN)
-    assert rewinder(member).same_wal(silent, LOCAL, earlier, stopped=False) is None
+    assert positions.same_wal(member.settings, silent, LOCAL, earlier, stopped=False) is None
     store(member.settings.wal_dir, 7, page(INSERT, 1))
     for wal_dir in (member.settings.wal_dir, source.settings.wal_dir):
         store(wal_dir, 8, page(INSERT, 2))
-    assert rewinder(member).same_wal(source.upstream, LOCAL, REMOTE, stopped=False) is None
+    assert positions.same_wal(member.settings, source.upstream, LOCAL, REMOTE, stopped=False) is None
 
 
 # ------------------------------------------------------------------------------------------------- clones

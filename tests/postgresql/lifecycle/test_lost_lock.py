@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.server import PgState, Role, StopMode
-from patroni_clone.postgresql.copies.rewind import Rewinder
+from patroni_clone.postgresql.copies.rewind import rewind_support
 from testbed.postgresql.postgres import NO_SLOTS, bin_dir, connect, eventually, member_config, primary, standby
 
 
@@ -80,10 +80,10 @@ def test_pg_rewind_that_failed_once_is_tried_again(tmp_path: Path) -> None:
     broken.touch()
     tool = _program(tmp_path / "pg_rewind", f'test -e {broken} && exit 1; exec {bin_dir()}/pg_rewind "$@"')
     with primary(member_config(tmp_path, bin_name={"pg_rewind": tool}), start=False) as member:
-        rewinder = Rewinder(member.settings, member.server.runtime.commands)
-        assert not rewinder.support(member.server.control_data()).usable
+        settings = member.settings
+        assert not rewind_support(settings, member.server.control_data()).usable
         broken.unlink()
-        assert rewinder.support(member.server.control_data()).usable
+        assert rewind_support(settings, member.server.control_data()).usable
 
 
 def test_a_promotion_does_not_wait_for_a_disk_that_hangs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -10,7 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.server import RewindResult
-from patroni_clone.postgresql.copies.rewind import Rewinder
+from patroni_clone.postgresql.copies.positions import remote_position
+from patroni_clone.postgresql.copies.rewind import Rewinder, rewind_support
 from patroni_clone.postgresql.server.child_programs import Commands
 from patroni_clone.postgresql.server.controldata import parse_control_data, read_control_data
 from testbed.postgresql.postgres import Member, member_config, primary, settings_of
@@ -27,7 +28,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 def test_an_unreadable_pg_control_does_not_rule_out_a_rewind(tmp_path: Path) -> None:
     """A data directory may be replaced once it is known that pg_rewind cannot repair it."""
     settings = settings_of(member_config(tmp_path, plain=True))
-    support = Rewinder(settings, Commands()).support(read_control_data(settings))
+    support = rewind_support(settings, read_control_data(settings))
     assert (support.usable, support.known, support.reason) == (False, False, "pg_control could not be read")
 
 
@@ -40,12 +41,12 @@ def test_suitable_data_can_be_rewound_if_pg_rewind_is_enabled_and_installed(
     line: str, section: dict[str, object], usable: bool, tmp_path: Path
 ) -> None:
     settings = settings_of(member_config(tmp_path, plain=True, **section))
-    support = Rewinder(settings, Commands()).support(parse_control_data(line))
+    support = rewind_support(settings, parse_control_data(line))
     assert (support.usable, support.known) == (usable, True)
 
 
 def test_a_source_on_the_first_timeline_reports_its_position_without_a_history_file(source: Member) -> None:
-    remote = Rewinder(source.settings, Commands()).remote_position(source.upstream)
+    remote = remote_position(source.settings, source.upstream)
     assert remote is not None
     assert (remote.timeline, remote.history, remote.in_recovery) == (1, (), False)
 

@@ -13,7 +13,7 @@ import pytest
 
 from patroni_clone.domain.server import Role, StartResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.clone import ReplicaBuilder
-from patroni_clone.postgresql.copies.rewind import Rewinder
+from patroni_clone.postgresql.copies.rewind import rewind_support
 from patroni_clone.postgresql.copies.tablespaces import TablespaceCopies
 from patroni_clone.postgresql.directory import links, removal, reuse
 from patroni_clone.postgresql.directory.external_dirs import ExternalDirs
@@ -191,7 +191,7 @@ def test_data_that_must_be_kept_stay_if_the_free_space_is_unknown(
 
 def test_no_rewind_is_attempted_without_checksums_or_wal_log_hints(tmp_path: Path) -> None:
     control = parse_control_data("wal_log_hints setting: off\nData page checksum version: 0\n")
-    support = Rewinder(settings_of(member_config(tmp_path)), Commands()).support(control)
+    support = rewind_support(settings_of(member_config(tmp_path)), control)
     assert (support.usable, support.known) == (False, True)
 
 
