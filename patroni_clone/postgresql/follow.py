@@ -139,9 +139,9 @@ class Follower:
         wanted = recovery.recovery_settings(runtime.settings, upstream, str(role), major)
         running = runtime.postmaster() is not None
         if upstream is not None:
-            runtime.without_archive = False
+            runtime.set_without_archive(False)
             keep_before_following(runtime, may_copy=not running)
-            runtime.archiver_terminated = False
+            runtime.set_archiver_terminated(False)
         if runtime.without_archive or (runtime.waiver is not Waiver.NONE and upstream is None and not running):
             wanted.pop("restore_command", None)
         with runtime.remarks.attempt("password file"):

@@ -168,7 +168,7 @@ class Monitor:
         self._stopping = self._is_shutting_down(snapshot)
         if not snapshot.postmaster_alive:
             self.receiver = self.cut_off = None
-            self.runtime.positions = None
+            self.runtime.set_positions(None)
             if not self._acting and snapshot.data_dir is DataDir.PRESENT:
                 control, restoring = self.control_data(), self.configuration.trusting
                 too_low = wal_limits.too_low(self.configuration.written, control) if restoring else {}
@@ -181,11 +181,11 @@ class Monitor:
             row = self._query_status(self.runtime.heartbeat, monitoring_statement(self.runtime.known_major), deadline)
         except QueryError as error:
             if self.runtime.positions is not None:
-                self.runtime.positions = replace(self.runtime.positions, answered=False)
+                self.runtime.set_positions(replace(self.runtime.positions, answered=False))
             return self._handle_query_error(error, deadline)
         self._logged_error, self._version, self._redo_lsn = "", row.server_version, int(row.redo)
         self._archiving = row.archiving
-        self.runtime.positions = row.positions()
+        self.runtime.set_positions(row.positions())
         self.receiver = (
             Receiver(row.receiving.get("conninfo"), row.receiving.get("slot_name")) if row.in_recovery else None
         )
@@ -308,7 +308,7 @@ class Monitor:
             marked = controldata.recovery_marker(runtime.settings.data_dir)
             runtime.set_role(Role.REPLICA if marked else Role.PRIMARY)
         self._adopting = True
-        runtime.killed = False
+        runtime.set_killed(False)
         self.starter.expect_ready(None)  # on_start runs once the role is certain
 
     def _finish_adoption(self, row: StatusRow) -> None:

@@ -185,7 +185,7 @@ class HealthChecker:
         if not directory and (known or processes.server_processes(runtime.working_directory, programs)):
             directory = runtime.working_directory  # the server has not become ready since this daemon started
         if directory:
-            runtime.killed = True
+            runtime.set_killed(True)
             self._execute(directory)
             if postmaster and alive and not postmaster.held:  # the guardian needs a pidfd
                 postmaster.kill()

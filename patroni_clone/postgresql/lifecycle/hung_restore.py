@@ -59,7 +59,7 @@ def enforce_waiver(runtime: ServerRuntime) -> None:
     limits = runtime.settings.limits
     if not runtime.without_archive and running_commands(runtime, limits.needless_restore_command):
         logger.warning("restore_command hangs. Promoting the server without the archive, because it has every commit")
-        runtime.without_archive = True
+        runtime.set_without_archive(True)
     for shell in running_commands(runtime, limits.promotion_script, any_kind=True):
         logger.warning("Killing a command that has delayed the promotion for %d seconds", limits.promotion_script)
         _interrupt(shell)

@@ -83,7 +83,7 @@ def _await_end(runtime: ServerRuntime, wait_seconds: float, attempt: PromotionAt
     """Wait for the server to become a primary, and set that role. Return False if the promotion is still running."""
     promoted = runtime.promoted
     if _await_production(runtime, wait_seconds):
-        runtime.without_archive = False
+        runtime.set_without_archive(False)
         runtime.set_role(Role.PRIMARY, only_from=Role.PROMOTED)
         attempt.end()
         return True

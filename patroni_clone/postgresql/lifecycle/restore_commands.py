@@ -37,7 +37,7 @@ def give_up_archive(runtime: ServerRuntime, waited: float) -> bool:
     if runtime.role is not Role.PROMOTED or not running_commands(runtime, waited):
         return False
     logger.warning("Promoting the server without the archive, as requested. Commits that only the archive has are lost")
-    runtime.without_archive = True
+    runtime.set_without_archive(True)
     return True
 
 

@@ -84,7 +84,7 @@ class Starter:
             self.look()
             return StartResult.UP
         runtime.close_sessions()
-        runtime.start_aborted = False
+        runtime.set_start_aborted(False)
         runtime.set_role(role)
         self._spawning = True
         runtime.set_state(PgState.BOOTSTRAP_STARTING if self.configuration.trusting else PgState.STARTING)

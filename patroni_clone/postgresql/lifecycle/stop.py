@@ -263,7 +263,7 @@ class Stopping:
                 with contextlib.suppress(psutil.Error):
                     archiver.process.terminate()
                 self.archiver_interruptions = 1
-                self.runtime.archiver_terminated = True
+                self.runtime.set_archiver_terminated(True)
                 self._interrupt_archiving()
         return True
 
@@ -544,7 +544,7 @@ def abort_start(runtime: ServerRuntime) -> None:
     if postmaster is None:
         return
     logger.info("Stopping PostgreSQL (pid %d), which is still starting", postmaster.pid)
-    runtime.start_aborted = True
+    runtime.set_start_aborted(True)
     try:
         postmaster.signal(signal.SIGQUIT)
     except OSError as error:

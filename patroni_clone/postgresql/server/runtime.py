@@ -43,8 +43,9 @@ class ServerRuntime:
     """The shared state of one server. Thread-safe. `on_change` is called, with no lock held, when state or role
     changes.
 
-    Any module may read the public attributes. If an owner is named above an attribute, only that module assigns it."""
+    Any module may read the public attributes, but only the owner that is named above an attribute assigns it."""
 
+    # -- owned by the methods of this class
     positions: Positions | None = None
     """None if the server is not a running primary."""
     start_aborted = False
@@ -167,6 +168,24 @@ class ServerRuntime:
     def set_progress(self, progress: Progress | None) -> None:
         """Publish the progress of the running clone or rewind, or None when it has ended."""
         self.progress = progress
+
+    def set_positions(self, positions: Positions | None) -> None:
+        self.positions = positions
+
+    def set_killed(self, killed: bool) -> None:
+        self.killed = killed
+
+    def set_without_archive(self, without: bool) -> None:
+        self.without_archive = without
+
+    def set_archiver_terminated(self, terminated: bool) -> None:
+        self.archiver_terminated = terminated
+
+    def set_converting(self, converting: bool) -> None:
+        self.converting = converting
+
+    def set_start_aborted(self, aborted: bool) -> None:
+        self.start_aborted = aborted
 
     @property
     def starting(self) -> bool:

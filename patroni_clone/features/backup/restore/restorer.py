@@ -163,7 +163,7 @@ class PgBackRestRestorer:
     def _hide(self) -> None:
         """Keep the daemon from adopting a server in the data directory."""
         runtime = self._runtime
-        runtime.converting = True
+        runtime.set_converting(True)
         runtime.abandon(None)
         runtime.set_role(Role.UNINITIALIZED)
         runtime.set_state(PgState.CREATING_REPLICA)
@@ -171,7 +171,7 @@ class PgBackRestRestorer:
     def _hand_back(self, role: Role) -> None:
         self._record.remove()
         runtime = self._runtime
-        runtime.converting = False
+        runtime.set_converting(False)
         runtime.set_role(role)
         runtime.set_state(PgState.STOPPED)
 

@@ -168,7 +168,7 @@ class Upgrader(port.Upgrader):
         settings, major = self._runtime.settings, self._runtime.major
         labels = controldata.read_control_data(settings).labels
         old = {"bin_dir": settings.bin_dir, "config_file": settings.postgresql_conf, "locks": labels.get(_LOCKS, "")}
-        self._runtime.converting = True
+        self._runtime.set_converting(True)
         began = time.monotonic()
         try:
             if self._archives:
@@ -198,7 +198,7 @@ class Upgrader(port.Upgrader):
             raise UpgradeError(_error_message(error)) from None
         finally:
             conversion.end_processes()
-            self._runtime.converting = False
+            self._runtime.set_converting(False)
         return new
 
     def _try_start(self, conversion: Conversion, target: Target, linked: Sequence[str]) -> None:

@@ -58,7 +58,7 @@ def test_nothing_is_removed_from_a_disk_with_space_for_eight_segments(
     "change",
     [
         pytest.param(lambda server: server.configure({"pause": True}), id="paused"),
-        pytest.param(lambda server: setattr(server.runtime, "converting", True), id="an upgrade"),
+        pytest.param(lambda server: server.runtime.set_converting(True), id="an upgrade"),
         pytest.param(lambda server: server.runtime.set_state(PgState.STOPPED), id="a rewind may be running"),
         pytest.param(lambda server: server.silence_disk(), id="the disk hangs"),
         pytest.param(lambda server: server.set_parameters(archive_mode="off"), id="archiving is off"),
@@ -209,7 +209,7 @@ def test_unarchived_wal_that_is_at_risk_is_saved_or_reported(
     server.add_segment(1, "ready")
     server.set_control(state)
     set_free_space(free)
-    server.runtime.archiver_terminated = terminated
+    server.runtime.set_archiver_terminated(terminated)
     keep_before_following(server.runtime, may_copy=may_copy)
     assert (server.saved / segment(1)).exists() is (outcome == "saved")
     assert gap_note(server.settings).exists() is (outcome == "gap")
@@ -218,6 +218,6 @@ def test_unarchived_wal_that_is_at_risk_is_saved_or_reported(
 def test_wal_that_is_saved_already_is_no_gap(server: ImitatedServer) -> None:
     server.add_segment(1, "ready")
     server.add_segment(1, directory=server.saved)
-    server.runtime.archiver_terminated = True
+    server.runtime.set_archiver_terminated(True)
     keep_before_following(server.runtime, may_copy=False)
     assert not gap_note(server.settings).exists()

@@ -26,7 +26,7 @@ def hang(server: ImitatedServer, command: str = RESTORE, title: str = STARTUP) -
 @pytest.mark.parametrize("given_up", [False, True])
 def test_a_promotion_waits_for_the_archive_until_that_is_given_up(server: ImitatedServer, given_up: bool) -> None:
     program = hang(server)
-    server.runtime.without_archive = given_up
+    server.runtime.set_without_archive(given_up)
     unblock_promotion(server.runtime)
     assert was_terminated(program) is given_up
 

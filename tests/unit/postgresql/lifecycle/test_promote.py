@@ -164,7 +164,7 @@ def test_an_exit_during_the_promotion_is_a_failure_unless_the_daemon_has_caused_
     standby: ImitatedServer, killed: bool
 ) -> None:
     standby.run(USR1="exit")
-    standby.runtime.killed = killed
+    standby.runtime.set_killed(killed)
     assert request(standby)
     assert standby.runtime.role is Role.PROMOTED
     assert ("PostgreSQL has exited" in failure(standby)) is not killed

@@ -129,7 +129,7 @@ def test_a_failed_start_publishes_no_line_of_the_log(
 @pytest.mark.parametrize("aborted", [False, True])
 def test_an_aborted_start_is_no_crash(server: ImitatedServer, starter: Starter, aborted: bool) -> None:
     starter.expect_ready(None)
-    server.runtime.start_aborted = aborted
+    server.runtime.set_start_aborted(aborted)
     assert not starter.look()
     assert server.runtime.state is PgState.START_FAILED
     assert bool(server.runtime.crashes) is bool(failure(server)) is not aborted

@@ -27,7 +27,7 @@ def test_only_an_exit_without_a_known_cause_counts_as_a_crash(
     write(server.data_dir / "postmaster.opts", '"--max_connections=100"')
     server.set_control(state)
     runtime.set_role(role)
-    runtime.killed = killed
+    runtime.set_killed(killed)
     note_exit(runtime, runtime.state_and_since(), lambda: control)
     assert (runtime.state, len(runtime.crashes)) == (PgState.CRASHED, crashes)
 
