@@ -205,10 +205,10 @@ class Daemon:
 
     def _choose_configuration(self, view: Cluster) -> None:
         """Choose the first dynamic configuration."""
-        from ..postgresql.directory.unfinished import half_a_bootstrap
+        from ..postgresql.directory.unfinished import has_interrupted_bootstrap
 
         stored = view.config.data if view.config is not None and view.config.valid else None
-        bootstrap_interrupted = half_a_bootstrap(str(self._config.effective["postgresql"]["data_dir"]))
+        bootstrap_interrupted = has_interrupted_bootstrap(str(self._config.effective["postgresql"]["data_dir"]))
         source = self._config.start_dynamic(stored, new_cluster=not view.initialize, cached=not bootstrap_interrupted)
         logger.info("Dynamic configuration taken from: %s", source)
         self._dcs.set_timing(self._config.timing)

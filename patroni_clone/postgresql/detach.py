@@ -1,9 +1,8 @@
-"""Disconnect a standby from its upstream, so that it confirms no further commit of that server."""
+"""Disconnects a standby from its upstream, so that it confirms no further commit of that server."""
 
 from __future__ import annotations
 
 import logging
-import re
 import signal
 
 from ..domain import pg_versions as pg
@@ -17,8 +16,6 @@ from .server.connection import QueryError
 
 logger = logging.getLogger(__name__)
 
-_RECEIVER = re.compile(r"postgres: (?:.*: )?wal ?receiver\b")
-_STARTUP = re.compile(r"postgres: (?:.*: )?startup\b")
 _STEP_SECONDS = 2.0  # for a reload, and for the exit of a walreceiver; both take milliseconds
 _CONNECT_SECONDS = 0.1  # a walreceiver shows its upstream only after it has connected
 _SETTING = "SELECT pg_catalog.current_setting('primary_conninfo')"
@@ -53,7 +50,7 @@ def _redirect(follower: Follower, upstream: Upstream | None) -> bool:
         has_setting = runtime.known_major >= pg.RECOVERY_PARAMETERS
         if has_setting and not wait_until(lambda: names_upstream(_SETTING), _STEP_SECONDS):
             return False
-        receivers = _children(follower, _RECEIVER)
+        receivers = runtime.children(processes.WALRECEIVER_TITLE)
         if receivers and upstream is not None and wait_until(lambda: names_upstream(_CONNECTION), _CONNECT_SECONDS):
             return True
     except (QueryError, OSError) as error:
@@ -67,7 +64,7 @@ def _redirect(follower: Follower, upstream: Upstream | None) -> bool:
 def _stop(follower: Follower) -> ServerSnapshot | None:
     """Stop the server and return its last status. It receives no WAL after that status was read."""
     runtime = follower.runtime
-    held = [*_children(follower, _STARTUP), *_children(follower, _RECEIVER)]
+    held = [*runtime.children(processes.STARTUP_TITLE), *runtime.children(processes.WALRECEIVER_TITLE)]
     snapshot = ServerSnapshot()
     try:
         for process in held:
@@ -81,9 +78,3 @@ def _stop(follower: Follower) -> ServerSnapshot | None:
     logger.warning("Stopping PostgreSQL, because a reload cannot disconnect it from the former primary")
     with follower.monitor.acting():
         return snapshot if stop.stop(runtime, stop.StopRequest(StopMode.IMMEDIATE, timeout=_STEP_SECONDS)) else None
-
-
-def _children(follower: Follower, title: re.Pattern[str]) -> list[processes.Process]:
-    postmaster = follower.runtime.postmaster()
-    found = processes.children(postmaster.pid) if postmaster else []
-    return [process for process in found if title.match(processes.title(process.pid))]

@@ -50,7 +50,7 @@ from .directory.tablespace_use import missing_tablespace
 from .feature import ServerFeature, ServerFeatures
 from .follow import Follower
 from .health.libraries import LibraryCheck
-from .health.wal_end import has_record_after, stored_commit_end
+from .health.wal_end import has_record_after, stored_commit_end, wal_ends_before
 from .housekeeping import Housekeeper
 from .lifecycle import crash_recovery as single_user
 from .lifecycle import foreign_history, restore_commands, stop
@@ -64,7 +64,6 @@ from .monitor import Monitor
 from .provisioning import Provisioner
 from .server import address, conflicts, controldata, postmaster
 from .server.connection import QueryError, run_once
-from .server.flushed_wal import wal_ends_before
 from .server.installed import InstalledVersion
 from .server.queries import LocalQueries
 from .server.runtime import FAILED_STATES, ServerRuntime
@@ -122,7 +121,7 @@ class Postgresql:
             queries.run,
             queries.in_database,
             managed=ManagedSlots(settings.data_dir),
-            query_without_timeout_in=queries.in_database_without_timeout,
+            query_without_timeout_in=lambda database: queries.in_database(database, timeout=False),
             record_deletion=self.runtime.inventory.record_deletion,
         )
         self._logical_slots = LogicalSlots(
@@ -199,8 +198,7 @@ class Postgresql:
         return replace(seen, installed_version=self._installed.now(), stored_commit_end=commits)
 
     def conn_url(self) -> str:
-        """Return the URL at which other members reach the server. After a change of `listen`, that is the previous
-        one until the server is restarted."""
+        """Return the URL at which other members reach the server. A change of `listen` counts after a restart."""
         settings, running = self.settings, self.runtime.running_settings
         if running is None or address.listens_as_configured(running, settings):
             self.published_url = settings.conn_url

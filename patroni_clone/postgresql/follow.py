@@ -23,8 +23,8 @@ from ..domain.waiver import Waiver
 from .archiving.wal_backlog import keep_before_following
 from .configuration import Configuration, recovery
 from .configuration.configfiles import ConfigError
-from .configuration.conninfo import source_conn
-from .configuration.guc import SETTINGS_QUERY, SettingRow
+from .configuration.conninfo import replication_conn
+from .configuration.guc import SettingRow
 from .directory import primary_slots
 from .lifecycle import foreign_history, stop
 from .lifecycle.replication_login import ReplicationLogin
@@ -33,7 +33,6 @@ from .monitor import Monitor
 from .server.callbacks import Action
 from .server.connection import QueryError, run_once
 from .server.runtime import ServerRuntime
-from .server.settings import CONNECT_TIMEOUT
 from .wal import incomplete_record, timelines
 
 logger = logging.getLogger(__name__)
@@ -68,7 +67,7 @@ class Follower:
         major = runtime.known_major if self.monitor.readable else runtime.major
         if not major:
             return RecoveryChange.NONE
-        if self.monitor.cut_off is not None and self.monitor.cut_off.curable:
+        if self.monitor.incomplete_record is not None and self.monitor.incomplete_record.repairable:
             return RecoveryChange.RESTART
         files, receiver = self._files_key(), self.monitor.receiver
         followed = upstream and replace(upstream, position=0)
@@ -109,13 +108,10 @@ class Follower:
         if self.runtime.state is not PgState.RUNNING:
             return None
         try:
-            found = self.runtime.heartbeat.query(
-                SETTINGS_QUERY, (recovery.names_to_ask(major),), timeout=self.runtime.query_seconds
-            )
+            return self.configuration.running_values(recovery.names_to_ask(major))
         except QueryError as error:
             logger.warning("The current recovery settings cannot be read: %s", error)
             return None
-        return [SettingRow(*row) for row in found]
 
     def _files_key(self) -> tuple[Any, ...]:
         settings = self.runtime.settings
@@ -148,7 +144,8 @@ class Follower:
             recovery.write_passfile(runtime.settings, upstream, major)
         self.upstream = upstream
         if not running:
-            result = self._start(role, wanted, timeout, task, None if role_change else "on_start")
+            with self.monitor.acting():
+                result = self._start(role, wanted, timeout, task, None if role_change else "on_start")
             if role_change:
                 runtime.callbacks.await_grace()  # after the start, because commits may need this standby
         else:
@@ -167,22 +164,13 @@ class Follower:
     def _start(
         self,
         role: Role,
-        wanted: dict[str, str],
-        timeout: float | None,
-        task: CriticalTask | None,
-        callback: Action | None,
-    ) -> StartResult:
-        with self.monitor.acting():
-            return self._start_on_a_timeline(role, wanted, timeout, task, callback)
-
-    def _start_on_a_timeline(
-        self,
-        role: Role,
         wanted: dict[str, str] | None,
         timeout: float | None,
         task: CriticalTask | None,
         callback: Action | None,
     ) -> StartResult:
+        """Start on the latest timeline, or on the cluster's if the latest one is foreign."""
+
         def start(timeline: int) -> StartResult:
             target = {_TARGET: str(timeline or "latest")} if timeline or self._timeline else {}
             result = self.starter.start(role, wanted and wanted | target, timeout=timeout, task=task, callback=callback)
@@ -224,9 +212,7 @@ class Follower:
             return upstream.kept_timeline
         if upstream is None or not upstream.conn_kwargs.get("host"):
             return 0
-        conn = source_conn(
-            upstream, self.runtime.settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT
-        )
+        conn = replication_conn(upstream, self.runtime.settings)
         try:
             return int(run_once(conn, "IDENTIFY_SYSTEM", timeout=self.runtime.settings.limits.upstream_timeline)[0][1])
         except QueryError as error:
@@ -244,9 +230,9 @@ class Follower:
     ) -> StartResult:
         runtime = self.runtime
         change = self.change(upstream, role)
-        found = self.monitor.cut_off
+        found = self.monitor.incomplete_record
         if change is RecoveryChange.RESTART:
-            if found is not None and not self._repair_cut_off(found):
+            if found is not None and not self._repair_incomplete_record(found):
                 return StartResult.FAILED
             return self.restart(role, wanted, timeout, task, None if role_change else "on_restart")
         runtime.set_role(role)
@@ -261,7 +247,7 @@ class Follower:
             self.configuration.reload_server(announce=not role_change)
         return StartResult.UP if runtime.state is PgState.RUNNING else StartResult.STARTING
 
-    def _repair_cut_off(self, found: incomplete_record.CutOff) -> bool:
+    def _repair_incomplete_record(self, found: incomplete_record.IncompleteRecord) -> bool:
         try:
             incomplete_record.repair(found)
         except OSError as error:
@@ -283,8 +269,9 @@ class Follower:
         callback: Action | None = "on_restart",
         between: Callable[[], None] | None = None,
     ) -> StartResult:
-        """Do a fast shutdown, call `between`, and start with these recovery settings, or as a primary if they are
-        None. As in Patroni, a shutdown by hand is followed by on_start, and `between` gets on_stop and on_start."""
+        """Do a fast shutdown, call `between`, and start with these recovery settings, or as a primary without any.
+
+        As in Patroni, a shutdown by hand is followed by on_start, and `between` gets on_stop and on_start."""
         runtime = self.runtime
         if callback and (between or self.monitor.closing):
             callback = "on_start"
@@ -300,7 +287,7 @@ class Follower:
             if between is not None:
                 runtime.fire("on_stop")
                 between()
-            result = self._start_on_a_timeline(role, wanted, timeout, task, callback)
+            result = self._start(role, wanted, timeout, task, callback)
             if result is StartResult.FAILED and runtime.state is PgState.START_FAILED:
                 runtime.set_state(PgState.RESTART_FAILED)
             return result

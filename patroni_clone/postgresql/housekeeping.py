@@ -84,7 +84,7 @@ class Housekeeper:
 
 @contextmanager
 def _logging_errors() -> Iterator[None]:
-    """Keep the thread alive, because nothing else deletes a kept copy before it fills the disk."""
+    """Log an error and keep the thread alive, because nothing else deletes a kept copy before it fills the disk."""
     try:
         yield
     except Exception:

@@ -38,6 +38,7 @@ from .server.runtime import FAILED_STATES, ServerRuntime
 from .server.status import CONNECTIONS_QUERY, StatusRow, monitoring_statement
 from .timeline_tracker import TimelineTracker
 from .wal import incomplete_record
+from .wal.incomplete_record import IncompleteRecord
 
 logger = logging.getLogger(__name__)
 
@@ -86,7 +87,7 @@ class Monitor:
         self.starter = starter
         self.replication = ReplicationMonitor(runtime, on_stream)
         self.receiver: Receiver | None = None
-        self.cut_off: incomplete_record.CutOff | None = None
+        self.incomplete_record: IncompleteRecord | None = None
         """The incomplete WAL record that keeps this standby from streaming, if there is one."""
         self.closing = False
         """True if the postmaster was last seen in a shutdown that the daemon had not begun."""
@@ -167,7 +168,7 @@ class Monitor:
         snapshot = self._facts()
         self._stopping = self._is_shutting_down(snapshot)
         if not snapshot.postmaster_alive:
-            self.receiver = self.cut_off = None
+            self.receiver = self.incomplete_record = None
             self.runtime.set_positions(None)
             if not self._acting and snapshot.data_dir is DataDir.PRESENT:
                 control, restoring = self.control_data(), self.configuration.trusting
@@ -205,13 +206,13 @@ class Monitor:
             filled = replace(filled, collation_mismatch=True)
         if filled.replay_paused:
             filled = replace(filled, limits_too_low=self._limits_too_low(deadline))
-        self.cut_off = self._find_cut_off(filled)
+        self.incomplete_record = self._find_incomplete_record(filled)
         self._detect_wal_end(filled)
         filled = self._with_replay(self._with_wal_end(filled))
         waiting = filled.replay_blocked or filled.replay_paused or filled.replay_delayed
         self._replay_meter.sample(time.monotonic(), filled.replay_lsn, filled.receive_lsn, waiting=waiting)
         return self._timelines.with_start(
-            self._timelines.with_timeline(_without_false_position(filled, self.cut_off), deadline)
+            self._timelines.with_timeline(_without_false_position(filled, self.incomplete_record), deadline)
         )
 
     def _limits_too_low(self, deadline: Deadline) -> tuple[str, ...]:
@@ -290,13 +291,13 @@ class Monitor:
                 self._adopting = False
                 runtime.set_role(Role.DEMOTED, only_from=Role.PRIMARY)
             if runtime.starting and not runtime.killed:
-                self.starter.look()
+                self.starter.check_ready()
             elif seen[0] in _UP:
                 note_exit(runtime, seen, self.control_data)
             return
         if seen[0] not in _UP and seen == runtime.state_and_since():
             self.adopt()
-        self.starter.look()
+        self.starter.check_ready()
 
     def adopt(self) -> None:
         """Adopt, without changing it, a running server that this daemon did not start or had given up."""
@@ -441,7 +442,7 @@ class Monitor:
             return True
         return not deadline.passed and self.starter.isready_code() == 1
 
-    def _find_cut_off(self, snapshot: ServerSnapshot) -> incomplete_record.CutOff | None:
+    def _find_incomplete_record(self, snapshot: ServerSnapshot) -> IncompleteRecord | None:
         if not snapshot.in_recovery or snapshot.receiving or snapshot.receive_lsn <= snapshot.replay_lsn:
             return None
         if self.runtime.disk_silent():
@@ -472,7 +473,7 @@ class Monitor:
         filled = row.fill(snapshot)
         if not filled.in_recovery:
             return replace(filled, redo_lsn=filled.redo_lsn or self._redo_lsn)
-        filled = self._with_wal_end(_without_false_position(filled, self._find_cut_off(filled)))
+        filled = self._with_wal_end(_without_false_position(filled, self._find_incomplete_record(filled)))
         filled = self._with_replay(filled)
         if not filled.timeline:
             return self._timelines.with_start(replace(filled, timeline=self._timelines.known()))
@@ -514,7 +515,7 @@ class Monitor:
             promoted_since = self.runtime.role is Role.PRIMARY and last.state.endswith("recovery")
             return ControlData() if promoted_since else last
         try:
-            found = os.stat(os.path.join(self.runtime.settings.data_dir, "global", "pg_control"))
+            found = os.stat(controldata.control_path(self.runtime.settings.data_dir))
         except OSError:
             return ControlData()
         known = self._control
@@ -532,7 +533,7 @@ class Monitor:
         return known.content if known and stamp and stamp == known.settings_stamp else self.control_data()
 
 
-def _without_false_position(snapshot: ServerSnapshot, found: incomplete_record.CutOff | None) -> ServerSnapshot:
+def _without_false_position(snapshot: ServerSnapshot, found: IncompleteRecord | None) -> ServerSnapshot:
     """Correct the position of a standby that is stuck at an incomplete record.
 
     A refused walreceiver reports the LSN that it requested as received, on a timeline of which it has nothing. The

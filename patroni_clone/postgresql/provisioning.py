@@ -114,7 +114,7 @@ class Provisioner:
             except OSError as error:
                 logger.error("The replica could not be created: %s", error)
                 created = False
-            half_made = not created and builder.left_something()
+            half_made = not created and builder.left_files()
             self.runtime.unfinished = Unfinished.COPY if half_made else None
             self._bootstrapper.abandon()
             if created and creating:
@@ -218,7 +218,7 @@ class Provisioner:
         )
         with self._monitor.acting(), self.runtime.remarks.attempt("data directory"):
             if not keeper.clear(keep, needed, disposal):
-                if complete and os.path.exists(os.path.join(data_dir, "global", "pg_control")):
+                if complete and os.path.exists(controldata.control_path(data_dir)):
                     links.forget(data_dir)  # the operator may move the directory, and its links with it
                 return False
             if keep_data:

@@ -84,7 +84,7 @@ def test_an_order_to_kill_does_not_end_the_lease(member: Member, guard: Guardian
     due = in_(TIMEOUT)
     assert guard.arm(due)
     postmaster = psutil.Process(member.pid())
-    guard.execute(processes.home(member.pid()))
+    guard.execute(processes.working_directory(member.pid()))
     assert guard.deadline == due
     eventually(lambda: gone(postmaster))
 
@@ -285,7 +285,7 @@ def test_what_is_not_this_server_is_never_killed(
 
 def test_a_server_in_a_container_is_never_killed(unharmed: Member) -> None:
     """Its directory has the same name there, and is another one. Here it is the same one, which is all that counts."""
-    data_dir, program = processes.home(unharmed.pid()), shutil.which("sleep") or ""
+    data_dir, program = processes.working_directory(unharmed.pid()), shutil.which("sleep") or ""
     server = Path(data_dir).parent / "postgres"
     shutil.copyfile(program, server)
     server.chmod(0o700)

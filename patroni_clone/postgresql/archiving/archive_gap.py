@@ -92,7 +92,7 @@ class ArchiveGap:
             )
 
 
-def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = lambda: True) -> list[str]:
+def close(settings: PgSettings, commands: Commands, may_continue: Callable[[], bool] = lambda: True) -> list[str]:
     """Archive the files of ended timelines that the archive lacks, and return those that archive_command refused.
 
     Without a restore_command the archive cannot be checked, so only the timeline numbers that the promotion has skipped
@@ -102,27 +102,27 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
     newest = newest_segment(directory)
     skipped, mode = reserved_before(directory, newest), value_after_restart(settings, "archive_mode")
     if mode == "always":  # There is no gap, but a power failure may have lost the status of an archived file.
-        remaining_wal.mark_already_archived(settings, commands, newest, go_on)
+        remaining_wal.mark_already_archived(settings, commands, newest, may_continue)
     if not (checkable or skipped) or mode != "on":
         return []
     own = history_name(newest)
     # The current history goes first. A standby that found only the history of a lost timeline would not start.
-    if not wait_until(lambda: not (_is_ready(directory, own) and go_on()), settings.limits.history_archived, 0.1):
+    if not wait_until(
+        lambda: not (_is_ready(directory, own) and may_continue()), settings.limits.history_archived, 0.1
+    ):
         return [own]
     if not checkable:
-        for name in takewhile(lambda _: go_on(), skipped):
-            remaining_wal.archive_file(
-                settings, name, commands
-            )  # It may refuse because the archive has the real history.
+        for name in takewhile(lambda _: may_continue(), skipped):
+            remaining_wal.archive_file(settings, name, commands)  # It fails if the archive has the real history.
         return []
-    remaining_wal.mark_already_archived(settings, commands, newest, go_on)
+    remaining_wal.mark_already_archived(settings, commands, newest, may_continue)
     histories = [history_name(number) for number in range(newest - 1, 1, -1)]
     missing = []
     for names in (histories, _received(directory, newest)):
-        missing += _missing(settings, commands, directory, takewhile(lambda _: go_on(), names))
+        missing += _missing(settings, commands, directory, takewhile(lambda _: may_continue(), names))
     left = []
     for name in reversed(missing):
-        if not go_on():
+        if not may_continue():
             return []
         if remaining_wal.archive_file(settings, name, commands):
             logger.info("Archived %s, which the former leader had not archived", name)

@@ -60,8 +60,7 @@ def run_command(
     path = os.path.join(os.path.basename(wal_dir(data_dir, major_version(data_dir))), name or segment)
     values = {"p": path, "f": segment, "r": _OLDEST_SEGMENT, "%": "%"}
     text = re.sub(r"%(.)", lambda m: values.get(m[1], m[0]), command)
-    # In asynchronous mode, pgBackRest pushes only the files that PostgreSQL has marked. Here it must push exactly the
-    # given one.
+    # In asynchronous mode, pgBackRest would push the files that PostgreSQL has marked, instead of the given one.
     env = {"PGBACKREST_ARCHIVE_ASYNC": "n"}
     script, hooks = Script(script_umask(data_dir)), OutputHooks(supervisor=supervisor) if supervisor else None
     return commands.run(text, shell=True, cwd=data_dir, script=script, timeout=timeout, env=env, hooks=hooks)
@@ -163,7 +162,7 @@ def is_archived(settings: PgSettings, path: str, commands: Commands, *, refused:
 
 
 def mark_already_archived(
-    settings: PgSettings, commands: Commands, timeline: int, go_on: Callable[[], bool] = lambda: True
+    settings: PgSettings, commands: Commands, timeline: int, may_continue: Callable[[], bool] = lambda: True
 ) -> None:
     """Mark ready files of timelines before `timeline` as done if another primary has archived them. Raises OSError.
 
@@ -171,7 +170,11 @@ def mark_already_archived(
     """
     directory = settings.wal_dir
     for name in ready_segments(directory):
-        if timeline_of(name) < timeline and go_on() and is_archived(settings, os.path.join(directory, name), commands):
+        if (
+            timeline_of(name) < timeline
+            and may_continue()
+            and is_archived(settings, os.path.join(directory, name), commands)
+        ):
             mark_archived(settings, name)
 
 

@@ -1,7 +1,7 @@
 """The segments in `<data_dir>.unarchived`, where they are safe from a standby, which removes WAL without archiving it.
 
 They are copied there as far as `server.wal_budget` allows, and the others are given up.
-Release 1.8.0 has also moved segments there, and has left symbolic links to them in the WAL directory.
+The WAL directory may have symbolic links to some of them, which release 1.8.0 left when it moved segments there.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def save_unarchived(settings: PgSettings, budget: WalBudget, planned: int = 0) -
 
 
 def report_gap(settings: PgSettings, cause: str, remaining: list[str]) -> None:
-    """The note names the first of the `remaining` files, because the daemon may still archive them in time."""
+    """Log a gap, and note the first of the `remaining` files, because the daemon may still archive them in time."""
     logger.error("%s. The archive may have a gap. Fix archive_command, and then take a new base backup", cause)
     note = gap_note(settings)
     if settings.dynamic.data.get("backup") or (remaining and note.exists()):
@@ -123,7 +123,7 @@ def free_for_clone(settings: PgSettings, space: CloneSpace, inventory: Inventory
             before = size_of(directory)
             for path in location(settings).glob("[0-9A-F]*"):
                 if not any(Path(each, wal, path.name).is_symlink() for each in kept for wal in WAL_LINKS):
-                    removal.remove_segment(str(path))
+                    removal.remove_file(str(path))
             if freed := before - size_of(directory):
                 inventory.record_deletion(directory, freed, "A clone needed the disk space of this unarchived WAL.")
                 report_gap(settings, "Unarchived WAL has been deleted", [])

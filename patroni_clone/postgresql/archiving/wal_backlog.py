@@ -67,7 +67,7 @@ def keep_before_following(runtime: ServerRuntime, *, may_copy: bool) -> None:
 
 
 class WalBacklog:
-    """Works on its own thread, because the archive may hang."""
+    """Archives and removes the backlog in a separate thread, because the archive may hang."""
 
     def __init__(self, runtime: ServerRuntime) -> None:
         self._runtime = runtime
@@ -158,7 +158,7 @@ class WalBacklog:
         if saved.is_linked(settings, path.name):
             removal.put_segment_back(str(path), settings.wal_dir)
         else:
-            removal.remove_segment(str(path))
+            removal.remove_file(str(path))
         receipt.unlink(missing_ok=True)
         logger.info("Archived %s, which had been saved in %s", path.name, path.parent)
         return True
@@ -198,7 +198,7 @@ class WalBacklog:
         if not names or not remaining_wal.has_archive(settings) or not self._may_act():
             return
         for name in names:
-            removal.remove_segment(os.path.join(settings.wal_dir, name))
+            removal.remove_file(os.path.join(settings.wal_dir, name))
             saved.status_file(settings, name, "done").unlink(missing_ok=True)
         logger.info("Removed %d archived WAL segments (%s to %s) from the full disk", len(names), names[0], names[-1])
 

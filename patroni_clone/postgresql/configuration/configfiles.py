@@ -79,8 +79,7 @@ class ConfigFiles:
             raise self._write_error(self.base, error) from None
 
     def _restore_base(self) -> None:
-        """Restore a deleted base file. The generated file must never take its place, because it would include
-        itself."""
+        """Restore a deleted base file. The generated file cannot replace it, because it would include itself."""
         backup = self._backup(self.base)
         content = _content(backup)
         if content.startswith(HEADER.encode()):
@@ -122,7 +121,7 @@ class ConfigFiles:
             kept = {name: value for name, value in recovery.items() if name not in NEVER_CONF}
             text += "\n# recovery.conf\n" + format_settings(sorted(kept.items()))
         secret = "sslpassword=" in (recovery or {}).get("primary_conninfo", "")
-        self._write(self.conf, text, most=0o600 if secret else 0o777)
+        self._write(self.conf, text, max_mode=0o600 if secret else 0o777)
         if strip_auto and major >= pg.RECOVERY_PARAMETERS:
             self.strip_auto_conf()
 
@@ -156,8 +155,7 @@ class ConfigFiles:
                 raise self._write_error(self.conf, error) from None
 
     def strip_auto_conf(self, names: Collection[str] = RECOVERY_PARAMETERS) -> bool:
-        """Remove these settings, by default the recovery settings, from postgresql.auto.conf. Return True if there were
-        any.
+        """Remove these settings from postgresql.auto.conf. Return True if there were any.
 
         All other lines stay exactly as they are.
         """
@@ -204,8 +202,7 @@ class ConfigFiles:
         return self._write_lines("pg_hba", "hba_file", self.hba, role, again=again)
 
     def hba_content(self, *, saved: bool = False) -> bytes:
-        """Return the content of pg_hba.conf or, with `saved`, of its backup, which `write_trusting_hba` does not
-        affect."""
+        """Return the content of pg_hba.conf or, with `saved`, of its backup from before `write_trusting_hba`."""
         return _content(self._backup(self.hba) if saved else self.hba)
 
     def write_ident(self, role: str) -> bool:
@@ -258,8 +255,7 @@ class ConfigFiles:
         return self._write_if_changed(path, content)
 
     def check_hba(self, former: bytes, rules: Iterable[tuple[bool, int, str | None]]) -> bool:
-        """Return True if a server can start with the file that was just written. Otherwise restore the `former`
-        content.
+        """Return True if a server can start with the new file. Otherwise restore the `former` content.
 
         `rules` are the rows of `HBA_QUERY`. A running server keeps its old rules if the new ones are invalid, but a
         starting one fails. Refused rules are saved beside the file, so that no start uses them.
@@ -279,8 +275,7 @@ class ConfigFiles:
         return False
 
     def refuse_hba(self, former: bytes) -> None:
-        """Save the rules that were just written as refused, so that no start uses them, and restore the `former`
-        ones."""
+        """Save the new rules as refused, so that no start uses them, and restore the `former` ones."""
         self._write(self._refused_hba(), _content(self.hba))
         self._write(self.hba, former)
 
@@ -307,8 +302,7 @@ class ConfigFiles:
         return bool(given) and os.path.realpath(configured) != os.path.realpath(path)
 
     def append_hba(self, lines: Iterable[str]) -> None:
-        """Append the lines of `bootstrap.pg_hba` to a new cluster's file, unless `postgresql.pg_hba` replaces that
-        file.
+        """Append the lines of `bootstrap.pg_hba` to a new cluster's file, unless `postgresql.pg_hba` replaces it.
 
         A restored backup may lack the file, or already have the lines from its original bootstrap.
         """
@@ -331,8 +325,7 @@ class ConfigFiles:
         self._write(self.hba, f"{old}{separator}\n{added}".encode(errors="surrogateescape"))
 
     def write_trusting_hba(self) -> None:
-        """Admit only local connections, without passwords, because the roles of a custom bootstrap may have other
-        ones."""
+        """Admit only local connections, without passwords, because restored roles may have other ones."""
         superuser = self._settings.superuser.username or "all"
         replication = self._settings.replication.username or "all"
         lines = [
@@ -359,8 +352,7 @@ class ConfigFiles:
     # -- backups
 
     def save_backups(self, *, but: str = "") -> None:
-        """Copy the files into the data directory, for backup tools that skip `*.conf` files or links. Errors are
-        logged.
+        """Copy the files into the data directory, for backup tools that skip `*.conf` or links. Errors are logged.
 
         `but` names a broken file that is not to be copied.
         """
@@ -392,8 +384,7 @@ class ConfigFiles:
                 logger.error("Cannot restore %s from its backup: %s", path, error)
 
     def _portable(self, content: bytes) -> bytes:
-        """Remove the lines that apply only to the backup's source, such as a Debian server, and would prevent a start
-        here.
+        """Remove the lines that apply only to the backup's source, such as a Debian server, and prevent a start.
 
         These are its data directory, its pid file, and required files or directories that do not exist here.
         """
@@ -482,10 +473,9 @@ class ConfigFiles:
         self._write(path, data)
         return True
 
-    def _write(self, path: str, content: str | bytes, *, most: int = 0o777) -> None:
-        """Write a file. `most` is the most permissive mode allowed."""
+    def _write(self, path: str, content: str | bytes, *, max_mode: int = 0o777) -> None:
         try:
-            write_even_if_full(path, content, mode=file_mode(path, self._settings.data_dir) & most)
+            write_even_if_full(path, content, mode=file_mode(path, self._settings.data_dir) & max_mode)
         except OSError as error:
             raise self._write_error(path, error) from None
 

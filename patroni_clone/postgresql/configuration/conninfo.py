@@ -14,15 +14,14 @@ from ...domain import pg_versions as pg
 from ...domain.server import Upstream
 from ...domain.syncnames import standby_name
 from ..server.connection import known_keywords
-from ..server.settings import Credentials, PgSettings
+from ..server.settings import CONNECT_TIMEOUT, Credentials, PgSettings
 
 PRIMARY_CONNINFO_KEYS = (
     *("dbname", "user", "passfile", "password", "host", "port", "sslmode", "sslcompression", "sslcert", "sslkey"),
     *("sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "application_name", "krbsrvname", "gssencmode"),
     *("channel_binding", "target_session_attrs", "sslnegotiation"),
 )
-# This follows conninfo_parse in libpq: a quote inside a value is an ordinary character, and a closing quote ends the
-# value.
+# As in libpq's conninfo_parse, a quote inside a value is an ordinary character, and a closing quote ends the value.
 _PAIR = re.compile(
     r"\s*(?P<key>\w+)\s*=\s*(?:'(?P<quoted>(?:[^'\\]|\\.)*)'|(?!')(?P<plain>(?:[^\s\\]|\\.)*\\?))", re.S | re.ASCII
 )
@@ -71,6 +70,11 @@ def source_conn(source: Upstream, login: Credentials, **more: Any) -> dict[str, 
     """Return the parameters of a connection to another server: its address, the login, and `more`."""
     address = {key: value for key, value in source.conn_kwargs.items() if key in ("host", "port", "dbname") and value}
     return {**address, **_for_link(source, login).conn_kwargs(), **more}
+
+
+def replication_conn(source: Upstream, settings: PgSettings) -> dict[str, Any]:
+    """Return the parameters of a replication connection to another server."""
+    return source_conn(source, settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
 
 
 def _for_link(source: Upstream, login: Credentials) -> Credentials:

@@ -143,13 +143,13 @@ def _run_program(program: str, timeout: float, *arguments: str) -> Completed:
 class GucCheck:
     """Checks parameters against one server program. The last results are cached, so each problem is reported once.
 
-    `tell` receives each correction.
+    `report` receives each correction.
     """
 
     def __init__(
-        self, program: str, tell: Callable[[Correction], None] = _log_correction, limits: TimeLimits = DEFAULT_LIMITS
+        self, program: str, report: Callable[[Correction], None] = _log_correction, limits: TimeLimits = DEFAULT_LIMITS
     ) -> None:
-        self._program, self._tell, self._limits = program, tell, limits
+        self._program, self._report, self._limits = program, report, limits
         self.gap = ""
         """Why a check of the last library, certificate or file could not run."""
         self._known: list[str] = []
@@ -212,12 +212,12 @@ class GucCheck:
             if name.lower() == "io_method" and value.strip().lower() == "io_uring" and (why := io_uring.refusal()):
                 text = f"Using io_method=worker instead of {value}, because io_uring cannot be used here: {why}"
                 parameters[name] = "worker"
-                self._tell(Correction(name, value, text, why, used="worker"))
+                self._report(Correction(name, value, text, why, used="worker"))
             if name.lower() == "huge_pages" and parse_bool(value) and no_huge_pages(megabytes):
                 why = "this machine has too few huge pages (see vm.nr_hugepages)"
                 text = f"Using huge_pages=try instead of {value}: {why}"
                 parameters[name] = "try"
-                self._tell(Correction(name, value, text, why, used="try"))
+                self._report(Correction(name, value, text, why, used="try"))
 
     def certificate_problem(self, tls: Mapping[str, str], data_dir: str) -> str:
         """Return why a server with these `ssl` parameters could not start, or '' if it could or that is unknown."""
@@ -287,15 +287,13 @@ class GucCheck:
         self._answers.pop("sessions", None)
 
     def unreadable(self, included: str, parameters: Mapping[str, str], data_dir: str) -> str:
-        """Return why a server with these parameters could not read an included file, or '' if it could or that is
-        unknown."""
+        """Return why a server with these parameters could not read an included file, or '' if no reason is known."""
         done = self._run({"include": included, **parameters}, "config_file", data_dir)
         why = _REFUSAL.search(done.stderr)
         return why[1] if done.code and why and self._run(parameters, "config_file", data_dir).code == 0 else ""
 
     def corrected(self, content: str, parameters: Mapping[str, str], data_dir: str) -> str | None:
-        """Return a file's content without the lines that the server refuses, or None if its error does not name
-        them."""
+        """Return a file's content without the lines that the server refuses, or None if its error names none."""
         for _ in range(_ROUNDS):
             with secret_file(content) as path:
                 done = self._run({"include": path, **parameters}, "config_file", data_dir)
@@ -308,8 +306,7 @@ class GucCheck:
         return None
 
     def connectable(self, parameters: Mapping[str, str], data_dir: str, config_file: str = "") -> dict[str, str]:
-        """Return the parameters without the session libraries that cannot be loaded, which would prevent all
-        connections.
+        """Return the parameters without unloadable session libraries, which would prevent all connections.
 
         A running server accepts such a setting without checking the files. `config_file` is the server's file, which
         may be outside `data_dir`.
@@ -361,7 +358,7 @@ class GucCheck:
         value = ",".join(f'"{library}"' for library in good)
         for library, why in refused.items():
             text = f"Removing {library} from {name}, because otherwise no client could connect: {why}"
-            self._tell(Correction(name, library, text, why, used=value))
+            self._report(Correction(name, library, text, why, used=value))
         return value
 
     def _cached(
@@ -423,31 +420,34 @@ class GucCheck:
             too_low = float(outside["value"]) < float(low)
             used = low if too_low else high  # a plain number is in the parameter's base unit, as the limits are
             direction = "low, increasing" if too_low else "big, decreasing"
-            told = f"Value={value} of parameter={name} is too {direction} to {used}"
+            message = f"Value={value} of parameter={name} is too {direction} to {used}"
             parameters[name] = used
-            self._tell(Correction(name, value, told, text, used=used))
-        elif name.lower() in time_zones.SETTINGS and (zone := time_zones.present(value)):
-            told = f"Using {name}={zone} instead of {value}, which is an obsolete name that this machine does not know"
+            self._report(Correction(name, value, message, text, used=used))
+        elif name.lower() in time_zones.SETTINGS and (zone := time_zones.current_name(value)):
+            message = (
+                f"Using {name}={zone} instead of {value}, which is an obsolete name that this machine does not know"
+            )
             parameters[name] = zone
-            self._tell(Correction(name, value, told, text, used=zone))
+            self._report(Correction(name, value, message, text, used=zone))
         else:
             self._leave_out(parameters, name, f"{text}. {hint}" if hint else text)
 
     def _leave_all_out(self, parameters: dict[str, str], names: Sequence[str], why: str) -> None:
-        """Remove any number of parameters, naming the first few and counting the rest. An empty `why` means unknown
-        names."""
+        """Remove parameters, naming the first few and counting the rest. An empty `why` means unknown names."""
         for name in names[:MOST_NAMED]:
             self._leave_out(parameters, name, why, "" if why else self._similar(name))
         if others := names[MOST_NAMED:]:
             values = [parameters.pop(name) for name in others]
-            told = f"Removing {len(others)} more parameters from the config, starting with parameter={_line(others[0])}"
-            self._tell(Correction(others[0], values[0], f"{told}: {why or 'PostgreSQL does not know them'}", why))
+            message = (
+                f"Removing {len(others)} more parameters from the config, starting with parameter={_line(others[0])}"
+            )
+            self._report(Correction(others[0], values[0], f"{message}: {why or 'PostgreSQL does not know them'}", why))
 
     def _leave_out(self, parameters: dict[str, str], name: str, why: str, similar: str = "") -> None:
         value = parameters.pop(name)
-        told = f"Removing unexpected parameter={_line(name)} value={_line(concealed(value, name))} from the config"
+        message = f"Removing unexpected parameter={_line(name)} value={_line(concealed(value, name))} from the config"
         reason = why or (f"did you mean {similar}?" if similar else "")
-        self._tell(Correction(name, value, f"{told}: {reason}" if reason else told, why, similar))
+        self._report(Correction(name, value, f"{message}: {reason}" if reason else message, why, similar))
 
     def _similar(self, name: str) -> str:
         if not self._known:
@@ -489,22 +489,14 @@ class GucCheck:
         return Completed(0, "", "") if _NO_SOCKET in done.stderr else done
 
     def _run(self, parameters: Mapping[str, str], question: str, data_dir: str) -> Completed:
-        """Run `postgres -C question`, or with an empty `question` a start that fails at the socket. The code is None on
-        failure to run."""
+        """Run `postgres -C question`, or with an empty `question` a start that fails at the socket."""
         socket_only = ("-c", "listen_addresses=", "-c", f"unix_socket_directories={_NO_SOCKET}")
         asking = ("-C", question) if question else socket_only
         text = format_settings(parameters.items())
         try:
             with secret_file(text) as path:
-                return _run_program(
-                    self._program,
-                    self._limits.parameter_check,
-                    *asking,
-                    "-D",
-                    data_dir,
-                    f"--config-file={path}",
-                    *scratch_options(),
-                )
+                arguments = (*asking, "-D", data_dir, f"--config-file={path}", *scratch_options())
+                return _run_program(self._program, self._limits.parameter_check, *arguments)
         except (OSError, UnicodeError) as error:
             return Completed(None, "", str(error))
 
@@ -514,7 +506,7 @@ def _corrected(line: str, wrong: Collection[str]) -> str:
     found = parse_line(line)
     if found is None or found.name not in wrong:
         return line
-    zone = time_zones.present(found.value) if found.name in time_zones.SETTINGS else None
+    zone = time_zones.current_name(found.value) if found.name in time_zones.SETTINGS else None
     return format_settings([(found.name, zone)]) if zone else f"# not usable here: {line}"
 
 

@@ -31,9 +31,9 @@ def loadable(
     refused: dict[str, str] = {}
     for library in libraries:
         done = load([*good, library])
-        said = _REFUSED.search(done.stderr) or (None if certain else _ERROR.search(done.stderr))
-        if done.code and said is not None:
-            refused[library] = said[said.lastindex or 0]
+        error = _REFUSED.search(done.stderr) or (None if certain else _ERROR.search(done.stderr))
+        if done.code and error is not None:
+            refused[library] = error[error.lastindex or 0]
         else:
             good.append(library)
     return good, refused

@@ -156,7 +156,7 @@ class Configuration:
                 self.runtime.major,
                 strip_auto=not self.keep_recovery,
                 own_hba=self.trusting,
-                included=self._users_file.stand_in(wanted),
+                included=self._users_file.substitute(wanted),
                 defaults=syncfs.default_parameters(self.runtime.settings.data_dir, self.runtime.major),
             )
             self.written = wanted
@@ -351,7 +351,7 @@ class Configuration:
         runtime = self.runtime
         wanted = self.wanted()
         names = parameters.names_to_ask(wanted, self.written)
-        settings = self._running_values(names)
+        settings = self.running_values(names)
         self._unapplied.reconfigured(wanted, settings)
         found = parameters.changes(settings, wanted, self.written, runtime.settings.postgresql_conf)
         self._find_unknown(wanted)
@@ -368,7 +368,7 @@ class Configuration:
             changed = True
         else:  # The results are cached, so that clients need not wait for these checks during a failover.
             self._accepted_recovery()
-            self._users_file.stand_in(self._without_unknown(wanted))
+            self._users_file.substitute(self._without_unknown(wanted))
         if not changed:
             logger.info("No PostgreSQL configuration items changed, nothing to reload.")
             return
@@ -376,7 +376,7 @@ class Configuration:
         if new_hba and former:
             self._undo_lockout(former, refused=refused)
         self._unapplied.reloaded(runtime.heartbeat.query(FILE_ERRORS_QUERY, timeout=runtime.query_seconds))
-        self._unapplied.reconfigured(wanted, self._running_values(names))
+        self._unapplied.reconfigured(wanted, self.running_values(names))
         waiting = runtime.heartbeat.query(parameters.PENDING_QUERY, timeout=runtime.query_seconds)
         runtime.pending_restart = parameters.pending_restart(
             [SettingRow(*row) for row in waiting],
@@ -384,7 +384,7 @@ class Configuration:
             partial(parameters.value_after_restart, runtime.settings),
         )
 
-    def _running_values(self, names: list[str]) -> list[SettingRow]:
+    def running_values(self, names: list[str]) -> list[SettingRow]:
         rows = self.runtime.heartbeat.query(SETTINGS_QUERY, (names,), timeout=self.runtime.query_seconds)
         return [SettingRow(*row) for row in rows]
 
@@ -566,6 +566,4 @@ class Configuration:
         runtime = self.runtime
         if runtime.major < pg.RECOVERY_PARAMETERS:
             return {row.name: row.setting for row in recovery.recovery_conf_rows(runtime.settings) if row.setting}
-        asked = recovery.names_to_ask(runtime.major)
-        found = runtime.heartbeat.query(SETTINGS_QUERY, (asked,), timeout=runtime.query_seconds)
-        return recovery.values_in_force([SettingRow(*row) for row in found])
+        return recovery.values_in_force(self.running_values(recovery.names_to_ask(runtime.major)))

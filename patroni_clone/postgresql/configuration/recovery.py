@@ -1,5 +1,4 @@
-"""The recovery settings, which make a server a standby and name its upstream, and their comparison with a running
-server.
+"""The recovery settings, which make a server a standby of its upstream, and their comparison with a running server.
 
 From PostgreSQL 12 they are parameters in postgresql.conf, and a signal file selects standby mode. In earlier versions,
 recovery.conf does both.
@@ -211,8 +210,7 @@ def forgotten_target(settings: PgSettings, wanted: Mapping[str, str]) -> str:
 
 
 def restore_settings(settings: PgSettings, configured: Mapping[str, str] | None, *, keep: bool) -> dict[str, str]:
-    """Return the recovery settings of a custom bootstrap: those `configured` for the method and, with `keep`, those
-    that the restore tool wrote, which take precedence."""
+    """Return the recovery settings of a custom bootstrap. With `keep`, the restore tool's override the method's."""
     values = dict(configured or {})
     if keep:
         for name in (RECOVERY_CONF, "postgresql.auto.conf"):

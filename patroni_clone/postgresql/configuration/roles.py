@@ -10,7 +10,7 @@ from ...config.keys.server import ROLE_ATTRIBUTES
 from ...domain import pg_versions as pg
 from ...domain.values import identifier
 from ..server.connection import LONG_SESSION_OPTIONS, Connection
-from ..server.settings import Credentials, PgSettings
+from ..server.settings import PgSettings
 
 # The statements must neither wait for standbys nor be logged.
 SILENCE = (
@@ -50,24 +50,20 @@ def role_statement(name: str, password: str | None, attributes: Iterable[str]) -
     return f"DO {tag}{body}{tag}"
 
 
-def _wanted(settings: PgSettings, major: int) -> Iterable[str]:
+def needed_statements(settings: PgSettings, major: int) -> Iterable[str]:
     """Yield the statements for the roles that replication and pg_rewind need."""
     replication, rewind, superuser = settings.replication, settings.rewind, settings.superuser
     if replication.username and replication.username != superuser.username:
         yield role_statement(replication.username, replication.password, ("REPLICATION", "LOGIN"))
     if major >= pg.REWIND_ROLE and rewind.username and rewind.username != superuser.username:
-        yield role_statement(rewind.username, rewind.password, _rewind_attributes(rewind, replication))
+        attributes = ("LOGIN", "REPLICATION") if rewind.username == replication.username else ("LOGIN",)
+        yield role_statement(rewind.username, rewind.password, attributes)
         for function in REWIND_FUNCTIONS:
             yield f"GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {identifier(rewind.username)}"
 
 
-def _rewind_attributes(rewind: Credentials, replication: Credentials) -> tuple[str, ...]:
-    return ("LOGIN", "REPLICATION") if rewind.username == replication.username else ("LOGIN",)
-
-
 def usable_users(users: Mapping[str, Any], own: Container[str | None]) -> tuple[dict[str, Any], list[str]]:
-    """Return `bootstrap.users` without the daemon's `own` roles and unknown attributes, and a message for each
-    omission."""
+    """Return `bootstrap.users` without the daemon's `own` roles and unknown attributes, and a message for each."""
     wanted: dict[str, Any] = {}
     left_out = []
     for name, definition in users.items():
@@ -113,10 +109,6 @@ def superuser_statement(settings: PgSettings) -> str | None:
     if not (login.username and login.password):
         return None
     return role_statement(login.username, login.password, ("SUPERUSER", "LOGIN"))
-
-
-def needed_statements(settings: PgSettings, major: int) -> list[str]:
-    return list(_wanted(settings, major))
 
 
 def execute_silently(conn_kwargs: Mapping[str, Any], statements: Iterable[str]) -> None:

@@ -33,10 +33,10 @@ australia/tasmania Australia/Hobart  australia/victoria Australia/Melbourne  aus
 america/buenos_aires America/Argentina/Buenos_Aires  america/indianapolis America/Indiana/Indianapolis
 america/louisville America/Kentucky/Louisville
 """
-_PRESENT = dict(zip(_FORMER.split()[::2], _FORMER.split()[1::2], strict=True))
+_CURRENT = dict(zip(_FORMER.split()[::2], _FORMER.split()[1::2], strict=True))
 SETTINGS = ("timezone", "log_timezone")
 
 
-def present(name: str) -> str | None:
+def current_name(name: str) -> str | None:
     """Return the current name of a time zone, or None if `name` is not an obsolete one."""
-    return _PRESENT.get(name.strip().lower())
+    return _CURRENT.get(name.strip().lower())

@@ -1,4 +1,4 @@
-"""Remarks on parameters that the server does not use as they are configured."""
+"""Reports the parameters that the server does not use as they are configured."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class UnappliedParameters:
         return f"{reason}; did you mean {correction.similar}?" if correction and correction.similar else reason
 
     def _describe(self, name: str) -> str:
-        """The value is left out: the parameter may be a misspelt `archive_command` that contains a secret."""
+        """Return the remark without the value, which may be the secret of a misspelt `archive_command`."""
         location = self._location_of(name)
         return f"Parameter {name} is not used as configured: {self.reason(name)}" + (
             f" ({location})" if location else ""

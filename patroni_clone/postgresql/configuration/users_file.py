@@ -1,5 +1,4 @@
-"""The user's file that the generated postgresql.conf includes: the original postgresql.conf, or
-`postgresql.custom_conf`.
+"""The user's file that the generated postgresql.conf includes: the original one, or `postgresql.custom_conf`.
 
 PostgreSQL loads its configuration completely or not at all. If this file is missing or has one invalid line, a running
 server accepts no new setting, not even synchronous_standby_names, and a crashed one does not start. The backup from the
@@ -33,7 +32,7 @@ class UsersFile:
         self._last_valid: tuple[bytes | None, frozenset[str]] = (None, frozenset())
         self._error = ""
 
-    def stand_in(self, parameters: Mapping[str, str]) -> str:
+    def substitute(self, parameters: Mapping[str, str]) -> str:
         """Return the path to include instead of the file, or '' to include the file itself."""
         content, (valid, overridden) = self._whole_content(), self._last_valid
         if content is not None and content == valid and overridden.issubset(parameters):
@@ -42,7 +41,7 @@ class UsersFile:
         if not why:
             self._last_valid, self._error = (content, frozenset(parameters)), ""
             return ""
-        found = next((path for path in self._substitutes(parameters) if not self._unreadable(path, parameters)), "")
+        found = next((path for path in self._candidates(parameters) if not self._unreadable(path, parameters)), "")
         if why != self._error:
             self._error = why
             instead = f"{found} is used until" if found else "PostgreSQL cannot reload or start until"
@@ -90,7 +89,7 @@ class UsersFile:
         names = (assigned_name(os.fsdecode(line)) for line in content.split(b"\n"))
         return None if any(name.startswith("include") for name in names) else content
 
-    def _substitutes(self, parameters: Mapping[str, str]) -> Iterator[str]:
+    def _candidates(self, parameters: Mapping[str, str]) -> Iterator[str]:
         """Yield the possible substitutes. A running server must accept reloads even if `custom_conf` is mistyped."""
         if copy := self._usable_copy():
             yield copy
@@ -118,8 +117,7 @@ class UsersFile:
         return path if content else ""
 
     def _usable_copy(self) -> str:
-        """Return the path of the backup, or '' if there is none. Relative includes are made absolute in a second
-        copy."""
+        """Return the path of the backup, or '' if there is none. A second copy makes relative includes absolute."""
         try:
             content = Path(self._copy).read_bytes()
             complete = self._absolute(content)

@@ -1,5 +1,4 @@
-"""Creates a new cluster: runs initdb or the user's method, starts the server for the first time, and creates the
-roles."""
+"""Creates a new cluster: runs initdb or the user's method, starts the server, and creates the roles."""
 
 from __future__ import annotations
 
@@ -34,6 +33,7 @@ from .clone import remove_trigger_file
 logger = logging.getLogger(__name__)
 
 _CONTROL_KEYS = frozenset(("command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"))
+_SESSION_KEYS = frozenset(("options", "connect_timeout", "fallback_application_name"))
 _SET_PROMOTE = "set recovery_target_action to promote (pgBackRest: --target-action=promote)"
 _AT_TARGET = {
     "pause": f"The bootstrap will pause at its recovery target and wait for an operator. To avoid that, {_SET_PROMOTE}",
@@ -291,23 +291,18 @@ class Bootstrapper:
         self.runtime.set_role(Role.PRIMARY)
         configuration.apply(force=True)
         self.runtime.close_sessions()
-        if files.hba_is_ours() and not self.runtime.pending_restart and "hot_standby" not in self._stale():
+        if files.hba_is_ours() and not self.runtime.pending_restart and self._hot_standby_is_on():
             return True
         result = self.follower.restart(Role.PRIMARY, wanted=None, timeout=None, task=None, callback=None)
         return result is StartResult.UP
 
-    def _stale(self) -> set[str]:
-        """Return the command-line parameters that differ from the wanted ones. An unreadable value counts as
-        different."""
+    def _hot_standby_is_on(self) -> bool:
         try:
             rows = self.runtime.heartbeat.query("SHOW hot_standby", timeout=self.runtime.query_seconds)
         except QueryError as error:
             logger.warning("Restarting the new server, because its hot_standby setting could not be read: %s", error)
-            return {"hot_standby"}
-        return set() if rows[0][0] == "on" else {"hot_standby"}
-
-
-_SESSION_KEYS = frozenset(("options", "connect_timeout", "fallback_application_name"))
+            return False
+        return bool(rows[0][0] == "on")
 
 
 @contextmanager

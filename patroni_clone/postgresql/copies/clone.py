@@ -21,18 +21,18 @@ from ...domain.values import format_major, is_true
 from ..archiving.remaining_wal import mark_copied_wal_archived
 from ..configuration import recovery
 from ..configuration.configfiles import ConfigFiles
-from ..configuration.conninfo import public_conninfo, script_conninfo, source_conn
+from ..configuration.conninfo import public_conninfo, replication_conn, script_conninfo, source_conn
 from ..configuration.pgpass import secret_environment
 from ..directory import links, other_files, reuse, unfinished
 from ..directory.removal import empty_directory, remove_data_directory, remove_hidden, undo_interrupted, unstage
 from ..directory.rewind_marker import unmark
 from ..server.child_programs import SEE_OUTPUT, Commands, Completed, OutputHooks, Script, user_option, user_options
 from ..server.connection import QueryError, run_once
-from ..server.controldata import inspect, major_version, parse_version, run_tool
+from ..server.controldata import control_path, inspect, major_version, program_version
 from ..server.copy_progress import ProgressReader, without_counts
 from ..server.fsync import make_durable
 from ..server.orphans import marker_environment
-from ..server.settings import CONNECT_TIMEOUT, PgSettings
+from ..server.settings import PgSettings
 from . import backup_history
 from .received_wal import restart_position
 from .source_slot import prepare_slot
@@ -125,24 +125,7 @@ class ReplicaBuilder:
                 if not self._clear():
                     return False
             elif done:
-                if method != BASEBACKUP:  # A script may not flush its files, which now count as complete.
-                    with contextlib.suppress(OSError):  # The server flushes them again, and skips what it cannot read.
-                        make_durable(data_dir, lambda: self._commands.cancelled)
-                    # Patroni's methods never touch `waldir`, so only a list with a method of our own may rename it.
-                    wal_dir = user_option(self._settings.basebackup_options, "waldir")
-                    links.default_to(data_dir, wal_dir, may_rename=self._settings.methods_in_standby_cluster)
-                self.relocated = links.restore(data_dir, reused=reused)
-                reuse.unmark(data_dir)
-                recovery.become_standby(self._settings)
-                files = ConfigFiles(self._settings)
-                standby_cluster = self._settings.dynamic.standby_cluster or {}
-                if source and source.remote and is_true(standby_cluster.get("discard_configuration")):
-                    files.discard_copied_settings()
-                files.restore_backups()
-                files.complete_copy()
-                remove_trigger_file(self._settings)
-                mark_copied_wal_archived(self._settings)
-                unmark(self._settings.data_dir)
+                self._finish(method, source, reused=reused)
                 logger.info("replica has been created using %s", method)
                 return True
         if self._began and not self.keeps_data(source):
@@ -150,6 +133,28 @@ class ReplicaBuilder:
             copies = glob.glob(".*/global/pg_control", root_dir=data_dir)
             remove_hidden(data_dir, keep=[path.partition("/")[0] for path in copies])
         return False
+
+    def _finish(self, method: str, source: Upstream | None, *, reused: bool) -> None:
+        """Turn a complete backup into the data directory of a standby."""
+        data_dir = self._settings.data_dir
+        if method != BASEBACKUP:  # A script may not flush its files, which now count as complete.
+            with contextlib.suppress(OSError):  # The server flushes them again, and skips what it cannot read.
+                make_durable(data_dir, lambda: self._commands.cancelled)
+            # Patroni's methods never touch `waldir`, so only a list with a method of our own may rename it.
+            wal_dir = user_option(self._settings.basebackup_options, "waldir")
+            links.default_to(data_dir, wal_dir, may_rename=self._settings.methods_in_standby_cluster)
+        self.relocated = links.restore(data_dir, reused=reused)
+        reuse.unmark(data_dir)
+        recovery.become_standby(self._settings)
+        files = ConfigFiles(self._settings)
+        standby_cluster = self._settings.dynamic.standby_cluster or {}
+        if source and source.remote and is_true(standby_cluster.get("discard_configuration")):
+            files.discard_copied_settings()
+        files.restore_backups()
+        files.complete_copy()
+        remove_trigger_file(self._settings)
+        mark_copied_wal_archived(self._settings)
+        unmark(data_dir)
 
     def _methods(self, source: Upstream | None, basebackup_only: bool) -> tuple[str, ...]:
         methods = self._settings.create_replica_methods
@@ -201,13 +206,13 @@ class ReplicaBuilder:
         conn |= keepalives(self._settings)
         argv = [self._settings.program("pg_basebackup"), "--pgdata=.", "-X", "stream", "--no-password"]
         argv += ["--progress", "--verbose", f"--dbname={public_conninfo(conn)}", *arguments]
-        modern = self._version("postgres") >= pg.BASEBACKUP_NO_SYNC
+        modern = program_version(self._settings, "postgres") >= pg.BASEBACKUP_NO_SYNC
         syncing = modern and not {"--no-sync", "--nosync"} & set(arguments)
         if syncing:
             argv.append("--no-sync")  # see make_durable
         if modern:
             argv.append("--no-clean")  # it would also empty a WAL directory that was mounted in the meantime
-        spaces = TablespaceCopies(self._settings, source, arguments)
+        external = TablespaceCopies(self._settings, source, arguments)
         what = f"pg_basebackup from {source.name}"
         watch = SourceWatch(self._settings, source, what)
         has_slot_option = any("slot" in argument.partition("=")[0] for argument in arguments)
@@ -215,8 +220,8 @@ class ReplicaBuilder:
         for attempt in range(_TRIES):
             if attempt and not self._await_retry(watch):
                 break
-            if not self._discard_attempt(spaces) or not spaces.prepare():
-                self._give_up(spaces)
+            if not self._discard_attempt(external) or not external.prepare():
+                self._give_up(external)
                 return False
             slot = (
                 prepare_slot(self._settings, source) if with_slot and source.slot_name and not has_slot_option else []
@@ -225,36 +230,36 @@ class ReplicaBuilder:
             on_disk = not (done.ok and syncing) or self._flush(source)
             if done.ok and on_disk and not self._commands.cancelled:
                 unstage(self._settings.data_dir)
-                spaces.done()
+                external.done()
                 return True
             if self._commands.cancelled or not on_disk:
                 break
             if full := _LEFTOVER.search(done.stderr):
-                spaces.disown(full[1])
+                external.disown(full[1])
             if "No space left on device" in done.stderr:
-                spaces.make_room()
+                external.free_disk_space()
             error = _OWN_ERROR.search(done.stderr)
             remark = self._explain_failure(source, done, error[1] if error else done.tail())
             logger.error("%s", self._explain_failure(source, done, done.tail()), extra={"remark": remark})
             if slot_failed := bool(slot) and str(source.slot_name) in done.stderr:
                 break
-        self._discard_attempt(spaces)
-        self._give_up(spaces)
+        self._discard_attempt(external)
+        self._give_up(external)
         return self._basebackup(source) if slot_failed else False
 
     def _await_retry(self, watch: SourceWatch) -> bool:
         """Wait before another attempt. Return False if the source is down, because the loop may know a better one."""
         return not watch.gave_up and self._commands.pause(self._settings.limits.basebackup_retry) and watch.responds()
 
-    def _give_up(self, spaces: TablespaceCopies) -> None:
+    def _give_up(self, external: TablespaceCopies) -> None:
         if self._refused:
-            spaces.settle()
+            external.settle()
         else:
-            spaces.abandon()
+            external.abandon()
 
-    def _discard_attempt(self, spaces: TablespaceCopies) -> bool:
+    def _discard_attempt(self, external: TablespaceCopies) -> bool:
         if not self._is_foreign():
-            spaces.spare()
+            external.spare()
         return self._clear()
 
     def _flush(self, source: Upstream) -> bool:
@@ -312,7 +317,9 @@ class ReplicaBuilder:
         return kept
 
     def _may_compress(self, argument: str) -> bool:
-        return self._version("pg_basebackup") >= pg.SERVER_COMPRESSION and argument.startswith("--compress=server")
+        return program_version(self._settings, "pg_basebackup") >= pg.SERVER_COMPRESSION and argument.startswith(
+            "--compress=server"
+        )
 
     def _other_version(self, source: Upstream | None) -> str:
         """Return the major version of the restored data if it differs from that of the programs, or else ''.
@@ -320,29 +327,25 @@ class ReplicaBuilder:
         If the source has the version of the data, the result is '' too, because then the local programs are wrong, not
         the data.
         """
-        data, programs = major_version(self._settings.data_dir), self._version("postgres")
+        data, programs = major_version(self._settings.data_dir), program_version(self._settings, "postgres")
         same = not programs or pg.major_of(programs) == data
         return "" if same or pg.major_of(self._version_of(source)) == data else format_major(data)
 
     def _backup_problem(self, source: Upstream | None) -> str:
         if source is None or not source.conn_kwargs.get("host"):
             return ""
-        conn = source_conn(source, self._settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
-        return backup_history.why_unusable(self._settings, conn)
+        return backup_history.why_unusable(self._settings, replication_conn(source, self._settings))
 
     def _version_of(self, source: Upstream | None) -> int:
         """Return the source's version, or 0 if it does not answer."""
         if source is None or not source.conn_kwargs.get("host"):
             return 0
-        conn = source_conn(source, self._settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
+        conn = replication_conn(source, self._settings)
         try:
             return int(run_once(conn, "SHOW server_version_num", timeout=self._settings.limits.source_query)[0][0])
         except QueryError as error:
             logger.warning("%s did not report its version: %s", source.name, error)
             return 0
-
-    def _version(self, program: str) -> int:
-        return parse_version(run_tool([self._settings.program(program), "--version"]).stdout)
 
     def _explain_failure(self, source: Upstream, done: Completed, quote: str) -> str:
         """Return why pg_basebackup failed, with a quote of its output and a remedy."""
@@ -351,26 +354,26 @@ class ReplicaBuilder:
             f"pg_basebackup from {source.name} with the replication credentials (user {user}) failed with code "
             f"{done.code}: {quote}"
         )
-        said = done.stderr
-        leftover = _LEFTOVER.search(said)
-        if "no pg_hba.conf entry" in said:
+        output = done.stderr
+        leftover = _LEFTOVER.search(output)
+        if "no pg_hba.conf entry" in output:
             text += (
                 f". Add a line like `host replication {user} <address of this member> scram-sha-256` to "
                 f"{access_rules_of(source.name)}, and reload that member. In the database column, `all` does not match "
                 "replication connections"
             )
-        elif "password authentication failed" in said or "no password supplied" in said:
+        elif "password authentication failed" in output or "no password supplied" in output:
             text += ". Check username and password in postgresql.authentication.replication"
-        elif "No space left on device" in said:
+        elif "No space left on device" in output:
             text += (
                 f". Free disk space on the file system of {self._settings.data_dir} (or of its WAL and tablespaces). "
                 "The base backup will be retried"
             )
-        elif "checksum verification fail" in said or "checksum error" in said:
+        elif "checksum verification fail" in output or "checksum error" in output:
             text += f". Repair the damaged page on {source.name}. The log of its PostgreSQL server names the file"
         elif leftover:
             text += f". {self._remedy_for_files_in(leftover[1])}"
-        elif "all replication slots are in use" in said or "max_wal_senders" in said:
+        elif "all replication slots are in use" in output or "max_wal_senders" in output:
             text += ". Raise max_wal_senders or max_replication_slots in the dynamic configuration"
         return text
 
@@ -448,7 +451,8 @@ class ReplicaBuilder:
         reader = ProgressReader(what, self._publish_progress, self._settings.limits)
         pgpass, hooks = self._settings.pgpass if script else "", OutputHooks(reader.line, supervisor=watch)
         with contextlib.closing(reader), secret_environment(conn, pgpass) as secrets:
-            env = {**secrets, **_kerberos(self._settings), **marker_environment(self._settings.data_dir)}
+            kerberos = {"PGKRBSRVNAME": self._settings.krbsrvname} if self._settings.krbsrvname else {}
+            env = {**secrets, **kerberos, **marker_environment(self._settings.data_dir)}
             done = self._commands.run(argv, env=env, c_locale=script is None, cwd=cwd, script=script, hooks=hooks)
         return replace(done, stderr=without_counts(done.stderr))
 
@@ -458,8 +462,9 @@ class ReplicaBuilder:
         self._publish(progress)
 
     def _clear(self, *, keep_empty: bool = False) -> bool:
-        """Empty the data directory. Return False, and log why, if it holds a database cluster that no attempt has
-        created. With `keep_empty`, a directory that is empty already stays, because a method may expect it."""
+        """Empty the data directory. Return False, and log why, if it holds a cluster that no attempt has created.
+
+        With `keep_empty`, a directory that is empty already stays, because a method may expect it."""
         if os.path.islink(self._settings.data_dir) and not os.path.exists(self._settings.data_dir):
             self._refused = True
             logger.error(
@@ -491,15 +496,13 @@ class ReplicaBuilder:
 
     def _foreign_below(self) -> str:
         """Return a database cluster in a subdirectory that no clone, even an earlier daemon's, has created, or ''."""
-        found = [
-            directory for directory in unfinished.clusters_below(self._settings.data_dir) if self._is_foreign(directory)
-        ]
+        found = filter(self._is_foreign, unfinished.clusters_below(self._settings.data_dir))
         return next((directory for directory in found if self._began or not unfinished.copied_along(directory)), "")
 
     def _is_foreign(self, directory: str = "") -> bool:
         """Return True if the data directory, or `directory`, holds a database cluster that no attempt has created."""
         try:
-            control = os.stat(os.path.join(directory or self._settings.data_dir, "global", "pg_control"))
+            control = os.stat(control_path(directory or self._settings.data_dir))
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
@@ -513,9 +516,8 @@ class ReplicaBuilder:
         made = control.st_ctime
         return not (wall - _CLOCK_SECONDS <= made <= wall + elapsed or now - elapsed <= made <= now + _CLOCK_SECONDS)
 
-    def left_something(self) -> bool:
-        """Return True if a failed method with `keep_data` has left files for the next attempt. They are not usable
-        data."""
+    def left_files(self) -> bool:
+        """Return True if a failed method with `keep_data` has left files, which only the next attempt can use."""
         return inspect(self._settings.data_dir)[0] is DataDir.PRESENT and not self._is_foreign()
 
     def _method_arguments(self, section: Mapping[str, Any], connstring: str) -> list[str]:
@@ -524,10 +526,6 @@ class ReplicaBuilder:
             return [f"--{key}={value}" for key, value in given.items() if key not in _CONTROL_KEYS]
         given.update(scope=self._settings.scope, role="replica", datadir=self._settings.data_dir, connstring=connstring)
         return [f"--{key}={value}" for key, value in given.items()]
-
-
-def _kerberos(settings: PgSettings) -> dict[str, str]:
-    return {"PGKRBSRVNAME": settings.krbsrvname} if settings.krbsrvname else {}
 
 
 def remove_trigger_file(settings: PgSettings) -> None:

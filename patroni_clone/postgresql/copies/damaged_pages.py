@@ -1,5 +1,7 @@
-"""Reads the checksum failures that a server has recorded. PostgreSQL records no repair, so a failure counts for a week,
-or until `pg_stat_reset()`."""
+"""Reads the checksum failures that a server has recorded.
+
+PostgreSQL records no repair, so a failure counts for a week, or until `pg_stat_reset()`.
+"""
 
 from __future__ import annotations
 

@@ -6,16 +6,15 @@ import logging
 from pathlib import Path
 
 from ...domain.server import HistoryLine, RemotePosition
-from ...domain.values import format_lsn, parse_lsn
+from ...domain.values import format_lsn
 from ...domain.wal_names import history_name, timeline_of
 from ..configuration.parameters import value_after_restart
 from ..directory.kept_copies import Keeper
 from ..directory.saved_wal import unshared_segments
-from ..server.controldata import read_control_data
+from ..health.wal_end import crashed_with_commits_after
 from ..server.kept_inventory import Inventory
 from ..server.settings import PgSettings
 from ..server.wal_budget import Unsaved, WalBudget, usable_space
-from ..wal.last_commit import commits_after
 from ..wal.timelines import local_history
 
 logger = logging.getLogger(__name__)
@@ -84,12 +83,7 @@ class DivergedWal:
 
     def _has_commits(self, point: HistoryLine) -> bool:
         """Return False if the WAL after this point certainly has no commit."""
-        control = read_control_data(self._settings)
-        size, page = control.segment_size, control.number("WAL block size")
-        checkpoint = control.labels.get("Latest checkpoint location")
-        if point.timeline != self._timeline or not (size and page and checkpoint):
-            return True
-        return commits_after(self._settings.wal_dir, point.timeline, point.lsn, parse_lsn(checkpoint), size, page)
+        return point.timeline != self._timeline or crashed_with_commits_after(self._settings, point.timeline, point.lsn)
 
     def _files(self, point: HistoryLine) -> list[Path]:
         """Return the segments after the point, and the history files that their replay needs. Raises OSError."""

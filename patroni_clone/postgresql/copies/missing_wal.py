@@ -21,7 +21,7 @@ from ..configuration.parameters import value_after_restart
 from ..configuration.recovery import as_configured, recovery_conf_rows
 from ..server.child_programs import Commands
 from ..server.connection import QueryError
-from ..server.controldata import major_version, parse_version, read_control_data, run_tool
+from ..server.controldata import major_version, program_version, read_control_data
 from ..server.settings import PgSettings
 from ..wal.timelines import local_history
 from .source_sessions import open_session
@@ -84,9 +84,8 @@ class MissingWal:
         return True
 
     def options(self) -> list[str]:
-        """Return the options that let pg_rewind fetch segments itself. They exist from 13, or from 15 with a separate
-        config_dir."""
-        version = parse_version(run_tool([self._settings.program("pg_rewind"), "--version"]).stdout)
+        """Return the options that let pg_rewind fetch segments itself: from 13, or 15 with a separate config_dir."""
+        version = program_version(self._settings, "pg_rewind")
         apart = os.path.realpath(self._settings.config_dir) != os.path.realpath(self._settings.data_dir)
         if version < pg.REWIND_RESTORES_WAL or (apart and version < pg.REWIND_CONFIG_FILE):
             return []
@@ -102,8 +101,7 @@ class MissingWal:
         return done.ok
 
     def from_leader(self, segment: str, leader: str, conn: Mapping[str, Any], theirs: Sequence[HistoryLine]) -> bool:
-        """Fetch a segment from the source, if it precedes the divergence point. Only there is the source's WAL the
-        same.
+        """Fetch a segment from the source if it precedes the divergence point, up to which the WAL is the same.
 
         A former primary's shutdown checkpoint may remove even WAL from before that point.
         """

@@ -10,7 +10,7 @@ from ...domain.reporting.diagnosis import WITHOUT_STANDBY
 from ...domain.values import identifier
 from ..server.child_programs import Completed
 from ..server.connection import Connection
-from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
+from ..server.time_limits import TimeLimits
 
 _MB = 1 << 20
 _PLAN = re.compile(r"need to copy (\d+) MB \(total source directory size is (\d+) MB\)", re.I)
@@ -24,8 +24,7 @@ _MAY_READ = f"SELECT pg_catalog.has_function_privilege('{_BLOCKS}', 'EXECUTE')"
 
 
 def is_plan_line(line: str) -> bool:
-    """Return True for the line in which pg_rewind reports what it will copy, after reading the WAL and both file
-    lists."""
+    """Return True for the line that reports what pg_rewind will copy. It has read the WAL and file lists by then."""
     return _PLAN.search(line) is not None
 
 
@@ -43,7 +42,7 @@ def was_interrupted(done: Completed) -> bool:
     return (done.code or 0) < 0 or _SOURCE_LOST.search(done.stdout + done.stderr) is not None
 
 
-def missing_privilege(session: Connection, user: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
+def missing_privilege(session: Connection, user: str, limits: TimeLimits) -> str:
     """Return why the source would refuse to read blocks, or ''. The dry run itself tests the other privileges."""
     if session.query(_MAY_READ, timeout=limits.source_query)[0][0]:
         return ""
@@ -59,13 +58,13 @@ def planned_bytes(output: str) -> int:
     return int(plan[1]) * _MB if plan else 0
 
 
-def missing_space(data_dir: str, said: str) -> str:
+def missing_space(data_dir: str, output: str) -> str:
     """Return why the data cannot fit on the disk, or '' if they may.
 
-    `said` is the output of the dry run. pg_rewind overwrites most files in place, so only the overall growth is
+    `output` is the output of the dry run. pg_rewind overwrites most files in place, so only the overall growth is
     certain to be needed.
     """
-    plan = _PLAN.search(said)
+    plan = _PLAN.search(output)
     free = shutil.disk_usage(data_dir).free
     if not plan or free >= int(plan[1]) * _MB:
         return ""

@@ -21,7 +21,7 @@ _RECREATE = "pg_catalog.pg_drop_replication_slot(slot_name), pg_catalog.pg_creat
 
 
 def prepare_slot(settings: PgSettings, source: Upstream) -> list[str]:
-    """Return the option for pg_basebackup if the slot is available. In a move, whose slot it is, recreate it first."""
+    """Return the option for pg_basebackup if the slot is available. A cluster's move recreates its own slot first."""
     moving = is_true((settings.dynamic.standby_cluster or {}).get("discard_configuration"))
     login = {**address(source, settings.superuser), "dbname": settings.database}
     sql = f"SELECT {_RECREATE if moving else 1} {_IDLE}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from ...domain.server import Upstream
 from ...domain.values import format_major
@@ -15,7 +15,7 @@ from ..directory.external_dirs import ASIDE, ExternalDirs, user_of
 from ..directory.protection import WAL_LINKS, tablespace_entries, wal_entries
 from ..directory.removal import STAGING, remove_unlinked, vacate
 from ..server.connection import QueryError, run_once
-from ..server.controldata import parse_version, run_tool
+from ..server.controldata import program_version
 from ..server.settings import CONNECT_TIMEOUT, PgSettings
 
 logger = logging.getLogger(__name__)
@@ -90,12 +90,9 @@ def _free_locations(settings: PgSettings) -> dict[str, str]:
 
 
 def _colliding_entries(settings: PgSettings, link: str, path: str) -> list[str]:
-    return wal_entries(path) if link in WAL_LINKS else tablespace_entries(path, format_major(_version(settings)))
-
-
-def _version(settings: PgSettings) -> int:
-    """Return the version of the programs, because there are no data yet."""
-    return parse_version(run_tool([settings.program("postgres"), "--version"]).stdout)
+    if link in WAL_LINKS:
+        return wal_entries(path)
+    return tablespace_entries(path, format_major(program_version(settings, "postgres")))
 
 
 def _is_empty(path: str) -> bool:
@@ -107,11 +104,19 @@ def _is_empty(path: str) -> bool:
 
 def _locations(settings: PgSettings, source: Upstream) -> list[tuple[str, int]]:
     """Return the directory and the OID of each tablespace of the source. Raises QueryError."""
-    login = settings.rewind_login(_version(settings))
+    login = settings.rewind_login(program_version(settings, "postgres"))
     conn = source_conn(source, login, connect_timeout=CONNECT_TIMEOUT, dbname=settings.database)
     return [
         (str(location), int(oid)) for location, oid in run_once(conn, _LOCATIONS, timeout=settings.limits.source_query)
     ]
+
+
+@contextlib.contextmanager
+def _warn_on_error(text: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        logger.warning("%s: %s", text, error)
 
 
 class TablespaceCopies:
@@ -133,8 +138,7 @@ class TablespaceCopies:
         self._waldir = os.path.normpath(waldir) if os.path.isabs(waldir) else ""
 
     def spare(self) -> None:
-        """Before an incomplete backup is removed with all its link targets, unlink the directories that it has not
-        filled."""
+        """See `ExternalDirs.spare`."""
         self._external.spare(complete=self._all_known)
 
     def prepare(self) -> bool:
@@ -142,7 +146,7 @@ class TablespaceCopies:
 
         Return False if the WAL directory contains other data that could not be moved away.
         """
-        try:
+        with _warn_on_error("The tablespaces of an earlier base backup could not be emptied"):
             self._external.empty()
             full = bool(self._waldir) and os.path.isdir(self._waldir) and bool(os.listdir(self._waldir))
             if full and (user := user_of(self._waldir, self._programs)):
@@ -151,51 +155,35 @@ class TablespaceCopies:
                 return False
             if self._waldir and not vacate(self._waldir, self._settings.data_dir):
                 return False
-            self._external.begin(self._directories())
-        except OSError as error:
-            logger.warning("The tablespaces of an earlier base backup could not be emptied: %s", error)
+            self._external.begin([*self._tablespace_directories(), *([self._waldir] if self._waldir else ())])
         return True
 
-    def make_room(self) -> None:
+    def free_disk_space(self) -> None:
         """After the disk has filled up, remove the WAL of a killed base backup that was renamed earlier."""
         if self._waldir:
-            try:
+            with _warn_on_error("The WAL of an earlier base backup could not be removed"):
                 remove_unlinked(f"{os.path.realpath(self._waldir)}{ASIDE}", self._settings.data_dir, directory=True)
-            except OSError as error:
-                logger.warning("The WAL of an earlier base backup could not be removed: %s", error)
 
     def abandon(self) -> None:
         """Empty the directories and release them for use by other servers."""
-        try:
+        with _warn_on_error("The tablespaces of the base backup could not be emptied"):
             self._external.empty()
             self._external.end()
-        except OSError as error:
-            logger.warning("The tablespaces of the base backup could not be emptied: %s", error)
 
     def settle(self) -> None:
         """Release the directories after other data have appeared in the data directory."""
-        try:
+        with _warn_on_error("The files that the base backup left in tablespaces could not be removed"):
             self._external.settle()
-        except OSError as error:
-            logger.warning("The files that the base backup left in tablespaces could not be removed: %s", error)
 
     def done(self) -> None:
         """Record that the directories now belong to a complete backup."""
-        try:
+        with _warn_on_error("The list of the base backup's tablespaces could not be removed"):
             self._external.end()
-        except OSError as error:
-            logger.warning("The list of the base backup's tablespaces could not be removed: %s", error)
 
     def disown(self, path: str) -> None:
         """Release a directory that pg_basebackup has found non-empty, because another program has filled it."""
-        try:
+        with _warn_on_error("The list of the base backup's tablespaces could not be updated"):
             self._external.drop(path)
-        except OSError as error:
-            logger.warning("The list of the base backup's tablespaces could not be updated: %s", error)
-
-    def _directories(self) -> list[str]:
-        """Return the directories in which pg_basebackup will put the source's tablespaces and WAL."""
-        return [*self._tablespace_directories(), *([self._waldir] if self._waldir else ())]
 
     def _tablespace_directories(self) -> list[str]:
         if not self._source.conn_kwargs.get("host"):

@@ -24,8 +24,10 @@ from msgspec.structs import replace
 
 from ...system.files import read_or_empty
 from ...system.threads import try_start_thread
+from ..server.controldata import control_path
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from . import note_names
+from .protection import WAL_LINKS
 from .removal import (
     linked_directories,
     remove_link,
@@ -38,24 +40,21 @@ from .tablespace_use import missing_tablespace
 
 logger = logging.getLogger(__name__)
 
-_WAL = ("pg_wal", "pg_xlog")
 _PROGRAMS = frozenset(("postgres", "postmaster", "edb-postgres", "pg_basebackup"))
 _HALF = "half-a-copy."  # prefix for a directory of an incomplete tablespace
 ASIDE = ".failed"  # suffix for a renamed WAL directory
 
 
 class _Record(Struct, frozen=True):
-    """`since` is the wall-clock time at which the backup began. `places` has each directory's device and, if it
-    existed, inode."""
+    """The directories of a backup that began at the Unix time `since`, with their devices and any inodes."""
 
     since: float
-    places: dict[str, tuple[int, int | None]]
+    identities: dict[str, tuple[int, int | None]]
     boot: str = ""
 
 
 class ExternalDirs:
-    """The external directories of a base backup into this data directory. Methods raise OSError unless stated
-    otherwise."""
+    """The external directories of a base backup into this data directory. Methods raise OSError unless noted."""
 
     def __init__(self, data_dir: str, programs: Collection[str] = ()) -> None:
         """`programs` has any other names that the server and pg_basebackup have on this machine."""
@@ -75,9 +74,7 @@ class ExternalDirs:
     def drop(self, path: str) -> None:
         """Forget a directory that another program has filled in the meantime."""
         record = self._read()
-        record = replace(
-            record, places={directory: each for directory, each in record.places.items() if directory != path}
-        )
+        record = replace(record, identities={other: each for other, each in record.identities.items() if other != path})
         self._own = record if self._own is not None else None
         self._write(record)
 
@@ -88,7 +85,7 @@ class ExternalDirs:
         been given the same `waldir` since.
         """
         record = self._read()
-        for path, identity in record.places.items():
+        for path, identity in record.identities.items():
             if not os.path.isdir(path) or not os.listdir(path):
                 continue
             if not _filled_by_backup(path, record, identity, self._programs):
@@ -118,10 +115,10 @@ class ExternalDirs:
         """
         record = self._read()
         try:
-            made = os.stat(os.path.join(self._data_dir, "global", "pg_control")).st_ctime
+            made = os.stat(control_path(self._data_dir)).st_ctime
         except (FileNotFoundError, NotADirectoryError):
             return  # there are no other data
-        for path, identity in record.places.items() if made < record.since else ():
+        for path, identity in record.identities.items() if made < record.since else ():
             half = [name for name in os.listdir(path) if _is_tablespace(name)] if os.path.isdir(path) else []
             for name in half if half and _filled_by_backup(path, record, identity, self._programs) else ():
                 logger.warning("Renaming an incomplete base backup in %s. Check that its file system is mounted", path)
@@ -129,15 +126,14 @@ class ExternalDirs:
         self.end()
 
     def spare(self, *, complete: bool) -> None:
-        """Before an incomplete backup is removed with all its link targets, unlink the directories that it has not
-        filled.
+        """Unlink the directories that an incomplete backup has not filled, before it is removed with its targets.
 
         `complete` means that the source has reported all its tablespaces. Errors are logged.
         """
         record = self._read()
-        directories = {os.path.realpath(path): identity for path, identity in record.places.items()}
+        directories = {os.path.realpath(path): identity for path, identity in record.identities.items()}
         for link, target in linked_directories(self._data_dir).items():
-            earlier = self._own is None and target in directories and os.path.basename(link) in _WAL  # see `empty`
+            earlier = self._own is None and target in directories and os.path.basename(link) in WAL_LINKS  # see `empty`
             try:
                 if (
                     earlier
@@ -149,10 +145,10 @@ class ExternalDirs:
                 logger.warning("%s could not be removed: %s", link, error)
 
     def _write(self, record: _Record) -> None:
-        if not record.places:
+        if not record.identities:
             self._note.remove()
             return
-        devices, numbers = ({path: each[part] for path, each in record.places.items()} for part in (0, 1))
+        devices, numbers = ({path: each[part] for path, each in record.identities.items()} for part in (0, 1))
         content = {"since": record.since, "devices": devices, "numbers": numbers, "boot": record.boot}
         self._note.write(json.dumps(content))
 
@@ -170,8 +166,7 @@ class ExternalDirs:
 
 
 def missing_external_dirs(data_dir: str) -> str:
-    """Return why no server may run on these data (see `missing_tablespace`), or ''. First set aside what a killed
-    backup has left."""
+    """Set aside what a killed backup has left. Then return why no server may run on these data, or ''."""
     directories = ExternalDirs(data_dir)
     try:
         directories.settle()
@@ -208,24 +203,23 @@ def _links(data_dir: str, timeout: float) -> Collection[str] | None:
 
     A separate thread reads them, because another server's file system may hang.
     """
-    found, looked = set[str](), Event()
+    found, finished = set[str](), Event()
 
-    def look() -> None:
+    def read_links() -> None:
         with contextlib.suppress(OSError):
-            found.update(os.path.realpath(os.path.join(data_dir, name)) for name in _WAL)
+            found.update(os.path.realpath(os.path.join(data_dir, name)) for name in WAL_LINKS)
             found.update(linked_directories(data_dir).values())
-        looked.set()
+        finished.set()
 
-    if not try_start_thread("places of a server", look):
+    if not try_start_thread("places of a server", read_links):
         return None
-    return found if looked.wait(timeout) else None
+    return found if finished.wait(timeout) else None
 
 
 def _filled_by_backup(
     path: str, record: _Record, before: tuple[int, int | None] | None, programs: Collection[str]
 ) -> bool:
-    """Return True if the backup has written everything in a directory, which is still the same one and unused by any
-    server.
+    """Return True if a directory is still the same one, has only files of the backup, and is unused by any server.
 
     One member's configuration may have been copied for another. The device number is ignored after a reboot, which may
     change it.
@@ -238,8 +232,7 @@ def _filled_by_backup(
 
 
 def _written_since(path: str, since: float) -> bool:
-    """Return True if every file below `path` has changed since then. In a tree that was moved here, only the top is
-    new."""
+    """Return True if every file below `path` has changed since then. In a moved tree, only the top is new."""
     with os.scandir(path) as entries:
         return all(
             entry.stat(follow_symlinks=False).st_ctime >= since

@@ -23,7 +23,7 @@ from ...config.section import Section
 from ...domain.kept_data import GOOD_PAGE, PROTECTED, UNCOMPARED, Disposal, KeptDirectory
 from ...domain.server import RemotePosition, Unfinished
 from ..permissions import write_atomically
-from ..server.controldata import read_head
+from ..server.controldata import control_path, read_head
 from ..server.kept_inventory import Inventory
 from ..server.postmaster import runs_in
 from ..server.settings import PgSettings
@@ -43,9 +43,9 @@ _DISCARD = "patronictl reinit --discard-data"
 _SHORT = "Less than 10% of its disk was free."
 _deleting = threading.Lock()  # Both the housekeeper and a long action delete kept directories.
 _saving = threading.Lock()
-"""It keeps a new directory of saved WAL, which may remain empty, from displacing an older one."""
+"""Keeps a new directory of saved WAL, which may remain empty, from displacing an older one."""
 _freeing_space = threading.Lock()
-"""It keeps the housekeeper from deleting saved WAL for the space that its data directory is about to free."""
+"""Keeps the housekeeper from deleting saved WAL for the space that its data directory is about to free."""
 
 
 class _Label(msgspec.Struct, frozen=True):
@@ -101,7 +101,7 @@ def _copies_and_wal(data_dir: str) -> list[str]:
 
 
 def _is_from_rebuild(path: str) -> bool:
-    """The primary almost certainly has all commits of a standby that was only behind, so its data yield to others."""
+    """Return True for the data of a standby that was only behind. The primary almost certainly has their commits."""
     return _read_label(path).reason == UNCOMPARED
 
 
@@ -237,8 +237,10 @@ class Keeper:
         return not disposal.expendable if self._required is None else self._required
 
     def _needs_reserve(self, disposal: Disposal) -> bool:
-        """An expendable copy that used the disk's reserve would be deleted during the clone, and its WAL with it. An
-        interim copy would fill the disk for a clone that no operator has requested."""
+        """Return True if the data are kept only where the disk's reserve stays free.
+
+        An expendable copy that used the reserve would be deleted during the clone, and its WAL with it. An interim copy
+        would fill the disk for a clone that no operator has requested."""
         return bool(disposal.superseded_at) or (disposal.expendable and not self._required)
 
     def _refusal_message(self, keep: str, problem: str, disposal: Disposal) -> str:
@@ -289,7 +291,7 @@ class Keeper:
         """Return a suffix with the current time, or a later one if the clock is behind, so that it sorts as newest."""
         times = [time.time(), *(_kept_at(path) + 1 for path in _stamped(self._data_dir, kind)[:1])]
         with contextlib.suppress(OSError):
-            times.append(os.stat(os.path.join(self._data_dir, "global", "pg_control")).st_mtime)
+            times.append(os.stat(control_path(self._data_dir)).st_mtime)
         return f"{kind}{stamp(max(times))}"
 
     def _save_wal(self, reason: str, space: CloneSpace, disposal: Disposal) -> None:
@@ -412,29 +414,29 @@ class Keeper:
         if given_up and noted_place(data_dir, BEFORE) and given_up == read_head(data_dir).system_identifier:
             yield partial(self._delete_replaced, BEFORE, "The rollback of the major upgrade was given up.")
         # These are mostly hard links, which free little. The upgrade removes them once the new server has started.
-        if self._must_yield_space(replaced_version.removable(data_dir, FORMER), reluctantly=True):
+        if self._must_yield_space(replaced_version.removable(data_dir, FORMER), only_if_full=True):
             yield partial(self._delete_replaced, FORMER, _SHORT)
         for index, path in enumerate(expendable):
             # A larger directory is due sooner, so the data of a rebuild go as soon as any directory is due.
             deciding = [*expendable[index:], for_rollback] if _is_from_rebuild(path) else [path]
             # An interim copy is about to yield its space, so more valuable data wait for that.
             due = (
-                self._must_yield_space(each, reluctantly=interim and not _is_from_rebuild(each)) for each in deciding
+                self._must_yield_space(each, only_if_full=interim and not _is_from_rebuild(each)) for each in deciding
             )
             if any(due) and not runs_in(path):
                 yield partial(self._delete, path, _SHORT)
-        if self._must_yield_space(os.path.join(data_dir, removal.UPGRADE_WAL), reluctantly=False):
+        if self._must_yield_space(os.path.join(data_dir, removal.UPGRADE_WAL), only_if_full=False):
             yield self._delete_upgrade_wal
-        if self._must_yield_space(for_rollback, reluctantly=interim):
+        if self._must_yield_space(for_rollback, only_if_full=interim):
             yield partial(self._delete_replaced, BEFORE, f"{_SHORT} A rollback to these data is no longer possible.")
 
-    def _must_yield_space(self, path: str, *, reluctantly: bool) -> bool:
-        """Return True if a disk needs the space of this directory. With `reluctantly`, the disk must be nearly full."""
+    def _must_yield_space(self, path: str, *, only_if_full: bool) -> bool:
+        """Return True if a disk needs the space of this directory. `only_if_full` requires a nearly full disk."""
         listed = {each.path: each.size for each in self._inventory.kept}  # Measuring takes too long for every second.
         try:
             if not (os.path.isdir(path) and is_short_of_space(path)):
                 return False
-            size = 0 if reluctantly else listed.get(path) or size_of(path)
+            size = 0 if only_if_full else listed.get(path) or size_of(path)
             return needs_space_of(path, size) and not runs_in(path)
         except OSError:
             return False
@@ -453,8 +455,7 @@ class Keeper:
         return True
 
     def prune(self) -> None:
-        """Remove the directories beyond the configured number or age, but only if the data directory holds a database
-        cluster."""
+        """Remove the directories beyond the configured number or age, unless the member has no other data."""
         if read_head(self._data_dir).system_identifier and not _saving.locked():
             self._prune()
 
@@ -469,6 +470,7 @@ class Keeper:
         self.prune()
 
     def _interim(self) -> dict[str, tuple[int, int]]:
+        """Return the copies that are kept only until the primary has reached their position; see `Disposal`."""
         return {path: at for path in kept_directories(self._data_dir) if (at := _read_label(path).superseded_at)}
 
     def _prune(self) -> None:

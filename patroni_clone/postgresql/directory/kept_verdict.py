@@ -27,17 +27,17 @@ def data_identity(data_dir: str) -> str:
 
 
 class NotedVerdict:
-    """Implements `KeptVerdict`. `place` returns the data directory, whose path an upgrade may change."""
+    """Implements `KeptVerdict`. `data_dir` returns the data directory, whose path an upgrade may change."""
 
-    def __init__(self, place: Callable[[], str]) -> None:
-        self._location = place
+    def __init__(self, data_dir: Callable[[], str]) -> None:
+        self._data_dir = data_dir
         self._last: str | None = None
 
     def _note(self) -> Note:
-        return Note(self._location(), note_names.DIVERGED)
+        return Note(self._data_dir(), note_names.DIVERGED)
 
     def read(self) -> str:
-        note, identity = self._note(), data_identity(self._location())
+        note, identity = self._note(), data_identity(self._data_dir())
         if match := _VALID.fullmatch(note.read() or ""):
             self._last = match[1] if match[2] == identity else ""
         elif identity and note.exists():
@@ -53,7 +53,7 @@ class NotedVerdict:
         note, self._last = self._note(), text
         try:
             if text:
-                note.write_or_leave_empty(f"{text} {data_identity(self._location())}")
+                note.write_or_leave_empty(f"{text} {data_identity(self._data_dir())}")
             elif note.read() is not None:
                 note.remove()
         except OSError as error:

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 
 from ...system.files import fsync, fsync_directory
 from ..permissions import inside
+from ..server.controldata import control_path
 from ..server.fsync import make_durable
 from . import note_names, other_files
 from .external_dirs import user_of
@@ -36,7 +37,7 @@ def remember(data_dir: str) -> None:
 
     Links that an interrupted attempt has already removed or renamed keep their recorded targets.
     """
-    links, half_removed = _current(data_dir), not os.path.exists(os.path.join(data_dir, "global", "pg_control"))
+    links, half_removed = _current(data_dir), not os.path.exists(control_path(data_dir))
     for name, target in remembered(data_dir).items():
         if half_removed or KEPT_SUFFIX.sub("", links.get(name, "")) == target:
             links[name] = target
@@ -96,10 +97,8 @@ def forget(data_dir: str) -> None:
 def remembered(data_dir: str) -> dict[str, str]:
     """Return the targets of the previous links by their relative paths, such as `pg_wal` and `pg_tblspc/16400`."""
     try:
-        return {
-            str(name): str(target)
-            for name, target in json.loads(Note(data_dir, note_names.LINKS).read() or "{}").items()
-        }
+        noted = json.loads(Note(data_dir, note_names.LINKS).read() or "{}")
+        return {str(name): str(target) for name, target in noted.items()}
     except (ValueError, AttributeError):
         return {}
 

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from ...system.files import fsync_directory
 from ..permissions import write_atomically
-from ..server.controldata import major_version
+from ..server.controldata import control_path, major_version
 from . import note_names
 from .sidecar_notes import Note
 
@@ -44,7 +44,7 @@ class _Saved(Struct, frozen=True):
 def save(data_dir: str) -> None:
     """Save the files of a complete data directory, unless earlier ones are still to be put back. Errors are logged."""
     note = Note(data_dir, note_names.OWN_FILES)
-    if note.exists() or not os.path.exists(os.path.join(data_dir, "global", "pg_control")):
+    if note.exists() or not os.path.exists(control_path(data_dir)):
         return
     try:
         names = set(_find(data_dir))

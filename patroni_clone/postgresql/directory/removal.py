@@ -16,7 +16,8 @@ import os
 import shutil
 from collections.abc import Collection
 
-from ...system.files import fsync_directory, read_or_empty, replacing
+from ...system.files import fsync_directory, replacing
+from ..server.controldata import control_path, version_text
 from ..server.syncfs import update_free_space
 from .protection import KEPT_SUFFIX, WAL_LINKS, Protection, kept_beside, tablespace_entries, wal_entries
 from .rewind_marker import unmark
@@ -52,10 +53,6 @@ def linked_directories(data_dir: str) -> dict[str, str]:
     return {link: os.path.realpath(link) for link in links if os.path.isdir(link)}
 
 
-def _version(data_dir: str) -> str:
-    return read_or_empty(os.path.join(data_dir, "PG_VERSION")).strip()
-
-
 def own_part(data_dir: str, target: str) -> list[str] | None:
     """Return the entries of a link target that belong to this data directory, or None if all of them do."""
     own = _own_entries(data_dir, target)
@@ -69,7 +66,7 @@ def _own_entries(data_dir: str, target: str) -> list[str]:
     """
     if any(os.path.realpath(os.path.join(data_dir, name)) == os.path.realpath(target) for name in WAL_LINKS):
         return wal_entries(target)
-    version = _version(data_dir)
+    version = version_text(data_dir)
     found = tablespace_entries(target, version)
     return found if version or len(found) == 1 else []
 
@@ -83,13 +80,9 @@ def reused_links(former: str, data_dir: str) -> list[str]:
     """Return the links of replaced data whose targets a base backup has since filled for `data_dir`.
 
     Different versions may share a tablespace, because each has its own subdirectory."""
-    used, same_version = linked_directories(data_dir).values(), _version(former) == _version(data_dir)
+    used, same_version = linked_directories(data_dir).values(), version_text(former) == version_text(data_dir)
     shared = (link for link, target in linked_directories(former).items() if target in used)
     return [link for link in shared if same_version or not os.path.basename(link).isdigit()]
-
-
-def _control(data_dir: str) -> str:
-    return os.path.join(data_dir, "global", "pg_control")
 
 
 # ---------------------------------------------------------------- removing
@@ -145,14 +138,14 @@ def remove_renamed(path: str, data_dir: str = "") -> None:
         }
         _remove_cluster(real, links, protection, with_targets=True)
         os.rmdir(real)
-    _unlink(path)
+    remove_file(path)
 
 
 def invalidate(data_dir: str) -> None:
     """Remove pg_control, if possible, as the first step of a removal. Raises OSError if that removal is not safe."""
     check_removal(data_dir, ())
     with contextlib.suppress(OSError):
-        os.unlink(_control(data_dir))
+        os.unlink(control_path(data_dir))
 
 
 def check_removal(path: str, protected: Collection[str]) -> Protection:
@@ -169,7 +162,7 @@ def _move_shared_targets(data_dir: str) -> None:
 
     A kept directory links to such a location if that did not exist when the directory was renamed.
     """
-    _unlink(_control(data_dir))
+    remove_file(control_path(data_dir))
     for kept in filter(KEPT_SUFFIX.search, kept_beside(data_dir)):
         undo_interrupted(kept)
         for link in reused_links(kept, data_dir):
@@ -186,7 +179,7 @@ def _remove_cluster(path: str, links: dict[str, str], protection: Protection, *,
     TABLESPACE needs them and their parents may belong to root.
     """
     with contextlib.suppress(OSError):
-        os.unlink(_control(path))
+        os.unlink(control_path(path))
     for link, target in links.items():
         try:
             _remove_entries(target, _own_entries(path, target), protection)
@@ -219,7 +212,9 @@ def _user(directory: str, names: list[str], protection: Protection) -> str:
 
 def empty_tablespace(data_dir: str, path: str) -> None:
     """Remove a stopped server's files from one of its tablespaces. Raises OSError."""
-    if version := _version(data_dir):  # Otherwise its files went with its data directory, and the rest is not its own.
+    if version := version_text(
+        data_dir
+    ):  # Otherwise its files went with its data directory, and the rest is not its own.
         _remove_entries(path, tablespace_entries(path, version), Protection((), data_dir))
 
 
@@ -291,7 +286,7 @@ def _remove(path: str) -> None:
         with contextlib.suppress(FileNotFoundError):
             shutil.rmtree(path)
     else:
-        _unlink(path)
+        remove_file(path)
 
 
 def _remove_if_empty(path: str) -> None:
@@ -326,12 +321,7 @@ def put_segment_back(path: str, wal_dir: str) -> None:
     else:
         with open(path, "rb") as source, replacing(segment) as target:
             shutil.copyfileobj(source, target)
-        remove_segment(path)
-
-
-def remove_segment(path: str) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(path)
+        remove_file(path)
 
 
 def move_entries(source: str, target: str, *, remove_source: bool = False) -> None:
@@ -346,14 +336,14 @@ def move_entries(source: str, target: str, *, remove_source: bool = False) -> No
 
 def disable(data_dir: str, suffix: str = ".old") -> None:
     """Rename pg_control, if it exists, so that no server starts on these data. Raises OSError."""
-    if os.path.exists(control := _control(data_dir)):
+    if os.path.exists(control := control_path(data_dir)):
         os.rename(control, f"{control}{suffix}")
         fsync_directory(os.path.dirname(control))
 
 
 def enable(data_dir: str) -> None:
     """Rename pg_control.old back, if the data have no other pg_control. Raises OSError."""
-    control = _control(data_dir)
+    control = control_path(data_dir)
     if os.path.exists(f"{control}.old") and not os.path.exists(control):
         rename(f"{control}.old", control)
 
@@ -453,12 +443,11 @@ def rename_without_wal(path: str, suffix: str) -> bool:
 
 
 def _rename_directory(path: str, suffix: str, undo: contextlib.ExitStack) -> None:
-    """Rename the data directory. If it is a link, it keeps its target, now empty, and the renamed data get their own
-    link."""
+    """Rename the data directory. A link keeps its target, now empty, and the renamed data get their own link."""
     target = os.path.realpath(path)
     if os.path.islink(path) and os.path.isdir(target):
         _create_link(f"{path}{suffix}", f"{target}{suffix}")
-        undo.callback(_unlink, f"{path}{suffix}")
+        undo.callback(remove_file, f"{path}{suffix}")
         rename_and_recreate(target, f"{target}{suffix}")
     else:
         os.rename(path, f"{path}{suffix}")
@@ -496,7 +485,7 @@ def _repair_linked(data_dir: str) -> None:
             continue
         if os.path.isdir(renamed):  # This proves that the disk is mounted.
             os.makedirs(target, os.stat(renamed).st_mode & 0o777, exist_ok=True)
-        elif os.path.exists(_control(target)):
+        elif os.path.exists(control_path(target)):
             os.unlink(link)  # It would count as the newest kept directory, and displace a real one.
 
 
@@ -511,6 +500,7 @@ def _merge(source: str, target: str) -> None:
 
 
 def _rename_target(data_dir: str, link: str, target: str, new: str, undo: contextlib.ExitStack) -> None:
+    """Move this data directory's part of a link target to `new`, and redirect the link. `undo` can revert that."""
     # The removal of an earlier `.failed` directory leaves the files that are not PostgreSQL's.
     if os.path.isdir(new) and (
         wal_entries(new) + tablespace_entries(new) if new.endswith(".failed") else os.listdir(new)
@@ -519,7 +509,7 @@ def _rename_target(data_dir: str, link: str, target: str, new: str, undo: contex
     own = _own_entries(data_dir, target) if os.path.isdir(new) else own_part(data_dir, target)
     _create_link(f"{link}.new", new)
     fsync_directory(os.path.dirname(link))  # the target's disk could otherwise record its rename first
-    undo.callback(_unlink, f"{link}.new")
+    undo.callback(remove_file, f"{link}.new")
     if own is None:
         mode = os.stat(target).st_mode & 0o777
         os.rename(target, new)
@@ -570,10 +560,10 @@ def _redirect(link: str, target: str) -> None:
 
 def _create_link(link: str, target: str) -> None:
     """Create a link, replacing one that an interrupted attempt has left."""
-    _unlink(link)
+    remove_file(link)
     os.symlink(target, link)
 
 
-def _unlink(link: str) -> None:
+def remove_file(path: str) -> None:
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(link)
+        os.unlink(path)

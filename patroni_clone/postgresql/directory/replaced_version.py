@@ -11,6 +11,7 @@ import logging
 import os
 import threading
 
+from ..server.controldata import control_path
 from . import removal
 from .disk_usage import size_of
 from .note_names import BEFORE, FORMER
@@ -24,7 +25,7 @@ lock = threading.Lock()
 
 def replaced(data_dir: str) -> bool:
     """Return True if an upgrade has replaced these data. The new data may share their files."""
-    control = os.path.join(data_dir, "global", "pg_control")
+    control = control_path(data_dir)
     return os.path.exists(f"{control}.old") and not os.path.exists(control)
 
 

@@ -15,7 +15,9 @@ import shutil
 from collections.abc import Callable
 
 from ...domain.server import Unfinished
+from ..server.controldata import control_path
 from . import unfinished
+from .protection import WAL_LINKS
 from .removal import invalidate, linked_directories
 
 logger = logging.getLogger(__name__)
@@ -24,12 +26,8 @@ _MARK = "patroni.reusable"
 _CHUNK_BYTES = 1 << 28
 
 
-def _control(data_dir: str) -> str:
-    return os.path.join(data_dir, "global", "pg_control")
-
-
 def _control_state(data_dir: str) -> str:
-    found = os.stat(_control(data_dir))
+    found = os.stat(control_path(data_dir))
     return f"{found.st_ino}.{found.st_ctime_ns}"
 
 
@@ -44,7 +42,9 @@ def is_marked(data_dir: str) -> bool:
 def mark(data_dir: str) -> None:
     """Mark the files as reusable. Without the mark they are moved aside instead, so errors are ignored."""
     with contextlib.suppress(OSError):
-        os.utime(_control(data_dir))  # a pg_control that is older than the note in `unfinished` would count as valid
+        os.utime(
+            control_path(data_dir)
+        )  # a pg_control that is older than the note in `unfinished` would count as valid
         with open(os.path.join(data_dir, _MARK), "w", encoding="ascii") as stream:
             stream.write(_control_state(data_dir))
 
@@ -60,12 +60,12 @@ def give_up(data_dir: str) -> None:
         os.unlink(os.path.join(data_dir, "postmaster.pid"))  # pgBackRest refuses a directory that has one
     with contextlib.suppress(FileNotFoundError):
         if unfinished.begin(data_dir, Unfinished.COPY, emptying=True):
-            os.utime(_control(data_dir))
+            os.utime(control_path(data_dir))
             mark(data_dir)
         else:
             invalidate(data_dir)  # nothing else would keep the next daemon from starting it
-            if os.path.lexists(_control(data_dir)):
-                raise OSError(f"{_control(data_dir)} cannot be removed")
+            if os.path.lexists(control_path(data_dir)):
+                raise OSError(f"{control_path(data_dir)} cannot be removed")
     logger.info("The files in %s are left in place for the replica method, which has keep_data", data_dir)
 
 
@@ -78,15 +78,15 @@ def copy_back(data_dir: str, suffix: str, cancelled: Callable[[], bool]) -> None
     logger.info("Copying %s to %s for the replica method, which has keep_data", kept, data_dir)
     noted = unfinished.begin(data_dir, Unfinished.COPY)
     links = {link: target for link, target in linked_directories(kept).items() if target.endswith(suffix)}
-    wal = [os.path.join(kept, name) for name in ("pg_wal", "pg_xlog")]
-    skipped = {_control(kept), os.path.join(kept, "postmaster.pid"), *wal, *linked_directories(kept)}
+    wal = [os.path.join(kept, name) for name in WAL_LINKS]
+    skipped = {control_path(kept), os.path.join(kept, "postmaster.pid"), *wal, *linked_directories(kept)}
     _copy_tree(kept, data_dir, skipped, cancelled)
     for link, target in links.items():
         os.symlink(target.removesuffix(suffix), os.path.join(data_dir, os.path.relpath(link, kept)))
         if link not in wal:
             _copy_tree(target, target.removesuffix(suffix), set(), cancelled)
-    if noted and os.path.exists(_control(kept)):
-        _copy_file(_control(kept), _control(data_dir), cancelled)
+    if noted and os.path.exists(control_path(kept)):
+        _copy_file(control_path(kept), control_path(data_dir), cancelled)
         mark(data_dir)
 
 

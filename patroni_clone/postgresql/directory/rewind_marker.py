@@ -61,6 +61,5 @@ def mark(data_dir: str, source: str) -> None:
 
 
 def unmark(data_dir: str) -> None:
-    """Remove the marker once the files are consistent or gone. A failure is logged, and keeps the server from
-    starting."""
+    """Remove the marker once the files are consistent or gone. A failure is logged, and prevents a start."""
     _note(data_dir).discard()

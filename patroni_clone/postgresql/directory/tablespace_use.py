@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ...system.files import read_or_empty
 from ..permissions import file_mode, write_atomically
+from ..server.controldata import version_text
 
 _RECORD = "patroni.tablespaces"
 """It is inside the data directory, because it must be renamed, copied and removed together with the data."""
@@ -25,7 +26,7 @@ def missing_tablespace(data_dir: str) -> str:
             return (
                 f"the tablespace in {os.path.realpath(Path(data_dir, 'pg_tblspc', oid))} is empty or unreadable. Is "
                 "its file system mounted? If it is lost, reinitialize this member (patronictl reinit). To start "
-                f"without its tables, create the directory PG_{_version(data_dir)}_<catalog version number from "
+                f"without its tables, create the directory PG_{version_text(data_dir)}_<catalog version number from "
                 "pg_controldata> there"
             )
     return ""
@@ -48,14 +49,10 @@ def record_tablespaces(data_dir: str) -> set[str]:
     return used
 
 
-def _version(data_dir: str) -> str:
-    return read_or_empty(os.path.join(data_dir, "PG_VERSION")).strip()
-
-
 def _own_directory(data_dir: str, oid: str) -> Path | None:
     """Return the subdirectory for this server's version, which every tablespace has from its creation."""
     with contextlib.suppress(OSError):
-        return next(Path(data_dir, "pg_tblspc", oid).glob(f"PG_{_version(data_dir)}_*"), None)
+        return next(Path(data_dir, "pg_tblspc", oid).glob(f"PG_{version_text(data_dir)}_*"), None)
     return None
 
 

@@ -14,7 +14,7 @@ import os
 from ...config import CACHE
 from ...domain.server import DataDir, Unfinished
 from ...system.files import fsync_directory
-from ..server.controldata import inspect, read_head
+from ..server.controldata import control_path, inspect, read_head
 from . import note_names
 from .sidecar_notes import Note
 
@@ -35,7 +35,6 @@ def parent_identity(data_dir: str) -> tuple[int, int] | None:
 
 
 def noted(data_dir: str) -> bool:
-    """Return True if a note exists."""
     return _note(data_dir).read() is not None
 
 
@@ -52,7 +51,7 @@ def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
         return None
     if text.strip() == Unfinished.KEY:
         return Unfinished.KEY
-    if note.older_than(os.path.join(data_dir, "global", "pg_control")):
+    if note.older_than(control_path(data_dir)):
         logger.warning("%s does not belong to the database cluster in %s and is ignored", note, data_dir)
         return None
     kind = Unfinished.BOOTSTRAP if text.strip() == Unfinished.BOOTSTRAP else Unfinished.COPY
@@ -75,12 +74,11 @@ def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
     return Unfinished.KEY
 
 
-def half_a_bootstrap(data_dir: str) -> bool:
-    """Return True if an earlier daemon did not complete a bootstrap here. Any restored files belong to another
-    cluster."""
+def has_interrupted_bootstrap(data_dir: str) -> bool:
+    """Return True if an earlier daemon left a bootstrap incomplete. Any restored files are another cluster's."""
     note = _note(data_dir)
     begun = (note.read() or "").strip() == Unfinished.BOOTSTRAP
-    return begun and not note.older_than(os.path.join(data_dir, "global", "pg_control"))
+    return begun and not note.older_than(control_path(data_dir))
 
 
 def may_hold_cluster(data_dir: str) -> bool:
@@ -88,7 +86,7 @@ def may_hold_cluster(data_dir: str) -> bool:
 
     An operator may have put a database cluster there since, or its volume may have been mounted late. A pg_control that
     is newer than the note and invalid belongs to neither. A power failure has discarded its content."""
-    control = os.path.join(data_dir, "global", "pg_control")
+    control = control_path(data_dir)
     if not os.path.lexists(control):
         return False
     unknown = not os.access(control, os.R_OK) or _note(data_dir).older_than(control)
@@ -97,7 +95,7 @@ def may_hold_cluster(data_dir: str) -> bool:
 
 def clusters_below(data_dir: str) -> list[str]:
     """Return the database clusters in subdirectories. `mv data.old data` creates one once a clone has begun."""
-    found = glob.glob(os.path.join("*", "global", "pg_control"), root_dir=data_dir)
+    found = glob.glob(control_path("*"), root_dir=data_dir)
     directories = (os.path.join(data_dir, name.partition(os.sep)[0]) for name in sorted(found))
     return [directory for directory in directories if not os.path.islink(directory)]
 
@@ -109,14 +107,13 @@ def copied_along(cluster: str) -> bool:
     """
     try:
         label = os.stat(os.path.join(os.path.dirname(cluster), "backup_label"))
-        return os.stat(os.path.join(cluster, "global", "pg_control")).st_mtime_ns >= label.st_mtime_ns
+        return os.stat(control_path(cluster)).st_mtime_ns >= label.st_mtime_ns
     except OSError:
         return False
 
 
 def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
-    """Write the note before anything is created in the empty data directory, or removed from an abandoned one
-    (`emptying`).
+    """Write the note before the empty data directory is filled, or before an abandoned one is emptied (`emptying`).
 
     Return False if the note was not written, for example because there is no place for it.
     """
@@ -151,8 +148,7 @@ def mark_complete(data_dir: str) -> None:
 
 
 def key_settled(data_dir: str) -> None:
-    """Turn the note of an incomplete bootstrap into that of an incomplete clone, or remove a note about only the
-    key."""
+    """Turn an incomplete bootstrap's note into that of a clone, or remove a note about only the initialize key."""
     text = (_note(data_dir).read() or "").strip()
     if text == Unfinished.KEY:
         end(data_dir)

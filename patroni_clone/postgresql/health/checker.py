@@ -51,7 +51,7 @@ class HealthChecker:
         self._runtime, self._execute, self._ready = runtime, execute, ready
         self._prober = Prober(runtime, on_change)
         self._frozen: Mapping[int, processes.Process] = {}
-        self._hurries = False  # the failover time is short
+        self._short_failover = False  # the failover time is short
         self._flushed = 0
         self._log_once = LogOnce(logger, debug_repeats=False)
 
@@ -62,9 +62,9 @@ class HealthChecker:
 
     def look(self, watch: Watch | None) -> Vitals:
         vitals = self._prober.look(watch)
-        self._hurries = watch is not None and watch.often
+        self._short_failover = watch is not None and watch.often
         if not self._prober.disk_silent():
-            self._ready(self._prober.place if watch is not None and watch.leads else "", 0.0)
+            self._ready(self._prober.directory if watch is not None and watch.leads else "", 0.0)
         return vitals
 
     def remove_reserve(self) -> None:
@@ -80,13 +80,12 @@ class HealthChecker:
             self._prober.resumed()
 
     def freeze(self) -> bool:
-        """Also read the flush LSN. If a frozen process blocks that query, resume all processes briefly and try
-        again."""
+        """Suspend the server and read its flush LSN. If a suspended process blocks that query, resume and retry."""
         postmaster, runtime = self._runtime.postmaster(), self._runtime
         if postmaster is None:
             return False
-        self._prober.place = self._prober.place or processes.home(postmaster.pid)
-        if not self._prober.place:
+        self._prober.directory = self._prober.directory or processes.working_directory(postmaster.pid)
+        if not self._prober.directory:
             logger.warning(
                 "PostgreSQL is not frozen, because its working directory is unknown, so it could not be killed "
                 "afterwards"
@@ -99,18 +98,16 @@ class HealthChecker:
                 "be killed reliably. This primary will not step down if its server or its disk hangs",
             )
             return False
-        if not self._ready(self._prober.place, _READY_SECONDS):
+        if not self._ready(self._prober.directory, _READY_SECONDS):
             logger.warning("PostgreSQL is not frozen, because the process that would kill it did not become ready")
             return False
         positions = runtime.positions or Positions()
         self._flushed = positions.flushed
         # If the server did not answer before it was frozen, another moment will not help.
-        futile = self._hurries and not positions.answered
+        futile = self._short_failover and not positions.answered
         for attempt in range(1, _TRIES + 1):
             self._prober.frozen = True
-            senders = [
-                pid for pid in positions.senders if _SENDER.search(processes.title(pid))
-            ]  # a client may have reused the pid
+            senders = [pid for pid in positions.senders if _SENDER.search(processes.title(pid))]  # Pids are reused.
             spared = {runtime.heartbeat.backend_pid, *senders}
             frozen = processes.freeze(postmaster.pid, spared)
             if frozen is None:
@@ -175,7 +172,7 @@ class HealthChecker:
         self._prober.frozen = False
 
     def kill(self) -> Sequence[str]:
-        directory, runtime = self._prober.place, self._runtime
+        directory, runtime = self._prober.directory, self._runtime
         postmaster = runtime.held_postmaster
         alive = postmaster is not None and postmaster.alive  # otherwise its pid may have been reused
         known = (

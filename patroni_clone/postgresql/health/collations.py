@@ -43,7 +43,7 @@ class CollationCheck:
     def after_start(self, known: Callable[[str], bool], *, standby: bool) -> None:
         """Check locales and versions, and log what is wrong. Raises QueryError."""
         self._checked_at = time.monotonic()
-        problem = unknown(self._query(LOCALES), known)
+        problem = locale_warning(self._query(LOCALES), known)
         self._missing_locale, self._other_version = bool(problem), False
         if problem:
             logger.warning("%s", problem)
@@ -60,7 +60,7 @@ class CollationCheck:
         if self._runtime.known_major < pg.DATCOLLVERSION:
             return
         with suppress(QueryError):
-            problem = complaint(self._query(QUERY), standby=standby)
+            problem = version_warning(self._query(QUERY), standby=standby)
             if problem and not self._other_version:
                 logger.warning("%s", problem)
             self._other_version = bool(problem)
@@ -69,7 +69,7 @@ class CollationCheck:
         return self._runtime.restapi.query(sql, timeout=self._runtime.query_seconds)
 
 
-def complaint(rows: Sequence[Sequence[Any]], *, standby: bool) -> str:
+def version_warning(rows: Sequence[Sequence[Any]], *, standby: bool) -> str:
     """Return the warning for the rows of `QUERY`, or '' if there are none."""
     if not rows:
         return ""
@@ -86,7 +86,7 @@ def complaint(rows: Sequence[Sequence[Any]], *, standby: bool) -> str:
     )
 
 
-def unknown(rows: Sequence[Sequence[Any]], known: Callable[[str], bool]) -> str:
+def locale_warning(rows: Sequence[Sequence[Any]], known: Callable[[str], bool]) -> str:
     """Return a warning if this machine lacks a locale in the rows of `LOCALES`, or else ''.
 
     `known` queries the server, and is called once for each locale.

@@ -35,8 +35,7 @@ class WalProgress:
         before, self._looked = self._looked, now
         if flushed > self._flushed >= 0:
             self.moved_after = before
-        # After a segment switch the insert position is past the next page's header, which is written only with the next
-        # record.
+        # After a segment switch, the insert position is past a page header that only the next record flushes.
         header = 0 if flushed % _PAGE else _HEADER
         if flushed > self._flushed >= 0 or inserted <= flushed + header:
             self._flushed, self._waiting = flushed, False
@@ -53,8 +52,7 @@ def commit(
     skipped: Callable[[], None],
     sent: Callable[[], None] = lambda: None,
 ) -> Connection:
-    """Commit a 112-byte message in a new session and thread, without a timeout. Return the session, so that its socket
-    can be checked.
+    """Commit a 112-byte message in a new session and thread, without a timeout, and return that session.
 
     * `sent` is called when the session is open, and `skipped` if it cannot be opened.
     * `ended` receives the fault, or None. An error that is unrelated to disks counts as an answer.

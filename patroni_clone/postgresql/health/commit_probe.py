@@ -34,8 +34,7 @@ class CommitProbe:
         self._replicated = 0
 
     def check_wal(self, leads: bool, now: float) -> None:
-        """Check that a primary flushes WAL. One that does not answer the monitoring statement gets a test commit,
-        too."""
+        """Check that a primary flushes WAL. If it does not, or does not answer, start a test commit."""
         seen = self._runtime.positions
         if not leads or seen is None:
             self.history.forget()
@@ -54,11 +53,10 @@ class CommitProbe:
         before, self._replicated = self._replicated, replicated
         seen = self._runtime.positions
         if self.history.begun is not None and seen is not None and replicated > max(before, seen.flushed):
-            self.history.goes_on(now)
+            self.history.note_progress(now)
 
     def check_shutdown(self, leads: bool) -> None:
-        """Treat a fast shutdown as a test commit. Sessions exit within a moment, unless they wait for a disk or a
-        lock."""
+        """Treat a fast shutdown as a test commit, because sessions exit at once unless a disk or lock blocks them."""
         since = self._runtime.held_up_since
         if since is None or not leads:
             self.history.forget()
@@ -70,14 +68,14 @@ class CommitProbe:
     def check_progress(self, now: float, disk_busy: bool) -> None:
         """Give a late commit more time if load or a lock explains the delay."""
         if now >= self.history.late_at and (self._queued() or disk_busy or self._blocked_by_lock()):
-            self.history.goes_on(now)
+            self.history.note_progress(now)
 
     def allow_for_slow_disk(self, now: float) -> None:
         """Restart the timeout during the first minute of a test commit, because the disk is slow but works.
 
         A commit that creates a WAL segment waits for six fsyncs in a row, which a short timeout does not cover."""
         if self.history.begun is not None and now < self.history.begun + _SLOW_DISK_SECONDS:
-            self.history.goes_on(now)
+            self.history.note_progress(now)
 
     def _queued(self) -> bool:
         """Return True if the session waits to be accepted by a postmaster that serves earlier connections."""
@@ -120,7 +118,7 @@ class CommitProbe:
             with self._lock:
                 if number == self._number and history.begun is not None:
                     self._sent = number
-                    history.goes_on(time.monotonic())
+                    history.note_progress(time.monotonic())
 
         if self._runtime.known_major < pg.LOGICAL_MESSAGES:
             history.skipped(time.monotonic())

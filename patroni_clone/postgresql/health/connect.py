@@ -19,8 +19,7 @@ _DEFAULT_SOCKETS = ("/var/run/postgresql", "/tmp")  # libpq's default differs be
 
 
 class ConnectProber:
-    """Runs one probe at a time without blocking. If the postmaster's backlog is full, `connect` itself fails or
-    waits."""
+    """Runs one probe at a time without blocking. With a full backlog, `connect` itself fails or waits."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
@@ -60,8 +59,7 @@ class ConnectProber:
         return None if code == errno.EAGAIN else False
 
     def proceed(self) -> bool | None:
-        """Handle a ready descriptor. Return True if the postmaster has answered, False if the connection broke, or None
-        to wait."""
+        """Handle a ready descriptor. Return True for an answer, False for a broken connection, and None to wait."""
         assert self._socket is not None
         try:
             if not self._asked:

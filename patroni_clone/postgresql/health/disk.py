@@ -46,14 +46,13 @@ class DiskProber:
         """With `watch_space`: the child has reported that the disk is full, and no probe has begun since."""
         self._child: subprocess.Popen[bytes] | None = None
         self._log_once = LogOnce(logger, debug_repeats=False)
-        self.looking_since: float | None = None
+        self.read_check_since: float | None = None
         """When the unanswered read check was requested, if there is one."""
-        self._looked, self._look_done = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._check_read, self._check_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self.tablespaces: dict[str, DiskSpace] = {}
         """The disk space of the tablespaces on other file systems, by directory."""
         self.reserved: bool | None = None
-        """True if the ballast file exists, False if there is no space for it, and None if it is pending or not
-        wanted."""
+        """True if the ballast file exists, False if it does not fit, and None if it is pending or not wanted."""
         self._reserve_size = 0
         self.device = 0
         """The file system's device number, or 0 if it is unknown."""
@@ -69,29 +68,29 @@ class DiskProber:
         return self._request(b"try\n")
 
     def __del__(self) -> None:
-        for descriptor in (self._looked, self._look_done):
+        for descriptor in (self._check_read, self._check_write):
             os.close(descriptor)
 
-    def look(self, now: float) -> None:
+    def begin_read_check(self, now: float) -> None:
         """Request a check that the directory can be read, if the child process is running."""
-        if self._child is not None and self.looking_since is None:
+        if self._child is not None and self.read_check_since is None:
             with contextlib.suppress(BlockingIOError):
-                os.read(self._looked, 4096)  # an answer that came too late
+                os.read(self._check_read, 4096)  # an answer that came too late
             if self._request(b"look\n"):
-                self.looking_since = now
+                self.read_check_since = now
 
-    def await_look(self, seconds: float) -> bool:
+    def await_read_check(self, seconds: float) -> bool:
         """Wait for the read check without waking another thread. Return True if no answer is outstanding."""
         poller = select.poll()
-        poller.register(self._looked, select.POLLIN)
-        if self.looking_since is not None and poller.poll(seconds * 1000):
-            self.looking_since = None
-        return self.looking_since is None
+        poller.register(self._check_read, select.POLLIN)
+        if self.read_check_since is not None and poller.poll(seconds * 1000):
+            self.read_check_since = None
+        return self.read_check_since is None
 
     def ask_tablespaces(self, now: float) -> None:
         """Request the disk space of the tablespaces. While one of them hangs, the previous answer stays in effect."""
-        if self.looking_since is None and self._request(b"tablespaces\n"):
-            self.looking_since = now
+        if self.read_check_since is None and self._request(b"tablespaces\n"):
+            self.read_check_since = now
 
     def reserve(self, size: int) -> bool:
         """Request a ballast file of `size` bytes, or its removal for 0. The result arrives through `answer`."""
@@ -111,10 +110,9 @@ class DiskProber:
         return True
 
     def _start(self) -> subprocess.Popen[bytes]:
-        """Start the child. It inherits no other descriptor, so that a process that cannot exit holds no port or
-        lock."""
+        """Start the child. It inherits no other descriptor, so it holds no port or lock if it cannot exit."""
         return subprocess.Popen(
-            helper_processes.command(disk_program.__file__, self.directory, str(self._look_done), str(self._scarce)),
+            helper_processes.command(disk_program.__file__, self.directory, str(self._check_write), str(self._scarce)),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -122,12 +120,11 @@ class DiskProber:
             env={},
             cwd="/",
             start_new_session=True,
-            pass_fds=(self._look_done,),
+            pass_fds=(self._check_write,),
         )
 
     def answer(self) -> DiskAnswer | None:
-        """Read the available answers. Return None if the child has exited, or has answered something other than a
-        probe."""
+        """Read the available answers (see `disk_program`). Return the result of a probe, if there is one among them."""
         if self.descriptor is None:
             return None  # the child did not accept the next request, and was abandoned
         try:
@@ -136,7 +133,7 @@ class DiskProber:
             lines = []
         if not lines:
             self.close()
-        found, self.looking_since = None, None  # any answer shows that the disk does not hang
+        found, self.read_check_since = None, None  # any answer shows that the disk does not hang
         for kind, *words in (line.split() for line in lines):
             if kind == b"f":
                 self.became_full = True
@@ -148,10 +145,10 @@ class DiskProber:
                 ]
                 self.tablespaces = dict(zip(directories, disk_spaces, strict=True))
                 continue
-            error, *numbers = map(int, words)
             if kind == b"d":
-                self.device = error
+                self.device = int(words[0])
                 continue
+            error, *numbers = map(int, words)
             if kind == b"t":
                 free, total, reserved, segment, apart, spaces = numbers
                 found = DiskAnswer(error, free, total, reserved, segment, bool(apart), bool(spaces))
@@ -164,10 +161,9 @@ class DiskProber:
 
     def close(self) -> None:
         """Abandon the child. It exits when it finds its input closed, as soon as its disk allows."""
-        child, self._child, self.looking_since = self._child, None, None
+        child, self._child, self.read_check_since = self._child, None, None
         if child is not None:
-            for pipe in (child.stdin, child.stdout):
-                if pipe is not None:
-                    with contextlib.suppress(OSError):
-                        pipe.close()
+            for pipe in filter(None, (child.stdin, child.stdout)):
+                with contextlib.suppress(OSError):
+                    pipe.close()
             child.poll()

@@ -5,6 +5,7 @@ Each directory is accessed by a child process of its own; see `disk`.
 
 from __future__ import annotations
 
+import os
 import time
 
 from ...domain.health import DISKS, SCARCE, DiskSpace, Fault, Probe, Vitals, segment_fits
@@ -12,7 +13,7 @@ from ...domain.server import PgState
 from ..server.controldata import wal_dir
 from ..server.runtime import FAILED_STATES, ServerRuntime
 from .disk import DiskAnswer, DiskProber
-from .probe_history import ProbeHistory, fault_of, words
+from .probe_history import ProbeHistory, fault_of
 from .progress_signs import Writes
 
 SILENT_SECONDS = 1.0  # after this long without an answer, no other thread accesses the disk
@@ -42,7 +43,7 @@ class DiskProbes:
 
     def silent(self) -> bool:
         for probe, prober in tuple(self.probers.items()):
-            for since in (self.histories[probe].begun, prober.looking_since):
+            for since in (self.histories[probe].begun, prober.read_check_since):
                 if since is not None and time.monotonic() >= since + SILENT_SECONDS:
                     return True
         return False
@@ -108,11 +109,11 @@ class DiskProbes:
     def start_if_due(self, period: float, now: float) -> float:
         """Start the probes that are due, and return when to check again."""
         for probe, prober in self.probers.items():
-            history, looking = self.histories[probe], prober.looking_since
-            silent = looking is not None and now >= looking + SILENT_SECONDS
+            history, reading = self.histories[probe], prober.read_check_since
+            silent = reading is not None and now >= reading + SILENT_SECONDS
             urgent = silent or prober.became_full or history.started < self._crash_seen
             if history.begun is None and (urgent or history.due(period) <= now):
-                history.begin(looking if silent and looking is not None else now)
+                history.begin(reading if silent and reading is not None else now)
                 self._writes[probe] = Writes(prober.device)
                 if not prober.begin():
                     history.skipped(now)
@@ -128,10 +129,10 @@ class DiskProbes:
             if now < history.late_at or probe not in self._writes:
                 continue
             if self._writes[probe].seen():
-                history.goes_on(now)
+                history.note_progress(now)
                 busy = True
             elif wal_flushed_after >= history.silent_since and (probe is Probe.WAL or Probe.WAL not in self.probers):
-                history.goes_on(now - self._runtime.settings.limits.probe_late)  # it still counts as late
+                history.note_progress(now - self._runtime.settings.limits.probe_late)  # it still counts as late
         return busy
 
     # -- answers
@@ -153,7 +154,7 @@ class DiskProbes:
         if fault is None and answer.total and self._is_full(probe, answer):
             history.failed(now, Fault.NO_ROOM, f"{answer.free >> 10} kB free")
         elif fault is not None:
-            history.failed(now, fault, words(answer.error))
+            history.failed(now, fault, os.strerror(answer.error))
         elif answer.error:
             history.forget()
             history.skipped(now)

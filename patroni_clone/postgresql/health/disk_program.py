@@ -15,7 +15,7 @@ Each line on standard input is a request. The answer is a line on standard outpu
                      it accesses the directory itself.
 
 With SCARCE, a number of bytes, the program also checks the free space once a second, and prints a line `f` when it has
-fallen below SCARCE. A daemon of an earlier release does not pass this argument, and would not understand the line.
+fallen below SCARCE.
 
 PostgreSQL's tools skip files whose names begin with `pgsql_tmp`: pg_basebackup, pg_rewind and pg_checksums.
 """
@@ -125,7 +125,7 @@ def look(directory: str) -> None:
             continue
 
 
-def room(directory: str) -> tuple[int, int]:
+def disk_space(directory: str) -> tuple[int, int]:
     """Return the bytes that are free for this OS user, and the file system's total size."""
     try:
         found = os.statvfs(directory)
@@ -134,7 +134,7 @@ def room(directory: str) -> tuple[int, int]:
     return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
 
 
-def believed(before: "tuple[int, int]", after: "tuple[int, int]", error: int) -> "tuple[int, int]":
+def plausible_space(before: "tuple[int, int]", after: "tuple[int, int]", error: int) -> "tuple[int, int]":
     """Return the disk space to report, given the values before and after a probe.
 
     A probe that succeeds with no free byte shows that the figures are wrong, so they are reported as unknown. With
@@ -151,7 +151,7 @@ def tablespaces(directory: str) -> "list[object]":
         with os.scandir(os.path.join(directory, "pg_tblspc")) as entries:
             for entry in entries:
                 if entry.is_symlink() and os.stat(entry.path).st_dev != ours:
-                    found += [os.fsencode(os.readlink(entry.path)).hex(), *room(entry.path)]
+                    found += [os.fsencode(os.readlink(entry.path)).hex(), *disk_space(entry.path)]
     except OSError:
         return found
     return found
@@ -185,14 +185,14 @@ def device(directory: str) -> int:
         return 0
 
 
-def read_orders(directory: str, scarce: int) -> Iterator[str]:
+def read_requests(directory: str, scarce: int) -> Iterator[str]:
     """Yield the lines of standard input. In between, report each time that the file system becomes full."""
     rest, was_full, due = b"", False, time.monotonic() + WATCH_SECONDS
     poller = select.poll()
     poller.register(0, select.POLLIN)
     while True:
         if time.monotonic() >= due:
-            free, total = room(directory)
+            free, total = disk_space(directory)
             full, due = total > 0 and free < scarce, time.monotonic() + WATCH_SECONDS
             if full and not was_full:
                 print("f", flush=True)
@@ -208,22 +208,22 @@ def read_orders(directory: str, scarce: int) -> Iterator[str]:
 
 def main(directory: str, looked: int, scarce: int = 0) -> None:
     os.chdir("/")
-    told = False
-    for line in read_orders(directory, scarce) if scarce else sys.stdin:
-        order, _, size = line.strip().partition(" ")
-        if order == "reserve":
+    device_reported = False
+    for line in read_requests(directory, scarce) if scarce else sys.stdin:
+        request, _, size = line.strip().partition(" ")
+        if request == "reserve":
             print("r", reserve(directory, int(size)), flush=True)
-        elif order == "tablespaces":
+        elif request == "tablespaces":
             print("s", *tablespaces(directory), flush=True)
-        elif order == "look":
+        elif request == "look":
             look(directory)
             os.write(looked, b"l")
         else:
-            if not told:
-                told = True
+            if not device_reported:
+                device_reported = True
                 print("d", device(directory), flush=True)
-            before, error = room(directory), attempt(directory)
-            free = believed(before, room(directory), error)
+            before, error = disk_space(directory), attempt(directory)
+            free = plausible_space(before, disk_space(directory), error)
             print("t", error, *free, reserved(directory), *wal(directory), has_tablespaces(directory), flush=True)
 
 

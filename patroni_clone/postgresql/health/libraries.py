@@ -1,4 +1,4 @@
-"""Tries whether a running server can still load its own libraries after an update of the packages.
+"""Checks whether a running server can still load its own libraries after an update of the packages.
 
 Each WAL receiver and each session loads these libraries again. Those of a newer minor release may need functions that
 the running server lacks.
@@ -14,7 +14,7 @@ from math import inf
 from ...domain.server import WAL_RECEIVER, ServerSnapshot
 from ...system.threads import try_start_thread
 from ..server.connection import QueryError, run_once
-from ..server.installed import SELDOM_SECONDS, InstalledVersion
+from ..server.installed import MAX_AGE_SECONDS, InstalledVersion
 from ..server.runtime import ServerRuntime
 
 logger = logging.getLogger(__name__)
@@ -34,11 +34,11 @@ class LibraryCheck:
     def unloadable(self, seen: ServerSnapshot) -> tuple[str, ...]:
         """Return the libraries that are known not to load, and start the next check if it is due.
 
-        A standby that receives nothing looks for an update in every cycle, because commits may be waiting for it."""
+        A standby that receives nothing checks for an update in every cycle, because commits may be waiting for it."""
         versions, found = self._result
         known = versions == (seen.server_version, seen.installed_version)
         urgent = seen.in_recovery and not seen.receiving and not known
-        due = seen.outdated and (not known or time.monotonic() >= self._ended + SELDOM_SECONDS)
+        due = seen.outdated and (not known or time.monotonic() >= self._ended + MAX_AGE_SECONDS)
         if (urgent or due) and seen.in_recovery is not None and not self._busy:
             self._busy = True
             if try_start_thread("libraries", self._check, seen.server_version) is None:

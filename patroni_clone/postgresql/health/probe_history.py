@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -21,10 +20,6 @@ _FAULTS = {
 def fault_of(number: int) -> Fault | None:
     """Classify an errno as a disk fault. Return None if it is none, such as a missing directory or a denied access."""
     return _FAULTS.get(number)
-
-
-def words(number: int) -> str:
-    return os.strerror(number)
 
 
 class ProbeHistory:
@@ -61,7 +56,7 @@ class ProbeHistory:
         """When the running attempt counts as late, or infinity if none is running."""
         return float("inf") if self.begun is None else self.silent_since + self._limits().probe_late
 
-    def goes_on(self, now: float) -> None:
+    def note_progress(self, now: float) -> None:
         """Restart the timeout of the running attempt, because the probed resource was seen to make progress."""
         self.silent_since, self.tried = now, self._before
         if self.tried.trouble is Fault.SILENT:
@@ -72,10 +67,10 @@ class ProbeHistory:
         since = old.row_since if old.row_since is not None else now
         self.tried = ProbeState(succeeded_at=now, row=old.row + 1, row_since=since)
 
-    def failed(self, now: float, trouble: Fault, error: str = "") -> None:
+    def failed(self, now: float, fault: Fault, error: str = "") -> None:
         """Record the failure of the running attempt, or a fault that was found without an attempt."""
         begun, self.begun, self.ended = self.begun, None, now
-        self._fail(now if begun is None else begun, trouble, error)
+        self._fail(now if begun is None else begun, fault, error)
 
     def skipped(self, now: float) -> None:
         """Record that no attempt could be made. That proves nothing, however long it took to find out."""

@@ -23,6 +23,7 @@ import select
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from ...domain.health import Probe, Vitals, Watch
 from ...domain.server import PgState, Role
@@ -64,12 +65,12 @@ class Prober:
         self.frozen = False
         """True while the daemon itself has suspended the server."""
         self._reported: object = None
-        self.place = ""
+        self.directory = ""
         """The server's working directory, as the kernel reports it."""
-        self._home_of = 0
-        self._started = self._closed = self._swept = False
+        self._directory_of = 0
+        self._started = self._closed = self._ballast_removed = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        runtime.disk_silent, runtime.disk_full, runtime.ask_disk = self.disk_silent, self.disk_full, self.ask_disk
+        runtime.disk_silent, runtime.disk_full, runtime.ask_disk = self.disk_silent, self._disks.full, self.ask_disk
         runtime.on_crash = self._crashed
 
     def close(self) -> None:
@@ -80,10 +81,6 @@ class Prober:
     def disk_silent(self) -> bool:
         """Return True if no thread should access the data directory or the WAL now. Takes no lock."""
         return self._disks.silent()
-
-    def disk_full(self) -> bool:
-        """Return True if the last probe of a disk found it full. Takes no lock."""
-        return self._disks.full()
 
     @waiting()
     def ask_disk(self) -> None:
@@ -97,8 +94,8 @@ class Prober:
             with self._lock:
                 now, probers = time.monotonic(), tuple(self._disks.probers.values())
                 for prober in probers:
-                    prober.look(now)
-            if not all(prober.await_look(SILENT_SECONDS) for prober in probers):
+                    prober.begin_read_check(now)
+            if not all(prober.await_read_check(SILENT_SECONDS) for prober in probers):
                 self._wake_thread()  # this starts a probe
 
     def resumed(self) -> None:
@@ -132,7 +129,7 @@ class Prober:
                 self._commit.check_shutdown(watch.leads)
                 self._postmaster.history.forget()
             self._check_progress(now)
-            if changed or self._picture(now) != self._reported:
+            if changed or self._urgent_results(now) != self._reported:
                 self._wake_thread()
             return Vitals(
                 tried={probe: h.look(now) for probe, h in self._histories.items() if h.known or h.begun},
@@ -144,16 +141,16 @@ class Prober:
 
     def _turn_off(self) -> Vitals:
         """Turn the probes off and remove the ballast file."""
-        if (self._watch is not None or not self._swept) and not self.disk_silent():
+        if (self._watch is not None or not self._ballast_removed) and not self.disk_silent():
             ballast.remove(self._runtime.settings.data_dir)
-            self._watch, self._swept = None, True
+            self._watch, self._ballast_removed = None, True
             for history in self._histories.values():
                 history.forget()  # a fault may be fixed by the time that probes are turned on again
         return Vitals()
 
     def _check_processes(self, pid: int, now: float) -> None:
-        if self._home_of != pid:
-            self.place, self._home_of = processes.home(pid), pid
+        if self._directory_of != pid:
+            self.directory, self._directory_of = processes.working_directory(pid), pid
             self._postmaster.address = self._runtime.conn_kwargs()
         if self._crashes.checkpointer is None:
             self._crashes.find_checkpointer(pid)
@@ -168,10 +165,8 @@ class Prober:
     # -- the thread
 
     def _wake_thread(self) -> None:
-        try:
+        with suppress(OSError):  # the pipe is full or closed
             os.write(self._wake_write, b"x")
-        except OSError:
-            return  # the pipe is full or closed
 
     def _run(self) -> None:
         while not self._closed:
@@ -220,12 +215,12 @@ class Prober:
             else:
                 self._crashes.check()
             self._check_progress(now)
-            picture = self._picture(now)
-            changed, self._reported = picture != self._reported, picture
+            results = self._urgent_results(now)
+            changed, self._reported = results != self._reported, results
         if changed or crashed:
             self._on_change()
 
-    def _picture(self, now: float) -> object:
+    def _urgent_results(self, now: float) -> object:
         """Return what the loop must learn immediately: each fault and, after a crash, each answer of a disk.
 
         Running probes are left out, because they would cost the primary an extra cycle every 30 seconds.
@@ -235,14 +230,14 @@ class Prober:
     def _start_due_probes(self, watch: Watch, now: float) -> float:
         """Start the probes that are due, and return when to check again."""
         tried = [history.look(now) for history in self._histories.values()]
-        young = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in tried)
+        unsettled = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in tried)
         unknown = not self._histories[Probe.DATA].known  # the data directory may be under construction
         limits = self._runtime.settings.limits
         disk_period = watch.leader_interval if watch.leads else limits.probe_interval
         connect_period = limits.probe_interval
         if watch.leads and watch.often:
             connect_period = disk_period
-        elif young or unknown or any(t.trouble is not None for t in tried):
+        elif unsettled or unknown or any(t.trouble is not None for t in tried):
             disk_period = connect_period = limits.failing_probe_interval
         times = [
             self._crashes.next_check(now),

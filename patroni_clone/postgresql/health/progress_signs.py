@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 
+from ...system.files import read_or_empty
 from ..server import processes
 
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -32,9 +33,8 @@ class Writes:
 
     def _read(self) -> int | None:
         try:
-            with open(self._path, encoding="ascii") as stream:
-                return completed_writes(stream.read())
-        except (OSError, ValueError, IndexError):
+            return completed_writes(read_or_empty(self._path))
+        except (ValueError, IndexError):
             return None
 
     def seen(self) -> bool:
@@ -44,8 +44,7 @@ class Writes:
 
 
 class Children:
-    """Detects that a postmaster has started or reaped a child. It does so only in the loop that also accepts
-    connections."""
+    """Detects that a postmaster has started or reaped a child, which it does in the loop that accepts connections."""
 
     def __init__(self, postmaster: int) -> None:
         self._postmaster = postmaster

@@ -1,4 +1,4 @@
-"""Finds the end of the WAL in the files of a server that answers no statement, although its disk is readable."""
+"""Finds the end of the WAL and its last commits in the files of a server that is stopped or answers no statement."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from contextlib import suppress
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import SEGMENT, segment_name, segment_start
 from ..server import controldata
-from ..server.flushed_wal import wal_ends_before
 from ..server.settings import PgSettings
 from ..wal import timelines
 from ..wal.last_commit import WalReader, commits_after, ends_before, final_commit_end
@@ -41,8 +40,21 @@ def wal_end(settings: PgSettings, since: int, timeout: float) -> int | None:
     return None
 
 
+def wal_ends_before(settings: PgSettings, timeline: int, position: int) -> bool:
+    """See `Server.wal_ends_before`."""
+    control = controldata.read_control_data(settings)
+    size, page = control.segment_size, control.number("WAL block size")
+    checkpoint = control.labels.get("Latest checkpoint location")
+    oldest, newest = control.number("Latest checkpoint's TimeLineID"), timelines.newest_segment(settings.wal_dir)
+    if not (size and page and checkpoint and oldest and oldest <= newest <= timeline):
+        return False
+    if position <= parse_lsn(checkpoint):
+        return False  # The segment may have been recycled.
+    return all(ends_before(settings.wal_dir, number, position, size, page) for number in range(oldest, newest + 1))
+
+
 def crashed_with_commits_after(settings: PgSettings, timeline: int, position: int) -> bool:
-    """See `HealthChecker.commits_after`."""
+    """Return False if the WAL of a stopped server certainly has no commit after this position."""
     control = controldata.read_control_data(settings)
     size, page = control.segment_size, control.number("WAL block size")
     checkpoint = control.labels.get("Latest checkpoint location")

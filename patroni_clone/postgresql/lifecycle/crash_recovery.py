@@ -95,7 +95,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     logger.info("Running crash recovery of %s in single-user mode", settings.data_dir)
     done = _run([*argv, "template1"], settings.data_dir, commands)
     try:
-        recall_archived(settings.wal_dir)  # nothing removes them before the next start
+        restore_done_files(settings.wal_dir)  # nothing removes them before the next start
     except OSError as error:
         logger.warning("WAL files may be archived again: %s", error)
     mark_finished(settings)  # only now is it known whether the last segment is complete
@@ -110,8 +110,8 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
 def _run(argv: list[str], data_dir: str, commands: Commands) -> Completed:
     """Run the single-user server, and retry while backends of the crashed server are still exiting."""
     env = marker_environment(data_dir)
-    if stranger := foreign_pid(data_dir):
-        env["PG_GRANDPARENT_PID"] = str(stranger)  # an unrelated or leftover process has the old server's pid
+    if other_pid := foreign_pid(data_dir):
+        env["PG_GRANDPARENT_PID"] = str(other_pid)  # an unrelated or leftover process has the old server's pid
     for _ in range(_TRIES):
         done = commands.run(argv, env=env)
         if _STILL_IN_USE not in done.stderr or not commands.pause(_PAUSE_SECONDS):
@@ -130,7 +130,7 @@ def _hide_done_files(directory: str) -> None:
             os.rename(os.path.join(status, entry), os.path.join(status, entry.removesuffix(_DONE) + _ARCHIVED))
 
 
-def recall_archived(directory: str) -> None:
+def restore_done_files(directory: str) -> None:
     """Undo `_hide_done_files` before another server runs. Raises OSError.
 
     That server would otherwise archive these segments again. An archive_command that never overwrites would refuse

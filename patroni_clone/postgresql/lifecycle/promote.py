@@ -17,9 +17,8 @@ import psutil
 from ...config.redact import without_arguments
 from ...domain import pg_versions as pg
 from ...domain.ports import CriticalTask
-from ...domain.server import PRIMARY_ROLES, PgState, Role, ServerSnapshot, StopMode
+from ...domain.server import PRIMARY_ROLES, PgState, Role, StopMode
 from ...system.threads import start_thread, try_start_thread
-from ..configuration import Configuration
 from ..server import conflicts, controldata
 from ..server.child_programs import Script
 from ..server.connection import QueryError
@@ -41,13 +40,10 @@ _RESUME = "SELECT pg_catalog.pg_wal_replay_resume() WHERE pg_catalog.pg_is_in_re
 """Before PostgreSQL 13, a server whose replay is paused is not promoted until the pause ends."""
 
 
-def promote(
-    runtime: ServerRuntime, wait_seconds: float, task: CriticalTask | None, attempt: PromotionAttempt | None = None
-) -> bool:
+def promote(runtime: ServerRuntime, wait_seconds: float, task: CriticalTask | None, attempt: PromotionAttempt) -> bool:
     """See `Server.promote`."""
     if runtime.role in PRIMARY_ROLES:
         return True
-    attempt = attempt or PromotionAttempt(Configuration(runtime), ServerSnapshot())
     if problem := _pre_promote(runtime):
         attempt.failed(problem)
         return False
@@ -63,8 +59,7 @@ def promote(
         return False
     if problem:
         logger.error("PostgreSQL could not be promoted: %s", problem)
-        # The request may have reached the server anyway. It must not become a primary after the leader lock has been
-        # released.
+        # The request may have reached the server, which must not become a primary after the leader lock is released.
         stop.stop(runtime, stop.StopRequest(StopMode.IMMEDIATE, timeout=runtime.settings.timing.retry_timeout))
         attempt.failed(problem)
         attempt.end(running=False)
@@ -175,7 +170,7 @@ def _await_production(runtime: ServerRuntime, wait_seconds: float) -> bool:
     Whatever delays the promotion needlessly is removed, because the cluster accepts no writes until then.
     """
     began, promoted = time.monotonic(), runtime.postmaster()
-    pause, look_at, replayed = _WAKE_SECONDS, _CONFLICT_SECONDS, -1
+    pause, next_check, replayed = _WAKE_SECONDS, _CONFLICT_SECONDS, -1
     while controldata.read_head(runtime.settings.data_dir).state != "in production":
         postmaster, waited = runtime.postmaster(), time.monotonic() - began
         if postmaster is None or postmaster is not promoted or waited >= wait_seconds:
@@ -187,11 +182,11 @@ def _await_production(runtime: ServerRuntime, wait_seconds: float) -> bool:
             conflicts.wake_startup_process(runtime)
             pause *= 2
         hung_restore.unblock_promotion(runtime)
-        if waited >= look_at:
+        if waited >= next_check:
             replayed = _terminate_conflicts(runtime, replayed)
             end_slot_sync(postmaster)
             hung_restore.enforce_waiver(runtime)
-            look_at = time.monotonic() - began + _CONFLICT_SECONDS
+            next_check = time.monotonic() - began + _CONFLICT_SECONDS
         postmaster.wait(_POLL_SECONDS if waited < _QUERY_SECONDS else 10 * _POLL_SECONDS)
     return True
 

@@ -1,4 +1,4 @@
-"""Finds out why a standby does not stream, because the walreceiver reports that only in PostgreSQL's own log."""
+"""Tries a standby's replication login, because the walreceiver reports a refusal only in PostgreSQL's own log."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import time
 from ...domain.reporting.diagnosis import RefusedLogin
 from ...domain.server import Upstream
 from ...system.threads import try_start_thread
-from ..configuration.conninfo import source_conn
+from ..configuration.conninfo import replication_conn
 from ..server.connection import QueryError, run_once
 from ..server.login_errors import LoginError
 from ..server.runtime import ServerRuntime
@@ -41,9 +41,9 @@ class ReplicationLogin:
             try_start_thread("replication login", self._try_login, upstream)
 
     def _try_login(self, upstream: Upstream) -> None:
-        login, refused = self._runtime.settings.replication, None
+        refused = None
         try:
-            conn = source_conn(upstream, login, replication="1", connect_timeout=CONNECT_TIMEOUT)
+            conn = replication_conn(upstream, self._runtime.settings)
             run_once(conn, "IDENTIFY_SYSTEM", timeout=CONNECT_TIMEOUT)
         except QueryError as error:
             if is_refusal(str(error), error.login):

@@ -37,11 +37,12 @@ from .hung_restore import RestoreWatch
 
 logger = logging.getLogger(__name__)
 
-LOOK_SECONDS = 1.0
-SOON_SECONDS, SOON_FOR = 0.1, 2.0  # a restart after a crash and a switchover both take only a moment
+CHECK_SECONDS = 1.0
+# For a moment after a disconnection, checks are frequent, because a restart after a crash or a switchover is quick.
+FAST_CHECK_SECONDS, FAST_PERIOD_SECONDS = 0.1, 2.0
 SILENT_SECONDS = 4.0  # without a message, although the upstream has published a later LSN
 UNACKNOWLEDGED = 5  # consecutive retransmission timeouts: 0.2 + 0.4 + 0.8 + 1.6 + 3.2 = 6.2 seconds
-PATIENCE, MOST_PATIENCE = 0.3, 5.0  # seconds between two attempts to wake a standby; PostgreSQL waits 5
+MIN_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.3, 5.0  # between two attempts to wake a standby; PostgreSQL waits 5
 _STATEMENT = (
     "SELECT (SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver'), "
     "COALESCE(status IN ('streaming', 'waiting'), false), "
@@ -75,14 +76,15 @@ class ReplicationMonitor:
         self.restore_watch = RestoreWatch(runtime, self._upstream_answers)
         self._session = Connection(runtime.conn_kwargs, "Patroni lifeline")
         self._lock = threading.Lock()
-        self._suspects: set[int] = set()
+        self._suspects: set[int] = set()  # the pids of replication processes whose packets are not acknowledged
         self._upstream_at = 0
-        self._behind = self._lost = False
+        self._behind = False  # the walreceiver is silent, although the upstream has more WAL
+        self._lost = False  # the standby is not streaming
         self._receiver: tuple[int, int] | None = None  # pid, pidfd
-        self._received_since = self._tell_at = 0.0
+        self._received_since = self._report_at = 0.0
         self._accepted = False  # the upstream has sent something to the watched walreceiver
-        self._retry_seconds, self._wake_at = PATIENCE, 0.0
-        self._soon_until = 0.0
+        self._retry_seconds, self._wake_at = MIN_RETRY_SECONDS, 0.0
+        self._fast_until = 0.0
         self._connecting: int | None = None  # pid of a walreceiver that was seen before it was streaming
         self._closed = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -110,7 +112,7 @@ class ReplicationMonitor:
             for sender in snapshot.walsenders
             if not sender.application_name.startswith("pg_")  # terminating pg_basebackup would waste the whole backup
             and (sender.flush_lsn or 0) < (sender.sent_lsn or 0)
-            and (sender.reply_age_seconds or 0.0) > LOOK_SECONDS
+            and (sender.reply_age_seconds or 0.0) > CHECK_SECONDS
         }
         if streaming and silent:
             suspects.add(int(receiver["pid"]))
@@ -122,8 +124,8 @@ class ReplicationMonitor:
             if streaming:
                 self._watch(int(receiver["pid"]))
                 self._accepted = self._accepted or bool(receiver.get("heard"))
-            news = bool(self._suspects) or self._behind or self._lost or self._receiver is not watched
-        if news:
+            has_work = bool(self._suspects) or self._behind or self._lost or self._receiver is not watched
+        if has_work:
             self._wake_thread()
 
     def _wake_thread(self) -> None:
@@ -156,7 +158,7 @@ class ReplicationMonitor:
             poller.register(self._wake_read, select.POLLIN)
             if watched is not None:
                 poller.register(watched[1], select.POLLIN)
-            pause = SOON_SECONDS if time.monotonic() < self._soon_until else LOOK_SECONDS
+            pause = FAST_CHECK_SECONDS if time.monotonic() < self._fast_until else CHECK_SECONDS
             ready = {fd for fd, _ in poller.poll(pause * 1000 if busy else None)}
             if self._wake_read in ready:
                 os.read(self._wake_read, 4096)
@@ -165,13 +167,10 @@ class ReplicationMonitor:
                     if self._receiver is watched:  # a new one may be watched already
                         self._unwatch()
                         self._lost, self._behind = True, False
-                        self._soon_until = time.monotonic() + SOON_FOR
-                        if (
-                            self._accepted
-                            or time.monotonic()
-                            >= self._received_since + self._runtime.settings.limits.steady_walreceiver
-                        ):
-                            self._retry_seconds, self._wake_at, self._tell_at = PATIENCE, 0.0, 0.0
+                        self._fast_until = time.monotonic() + FAST_PERIOD_SECONDS
+                        steady_at = self._received_since + self._runtime.settings.limits.steady_walreceiver
+                        if self._accepted or time.monotonic() >= steady_at:
+                            self._retry_seconds, self._wake_at, self._report_at = MIN_RETRY_SECONDS, 0.0, 0.0
                 continue  # a failover may need the CPU now
             try:
                 self._check()
@@ -211,11 +210,10 @@ class ReplicationMonitor:
                 self._reconnect(found, behind)
 
     def _report_streaming(self) -> None:
-        """Call `on_stream`, but not too often: a diverged standby seems to reconnect repeatedly, and each call costs a
-        cycle."""
+        """Call `on_stream`, but rarely, because each call costs a cycle and a diverged standby keeps reconnecting."""
         now = time.monotonic()
-        if now >= self._tell_at:
-            self._tell_at = now + self._runtime.settings.limits.stream_report_interval
+        if now >= self._report_at:
+            self._report_at = now + self._runtime.settings.limits.stream_report_interval
             self._on_stream()
 
     def _query_receiver(self) -> Receiving | None:
@@ -234,12 +232,12 @@ class ReplicationMonitor:
     def _reconnect(self, found: Receiving, behind: bool) -> None:
         """Probe the upstream on a new connection and, if it answers, make the standby reconnect immediately."""
         if not self._upstream_answers(found.conninfo):
-            self._retry_seconds = PATIENCE  # retry quickly once it answers
-            self._tell_at = 0.0
+            self._retry_seconds = MIN_RETRY_SECONDS  # retry quickly once it answers
+            self._report_at = 0.0
             return
-        first = self._retry_seconds == PATIENCE
+        first = self._retry_seconds == MIN_RETRY_SECONDS
         self._wake_at = time.monotonic() + self._retry_seconds
-        self._retry_seconds = min(self._retry_seconds * 1.5, MOST_PATIENCE)
+        self._retry_seconds = min(self._retry_seconds * 1.5, MAX_RETRY_SECONDS)
         new, self._connecting = found.pid != self._connecting, found.pid
         if found.pid and behind:
             self._terminate(

@@ -10,7 +10,6 @@ import psutil
 from ...domain.server import Role
 from ..server import processes
 from ..server.runtime import ServerRuntime
-from .start_diagnosis import STARTUP_TITLE
 
 logger = logging.getLogger(__name__)
 
@@ -24,7 +23,7 @@ def running_commands(runtime: ServerRuntime, seconds: float, *, any_kind: bool =
     postmaster, found = runtime.held_postmaster, {}
     for child in postmaster.children() if postmaster else ():
         with suppress(psutil.Error):
-            for shell in child.children() if STARTUP_TITLE.match(processes.title(child.pid)) else ():
+            for shell in child.children() if processes.STARTUP_TITLE.match(processes.title(child.pid)) else ():
                 command = " ".join(shell.cmdline())
                 restores = not ambiguous or "/RECOVERYXLOG" in command or "/RECOVERYHISTORY" in command
                 if restores and processes.age(shell.pid) >= seconds:

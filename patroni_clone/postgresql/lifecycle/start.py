@@ -1,5 +1,4 @@
-"""Starts the server: writes its configuration, spawns a detached postmaster, and waits for it or explains its
-failure."""
+"""Starts the server: writes its configuration, spawns a postmaster, and waits for it or explains its failure."""
 
 from __future__ import annotations
 
@@ -38,8 +37,8 @@ from ..server.postmaster import (
 )
 from ..server.runtime import ServerRuntime
 from ..wal import timelines
-from .crash_recovery import recall_archived
-from .start_diagnosis import STARTUP_TITLE, fatal_error
+from .crash_recovery import restore_done_files
+from .start_diagnosis import fatal_error
 
 logger = logging.getLogger(__name__)
 
@@ -81,7 +80,7 @@ class Starter:
         if running := runtime.postmaster():
             logger.error("PostgreSQL is already running (pid %d), so it is not started again", running.pid)
             runtime.set_state(PgState.STARTING)
-            self.look()
+            self.check_ready()
             return StartResult.UP
         runtime.close_sessions()
         runtime.set_start_aborted(False)
@@ -116,6 +115,7 @@ class Starter:
             self.runtime.remarks.put("start", remark or text)
 
     def _prepare(self, role: Role, standby: Mapping[str, str] | None) -> list[str]:
+        """Check and repair the data directory, write the configuration, and return the server's command line."""
         runtime, settings = self.runtime, self.runtime.settings
         if rewind_marker.marked(settings.data_dir):
             raise ConfigError(rewind_marker.refusal(settings.data_dir))
@@ -148,7 +148,7 @@ class Starter:
         own_files.forget(settings.data_dir)
         key = str(settings.lower_case_parameters.get("ssl_key_file") or "server.key")
         fix_key_mode(os.path.join(settings.data_dir, key), settings.data_dir)
-        recall_archived(settings.wal_dir)
+        restore_done_files(settings.wal_dir)
         if standby is not None:
             if problem := recovery.forgotten_target(settings, standby):
                 raise ConfigError(problem)
@@ -169,9 +169,7 @@ class Starter:
         ]
 
     def _compare_versions(self, major: int) -> None:
-        done = controldata.run_tool([self.runtime.settings.program("postgres"), "--version"])
-        version = controldata.parse_version(done.stdout) if done.ok else 0
-        program_major = pg.major_of(version)
+        program_major = pg.major_of(controldata.program_version(self.runtime.settings, "postgres"))
         if program_major and program_major != major:
             logger.error(
                 "The data directory belongs to PostgreSQL %s, but the programs in postgresql.bin_dir are version %s. "
@@ -181,9 +179,9 @@ class Starter:
 
     def _spawn(self, argv: list[str], task: CriticalTask | None) -> Postmaster | None:
         env = child_environment(inherited_password(self.runtime.settings.replication.conn_kwargs()), for_server=True)
-        if stranger := foreign_pid(self.runtime.settings.data_dir):
+        if other_pid := foreign_pid(self.runtime.settings.data_dir):
             # An unrelated process has the old pid, and the server would mistake it for a running postmaster.
-            env["PG_GRANDPARENT_PID"] = str(stranger)
+            env["PG_GRANDPARENT_PID"] = str(other_pid)
         with task or CriticalTask() as guarded:
             if guarded.cancelled:
                 return None
@@ -208,7 +206,7 @@ class Starter:
         A cancelled action ends the wait for a standby, which keeps starting."""
         end = time.monotonic() + timeout
         while True:
-            if self.look():
+            if self.check_ready():
                 return StartResult.UP
             if not self.runtime.starting:
                 return StartResult.FAILED
@@ -217,7 +215,7 @@ class Starter:
                 return StartResult.STARTING
             postmaster.wait(_POLL_SECONDS if self.runtime.major >= pg.PID_FILE_STATUS else _PROBE_EVERY)
 
-    def look(self) -> bool:
+    def check_ready(self) -> bool:
         """Return True if the server is up. If it was starting, update the state to RUNNING or START_FAILED."""
         runtime, seen = self.runtime, self.runtime.state_and_since()
         if not runtime.starting or self._spawning:
@@ -249,7 +247,7 @@ class Starter:
             return
         self._reported_at = now
         titles = (processes.title(child.pid).strip() for child in processes.children(postmaster.pid))
-        startup = next((f'"{title}"' for title in titles if STARTUP_TITLE.match(title)), "the postmaster")
+        startup = next((f'"{title}"' for title in titles if processes.STARTUP_TITLE.match(title)), "the postmaster")
         settings = self.configuration.recovery or {}
         upstream = parse_conninfo(settings.get("primary_conninfo", "")) or {}
         sources = [f"{upstream['host']}:{upstream.get('port', 5432)}"] if upstream.get("host") else []
@@ -275,9 +273,8 @@ class Starter:
         settings = self.runtime.settings
         kwargs = self.runtime.conn_kwargs()
         argv = [settings.program("pg_isready"), "-p", str(kwargs["port"]), "-d", settings.database]
-        argv += [
-            part for flag, key in (("-h", "host"), ("-U", "user")) if kwargs.get(key) for part in (flag, kwargs[key])
-        ]
+        for flag, key in (("-h", "host"), ("-U", "user")):
+            argv += [flag, kwargs[key]] if kwargs.get(key) else []
         done = controldata.run_tool(argv)
         if done.code not in (0, 1, 2):
             logger.warning(

@@ -15,7 +15,6 @@ from ..server import controldata, processes
 from ..server.postmaster import Postmaster
 from ..server.temporary_server import scratch_options
 
-STARTUP_TITLE = re.compile(r"postgres: (?:.*: )?startup\b")
 _SEGMENT = re.compile(rf"\b{SEGMENT}$")
 _NO_RULES = "/dev/null"
 _DRY_START_SECONDS = 2.0
@@ -52,7 +51,8 @@ def awaited_segment(postmaster: Postmaster | None, seconds: float, *, waits_for_
 
     The file also stays open if the server has streamed a part of it. `waits_for_wal` means that a query has shown the
     wait."""
-    startup = _startup_process(postmaster)
+    children = postmaster.children() if postmaster else ()
+    startup = next((child for child in children if processes.STARTUP_TITLE.match(processes.title(child.pid))), None)
     if startup is None:
         return ""
     with suppress(psutil.Error):
@@ -62,8 +62,3 @@ def awaited_segment(postmaster: Postmaster | None, seconds: float, *, waits_for_
             if found and not replays and startup.status() == psutil.STATUS_SLEEPING and not startup.children():
                 return found[0]
     return ""
-
-
-def _startup_process(postmaster: Postmaster | None) -> psutil.Process | None:
-    children = postmaster.children() if postmaster else ()
-    return next((child for child in children if STARTUP_TITLE.match(processes.title(child.pid))), None)

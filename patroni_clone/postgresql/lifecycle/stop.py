@@ -1,5 +1,4 @@
-"""Stops the server, escalates to an immediate shutdown and SIGKILL if necessary, and reports when its WAL is
-complete."""
+"""Stops the server, escalates to an immediate shutdown and SIGKILL if necessary, and reports its final WAL position."""
 
 from __future__ import annotations
 
@@ -227,8 +226,7 @@ class Stopping:
         self.runtime.held_up_since = self.began if held_up and self.request.mode is StopMode.FAST else None
 
     def _end_stalls(self, now: float) -> bool:
-        """Terminate the walsenders and the archiver if they make no progress. Return False if only an immediate
-        shutdown can help.
+        """Terminate stalled walsenders and archivers. Return False if only an immediate shutdown can help.
 
         A process that ignores the shutdown is given up only on a standby, because a primary would lose its unlogged
         tables. There, `primary_stop_timeout` and `unable_primary` apply."""

@@ -23,7 +23,7 @@ def note_exit(runtime: ServerRuntime, seen: tuple[PgState, float], control_data:
     if runtime.killed or _stopped_for_limits(runtime, control_data):
         return
     logger.error("PostgreSQL terminated unexpectedly")
-    if runtime.disk_silent() or not _stopped_cleanly(runtime):
+    if runtime.disk_silent() or not controldata.read_head(runtime.settings.data_dir).state.startswith("shut down"):
         runtime.crashed()
 
 
@@ -32,7 +32,3 @@ def _stopped_for_limits(runtime: ServerRuntime, control_data: Callable[[], Contr
     if runtime.role is Role.PRIMARY or runtime.disk_silent():
         return False
     return bool(wal_limits.too_low(postmaster_options(runtime.settings.data_dir), control_data()))
-
-
-def _stopped_cleanly(runtime: ServerRuntime) -> bool:
-    return controldata.read_head(runtime.settings.data_dir).state.startswith("shut down")

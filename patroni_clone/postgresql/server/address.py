@@ -18,7 +18,7 @@ _WILDCARDS = frozenset(("*", "0.0.0.0", "::"))
 def settings_at_start(settings: PgSettings, pid: int) -> PgSettings:
     """Return `settings` with the addresses of a server that another process started.
 
-    The server's command line and pid file show them. The configured value stands in for what they do not show.
+    The server's command line and pid file show them. Otherwise the configured value is used.
     """
     pid_file = read_pid_file(settings.data_dir)
     if pid_file is None or pid_file.pid != pid:

@@ -187,8 +187,7 @@ def kill_all(processes: Iterable[psutil.Process]) -> None:
 def run_short(
     argv: Sequence[str], env: Mapping[str, str], timeout: float, *, inherit: bool = False
 ) -> subprocess.CompletedProcess[str]:
-    """Like `subprocess.run` with captured output, but return in time even if a hanging disk makes the program survive
-    SIGKILL.
+    """Like `subprocess.run` with captured output, but return in time even if a hanging disk defers SIGKILL.
 
     With `inherit`, the program uses the daemon's standard input and standard error.
     """
@@ -381,8 +380,7 @@ class Commands:
         return "was cancelled" if self._cancel.is_set() else ""
 
     def cancel(self) -> None:
-        """Refuse further programs, and stop the running one: SIGTERM, then SIGKILL with all descendants after 10
-        seconds."""
+        """Refuse further programs, and terminate the running one. After 10 seconds, kill it with its descendants."""
         with self._lock:
             self._cancel.set()
             child = self._child

@@ -24,8 +24,6 @@ STARTUP_WAITS = (
 )
 """True if the row `startup` of pg_stat_activity shows a wait for a recovery conflict."""
 
-_STARTUP = re.compile(r"postgres: (?:.*: )?startup\b")
-_RECEIVER = re.compile(r"postgres: (?:.*: )?wal ?receiver\b")
 _QUERY_SECONDS = 2.0
 _EXIT_SECONDS = 0.2
 _DATABASE = re.compile(r"\brel:? \d+/(\d+)/\d+|\bdb (\d+) rel ")  # a block or a lock in the output of pg_waldump
@@ -51,8 +49,8 @@ has stopped reading.
 
 def title_shows_conflict(runtime: ServerRuntime) -> bool:
     """Return True if the startup process reports a conflict in its title, on a version without a wait event for it."""
-    startup = _startup_process(runtime) if runtime.known_major < pg.CONFLICT_WAIT_EVENTS else None
-    return startup is not None and processes.title(startup.pid).rstrip().endswith(" waiting")
+    found = runtime.children(processes.STARTUP_TITLE) if runtime.known_major < pg.CONFLICT_WAIT_EVENTS else []
+    return any(processes.title(startup.pid).rstrip().endswith(" waiting") for startup in found[:1])
 
 
 def end_blocking_queries(runtime: ServerRuntime, *, stalled: bool = False) -> int:
@@ -88,19 +86,11 @@ def _affected_databases(settings: PgSettings, position: int, segment_size: int) 
 
 def wake_startup_process(runtime: ServerRuntime) -> None:
     """Interrupt a sleep of the startup process with SIGHUP."""
-    if (startup := _startup_process(runtime)) is not None:
+    for startup in runtime.children(processes.STARTUP_TITLE)[:1]:
         processes.send(startup, signal.SIGHUP)
 
 
 def end_walreceiver(runtime: ServerRuntime) -> None:
     """Terminate the walreceiver. The startup process reads no file while it waits for one that cannot connect."""
-    postmaster = runtime.postmaster()
-    for child in processes.children(postmaster.pid) if postmaster else ():
-        if _RECEIVER.match(processes.title(child.pid)):
-            processes.send(child, signal.SIGTERM)
-
-
-def _startup_process(runtime: ServerRuntime) -> processes.Process | None:
-    postmaster = runtime.postmaster()
-    children = processes.children(postmaster.pid) if postmaster else []
-    return next((child for child in children if _STARTUP.match(processes.title(child.pid))), None)
+    for walreceiver in runtime.children(processes.WALRECEIVER_TITLE):
+        processes.send(walreceiver, signal.SIGTERM)

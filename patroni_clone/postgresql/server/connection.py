@@ -70,8 +70,7 @@ def with_xlog_names(sql: str) -> str:
 
 
 def _parse_timestamp(text: str | bytes | None, cursor: Any) -> Any:
-    """Parse a timestamptz. It stays a string if its offset is a day or more, which PostgreSQL allows but Python does
-    not."""
+    """Parse a timestamptz. It stays a string if its offset is a day or more, which Python does not allow."""
     try:
         return extensions.PYDATETIMETZ(text, cursor)
     except ValueError:
@@ -293,8 +292,7 @@ class Connection:
             return None
 
     def is_lost(self) -> bool:
-        """Return True if the session is closed, without blocking. A timeout does not count, because a slow server still
-        runs."""
+        """Return True if the session is closed, without blocking. A timeout shows only that the server is slow."""
         descriptor = self.descriptor
         if descriptor is None:
             return not self._timed_out
@@ -328,8 +326,7 @@ def _libpq_defaults(kwargs: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _resolve_hosts(kwargs: Mapping[str, Any], deadline: Deadline) -> dict[str, str]:
-    """Resolve the host names within the deadline, because libpq would wait for DNS without a timeout. Raises
-    Unreachable."""
+    """Resolve the host names, because libpq would wait for DNS beyond the deadline. Raises Unreachable."""
     hosts, ports = str(kwargs.get("host") or "").split(","), str(kwargs.get("port") or "").split(",")
     if kwargs.get("hostaddr") or any(not host or host.startswith(("/", "@")) for host in hosts):
         return {}

@@ -15,7 +15,7 @@ from ...domain import pg_versions as pg
 from ...domain.server import ControlData, DataDir, Role, ShutdownLsns
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import segment_name
-from ...system.files import read_start
+from ...system.files import read_or_empty, read_start
 from ..wal.last_commit import commit_end
 from .child_programs import Completed, child_environment, missing_program, run_short
 from .settings import PgSettings
@@ -54,13 +54,18 @@ class ControlHead(Struct, frozen=True):
     state: str = ""
 
 
+def control_path(data_dir: str) -> str:
+    return os.path.join(data_dir, "global", "pg_control")
+
+
+def version_text(data_dir: str) -> str:
+    """Return the content of PG_VERSION, such as `15` or `9.6`, or '' if it cannot be read."""
+    return read_or_empty(os.path.join(data_dir, "PG_VERSION")).strip()
+
+
 def read_head(data_dir: str, name: str = "pg_control") -> ControlHead:
     """Read the start of pg_control directly, which is cheap enough to poll. `name` selects a renamed file."""
-    try:
-        with open(os.path.join(data_dir, "global", name), "rb") as stream:
-            content = stream.read(_SMALLEST_FILE)
-    except OSError:
-        return ControlHead()
+    content = read_start(os.path.join(data_dir, "global", name), _SMALLEST_FILE)
     if len(content) < _SMALLEST_FILE:
         return ControlHead()
     identifier, version, _, state = _HEAD.unpack_from(content)
@@ -73,7 +78,7 @@ def settings_stamp(data_dir: str) -> bytes:
     """Return the bytes of pg_control with its identity, state, checkpoint and settings, or none if they are not found.
 
     They leave out the minimum recovery point, which a busy standby advances every few seconds."""
-    content = read_start(os.path.join(data_dir, "global", "pg_control"), _LARGEST_STRUCTURE)
+    content = read_start(control_path(data_dir), _LARGEST_STRUCTURE)
     if content.count(_FLOAT_FORMAT) != 1:
         return b""
     at = content.index(_FLOAT_FORMAT)
@@ -83,9 +88,8 @@ def settings_stamp(data_dir: str) -> bytes:
 def major_version(data_dir: str) -> int:
     """Return the data directory's version, such as 150000 for 15 and 90600 for 9.6, or 0 if it cannot be read."""
     try:
-        with open(os.path.join(data_dir, "PG_VERSION"), encoding="ascii") as stream:
-            parts = [int(part) for part in stream.read().strip().split(".")]
-    except (OSError, ValueError):
+        parts = [int(part) for part in version_text(data_dir).split(".")]
+    except ValueError:
         return 0
     return parts[0] * 10000 + (parts[1] * 100 if parts[0] < 10 and len(parts) > 1 else 0)
 
@@ -109,7 +113,7 @@ def inspect(data_dir: str) -> tuple[DataDir, str]:
     """Return whether the directory is empty, has content or is unreadable, and in the last case the error."""
     try:
         # Try this first, because listing the directory may take minutes on overloaded storage.
-        os.stat(os.path.join(data_dir, "global", "pg_control"))
+        os.stat(control_path(data_dir))
         return DataDir.PRESENT, ""
     except FileNotFoundError:
         pass
@@ -154,21 +158,22 @@ def run_tool(
     return Completed(done.returncode, done.stdout, done.stderr)
 
 
-def waldump_program(settings: PgSettings) -> str:
-    return settings.program("pg_xlogdump" if 0 < major_version(settings.data_dir) < pg.WAL_NAMES else "pg_waldump")
+def program_version(settings: PgSettings, name: str) -> int:
+    """Return the version of one of PostgreSQL's programs, or 0 if it does not run."""
+    return parse_version(run_tool([settings.program(name), "--version"]).stdout)
 
 
 def run_waldump(
     settings: PgSettings, timeline: int, lsn: int, *options: str, timeout: float = _TOOL_SECONDS
 ) -> Completed:
     """Run pg_waldump on the local WAL from `lsn` on."""
-    argv = [waldump_program(settings), "-t", str(timeline), "-s", format_lsn(lsn), *options]
+    name = "pg_xlogdump" if 0 < major_version(settings.data_dir) < pg.WAL_NAMES else "pg_waldump"
+    argv = [settings.program(name), "-t", str(timeline), "-s", format_lsn(lsn), *options]
     return run_tool(argv, data_dir=settings.data_dir, timeout=timeout)
 
 
 def read_control_data(settings: PgSettings) -> ControlData:
-    """Run pg_controldata. The result is empty if there is no data directory, or if it is unreadable, which is
-    logged."""
+    """Run pg_controldata. The result is empty without a data directory, or after an error, which is logged."""
     if not major_version(settings.data_dir):
         return ControlData()
     done = run_tool([settings.program("pg_controldata"), settings.data_dir])

@@ -36,34 +36,40 @@ class ProgressReader:
     ) -> None:
         self._publish = publish
         self._limits = limits
-        self._now = Progress(what, _STARTING)
+        self._progress = Progress(what, _STARTING)
         self._logged, self._logged_at = -_EVERY_PERCENT, 0.0
-        publish(self._now)
+        publish(self._progress)
 
     def line(self, text: str) -> None:
         count = _COUNT.match(text)
         if count:
             done, total = (int(number) * 1024 for number in count.groups())
-            phase = "copying" if self._now.phase in (_STARTING, _CHECKPOINT) else self._now.phase
-            self._now = Progress(self._now.what, phase, done, max(done, total))
-            self._publish(self._now)
+            phase = "copying" if self._progress.phase in (_STARTING, _CHECKPOINT) else self._progress.phase
+            self._progress = Progress(self._progress.what, phase, done, max(done, total))
+            self._publish(self._progress)
             self._log_sometimes()
             return
-        phase = next((phase for said, phase in _PHASES if said in text), self._now.phase)
-        if phase != self._now.phase:
-            self._now = Progress(self._now.what, phase, self._now.done, self._now.total)
-            self._publish(self._now)
-            logger.info("%s: %s", self._now.what, phase)
+        phase = next((phase for marker, phase in _PHASES if marker in text), self._progress.phase)
+        if phase != self._progress.phase:
+            self._progress = Progress(self._progress.what, phase, self._progress.done, self._progress.total)
+            self._publish(self._progress)
+            logger.info("%s: %s", self._progress.what, phase)
 
     def _log_sometimes(self) -> None:
-        percent, now = self._now.percent or 0, time.monotonic()
+        percent, now = self._progress.percent or 0, time.monotonic()
         soon = percent - self._logged < _EVERY_PERCENT and now < self._logged_at + self._limits.progress_interval
         if percent == self._logged or (soon and percent < 100):
             return
         self._logged, self._logged_at = percent, now
         logger.info(
             "%s: %s, %d %% (%d of %d MB)",
-            *(self._now.what, self._now.phase, percent, self._now.done >> 20, self._now.total >> 20),
+            *(
+                self._progress.what,
+                self._progress.phase,
+                percent,
+                self._progress.done >> 20,
+                self._progress.total >> 20,
+            ),
         )
 
     def close(self) -> None:

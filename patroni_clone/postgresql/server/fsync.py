@@ -89,14 +89,14 @@ def _raise(error: OSError) -> NoReturn:
     raise error
 
 
-def flush_disks(places: Iterable[str]) -> None:
+def flush_disks(directories: Iterable[str]) -> None:
     """Flush the entire file systems of these directories. Raises OSError.
 
     After thousands of new files this takes a moment, whereas flushing them one by one takes a minute. `make_durable`
     then has little left to do.
     """
     syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
-    for directory in {os.stat(directory).st_dev: directory for directory in places}.values():
+    for directory in {os.stat(directory).st_dev: directory for directory in directories}.values():
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             if syncfs is not None and syncfs(descriptor):

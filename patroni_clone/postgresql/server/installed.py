@@ -1,5 +1,4 @@
-"""The version of the installed programs. After a package update, it differs from the server's until the next
-restart."""
+"""The version of the installed programs. After a package update, it differs from that of the running server."""
 
 from __future__ import annotations
 
@@ -16,11 +15,10 @@ from .time_limits import DEFAULT_LIMITS, TimeLimits
 
 logger = logging.getLogger(__name__)
 
-SELDOM_SECONDS = 60.0
+MAX_AGE_SECONDS = 60.0
 """The maximum age of the version that the loop sees, because each check needs a new thread."""
-PATIENCE_SECONDS = 0.5
-"""How long a REST client waits for a fresh result. It is short, because members request the same status before an
-election."""
+_WAIT_SECONDS = 0.5
+"""How long a REST client waits for a fresh result. It is short, because elections request the status too."""
 
 
 class InstalledVersion:
@@ -42,15 +40,14 @@ class InstalledVersion:
         self._version = 0
 
     def recent(self) -> int:
-        """Return the last known version without waiting, in the format of `server_version_num`, or 0 if it is
-        unknown."""
-        self._refresh(SELDOM_SECONDS)
+        """Return the last known version without waiting, as in `server_version_num`, or 0 if it is unknown."""
+        self._refresh(MAX_AGE_SECONDS)
         return self._version
 
     def now(self) -> int:
         """Like `recent`, but first wait briefly for a new check."""
         self._refresh(self._limits.installed_version_age)
-        self._checked.wait(max(0.0, self._began + PATIENCE_SECONDS - time.monotonic()))
+        self._checked.wait(max(0.0, self._began + _WAIT_SECONDS - time.monotonic()))
         return self._version
 
     def _refresh(self, seconds: float) -> None:

@@ -46,8 +46,7 @@ def marker_environment(data_dir: str) -> dict[str, str]:
 def _worker(pid: int, data_dir: str) -> Worker | None:
     try:
         with open(f"/proc/{pid}/environ", "rb") as stream:
-            # Search the whole buffer, because server processes overwrite it with their title and thousands of zero
-            # bytes.
+            # Search the whole buffer, because a server process overwrites it with its title and many zero bytes.
             _, found, rest = (b"\0" + stream.read()).partition(f"\0{VARIABLE}=".encode())
         if not found:
             return None
@@ -67,7 +66,7 @@ def workers(data_dir: str) -> list[Worker]:
     directory = os.path.realpath(data_dir)
     pid_file = read_pid_file(data_dir)
     server = pid_file.pid if pid_file else 0
-    found = [_worker(int(name), directory) for name in os.listdir("/proc") if name.isdigit()]
+    found = [_worker(pid, directory) for pid in processes.all_pids()]
     return [w for w in found if w and w.pid != server and _parent(w.pid) != server]
 
 
@@ -109,6 +108,6 @@ def _open_process(worker: Worker, data_dir: str) -> Postmaster | None:
     """Open the process by its pidfd. Return None if its pid no longer belongs to this worker."""
     try:
         held = Postmaster(worker.pid)
-    except (ProcessLookupError, OSError):
+    except OSError:
         return None
     return held if _worker(worker.pid, os.path.realpath(data_dir)) == worker else None

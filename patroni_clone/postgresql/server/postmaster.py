@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
 import re
@@ -24,7 +25,7 @@ from ...system.polling import wait_until
 from ...system.threads import start_thread
 from .. import spawn as _spawn_program
 from .child_programs import kill_all, kill_tree, missing_program, run_short
-from .processes import cannot_run, home, title
+from .processes import all_pids, cannot_run, title, working_directory
 
 logger = logging.getLogger(__name__)
 
@@ -34,13 +35,11 @@ _KILL_SECONDS = 10.0
 _LONGEST_FILE = 8192  # bytes: a pid file has two paths, one address and a few numbers
 _BACKEND_SECONDS = 5.0  # a killed process exits immediately, unless it waits for a disk
 _BACKEND = re.compile(r"postgres: (?!(.*: )?logger( process)?\s*$)")
-"""Matches the title of a postmaster's child, except for the logging collector, which exits last to save the others'
-messages."""
+"""Matches a postmaster's child, except for the logging collector, which exits last to save the others' messages."""
 
 
 class PidFile(Struct, frozen=True):
-    """The content of `postmaster.pid`. `pid` is negative in single-user mode, and `status` is '' before PostgreSQL
-    10."""
+    """The content of `postmaster.pid`. `pid` is negative in single-user mode. `status` is '' before PostgreSQL 10."""
 
     pid: int
     data_dir: str = ""
@@ -216,8 +215,8 @@ def runs_in(directory: str) -> bool:
     The working directories decide, because a copied pid file names the server of the original. A container may have
     the directory under another path, which the pid file shows."""
     top, pid_file = os.path.realpath(directory), read_pid_file(directory) or PidFile(0)
-    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
-        cwd = home(pid)
+    for pid in all_pids():
+        cwd = working_directory(pid)
         inside = f"{cwd}/".startswith(f"{top}/")
         if not cwd or not (inside or cwd == pid_file.data_dir):
             continue  # An unrelated directory is not accessed, because its disk may hang.
@@ -242,28 +241,21 @@ def kill_backends(data_dir: str) -> None:
     kill_backends_in(os.path.realpath(data_dir))
 
 
-def kill_backends_in(place: str) -> None:
+def kill_backends_in(directory: str) -> None:
     """Like `kill_backends`, given the resolved path, so that the data directory is not accessed.
 
     A busy backend notices the postmaster's exit only when it next waits. Until then it commits, even if another member
     has been promoted, and it prevents the next start.
     """
-
-    def in_data_dir(pid: int | str) -> bool:
-        try:
-            # Read only the link, because accessing its target could block on an unrelated file system that hangs.
-            return os.readlink(f"/proc/{pid}/cwd") == place
-        except OSError:
-            return False
-
     left = []
-    for pid in filter(in_data_dir, filter(str.isdigit, os.listdir("/proc"))):
+    # Only the link is read, because accessing its target could block on an unrelated file system that hangs.
+    for pid in (pid for pid in all_pids() if working_directory(pid) == directory):
         with contextlib.suppress(psutil.Error, IndexError):
-            process = psutil.Process(int(pid))
-            if _BACKEND.match(process.cmdline()[0]) and not in_data_dir(process.ppid()):
+            process = psutil.Process(pid)
+            if _BACKEND.match(process.cmdline()[0]) and working_directory(process.ppid()) != directory:
                 left.append(process)
     if left:
-        logger.warning("Killing %d processes that have outlived the postmaster of %s", len(left), place)
+        logger.warning("Killing %d processes that have outlived the postmaster of %s", len(left), directory)
         kill_all(left)
         await_ends(left, _BACKEND_SECONDS)
 
@@ -278,7 +270,7 @@ def spawn(argv: Sequence[str], env: Mapping[str, str]) -> int:
     answer = done.stdout.strip()
     if done.returncode == 0 and answer.isdigit():
         return int(answer)
-    if answer.isdigit() and int(answer) not in (2, 13):
+    if answer.isdigit() and int(answer) not in (errno.ENOENT, errno.EACCES):
         raise OSError(f"{argv[0]} cannot be started: {os.strerror(int(answer))}")
     raise OSError(missing_program(argv[0]))
 

@@ -17,6 +17,8 @@ from msgspec import Struct
 
 from ...system.polling import wait_until
 
+STARTUP_TITLE = re.compile(r"postgres: (?:.*: )?startup\b")
+WALRECEIVER_TITLE = re.compile(r"postgres: (?:.*: )?wal ?receiver\b")
 _CHECKPOINTER = re.compile(r"postgres: (.*: )?checkpointer( process)?\s*$")
 _SENDS = re.compile(r" streaming [0-9A-F]+/[0-9A-F]+$")
 _SIGKILL = 1 << (signal.SIGKILL - 1)
@@ -69,7 +71,7 @@ def title(pid: int) -> str:
         return ""
 
 
-def home(pid: int) -> str:
+def working_directory(pid: int) -> str:
     """Return the working directory as the kernel reports it, or '' if it cannot be read."""
     try:
         return os.readlink(f"/proc/{pid}/cwd")
@@ -77,9 +79,12 @@ def home(pid: int) -> str:
         return ""
 
 
+def all_pids() -> list[int]:
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
 def children(parent: int) -> list[Process]:
-    found = (read(int(name)) for name in os.listdir("/proc") if name.isdigit())
-    return [process for process in found if process is not None and process.parent == parent]
+    return [process for process in map(read, all_pids()) if process is not None and process.parent == parent]
 
 
 def checkpointer(postmaster: int) -> int | None:
@@ -132,15 +137,14 @@ def thaw(stopped: Mapping[int, Process]) -> None:
         send(process, signal.SIGCONT)
 
 
-def server_processes(place: str, programs: Collection[str]) -> list[int]:
+def server_processes(directory: str, programs: Collection[str]) -> list[int]:
     """Return all server processes with this working directory, including those that have outlived their postmaster.
 
     Processes in containers are left out, because a different directory may have the same name there.
     """
     found = []
-    for name in filter(str.isdigit, os.listdir("/proc")):
-        pid = int(name)
-        if home(pid) != place:
+    for pid in all_pids():
+        if working_directory(pid) != directory:
             continue
         with contextlib.suppress(OSError):
             program = os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(" (deleted)")
@@ -155,8 +159,7 @@ def _status(pid: int) -> str:
 
 
 def cannot_run(pid: int) -> bool:
-    """Return True if a killed process can run no more code: it is gone, a zombie, or in state D with SIGKILL
-    pending."""
+    """Return True if a killed process can run no more code: it is gone, a zombie, or in state D awaiting SIGKILL."""
     try:
         text = _status(pid)
     except (FileNotFoundError, ProcessLookupError):

@@ -26,20 +26,12 @@ class LocalQueries:
         timeout = self._runtime.settings.limits.query_before_promotion
         return self._runtime.heartbeat.query(sql, parameters or None, timeout=timeout)
 
-    def in_database(self, database: str) -> Callable[..., Rows]:
+    def in_database(self, database: str, *, timeout: bool = True) -> Callable[..., Rows]:
         """Return a query function for another database. It opens a new session for each statement."""
 
         def query(sql: str, *parameters: Any) -> Rows:
-            kwargs = {**self._runtime.conn_kwargs(), "dbname": database}
-            return run_once(kwargs, sql, parameters or None, timeout=self._runtime.query_seconds)
-
-        return query
-
-    def in_database_without_timeout(self, database: str) -> Callable[..., Rows]:
-        """Like `in_database`, for statements that may take any time."""
-
-        def query(sql: str, *parameters: Any) -> Rows:
-            kwargs = {**self._runtime.long_conn_kwargs(), "dbname": database}
-            return run_once(kwargs, sql, parameters or None, timeout=None)
+            runtime = self._runtime
+            kwargs = {**(runtime.conn_kwargs() if timeout else runtime.long_conn_kwargs()), "dbname": database}
+            return run_once(kwargs, sql, parameters or None, timeout=runtime.query_seconds if timeout else None)
 
         return query

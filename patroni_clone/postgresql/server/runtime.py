@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 import time
 from collections import deque
@@ -15,7 +16,7 @@ from ...domain.server import PRIMARY_ROLES, PendingChange, PgState, Progress, Ro
 from ...domain.waiver import Waiver
 from ...log.remarks import Remarks
 from ..permissions import script_umask
-from . import address, controldata, postmaster
+from . import address, controldata, postmaster, processes
 from .callbacks import Action, Callbacks
 from .child_programs import Commands
 from .connection import LONG_SESSION_OPTIONS, Connection
@@ -232,14 +233,19 @@ class ServerRuntime:
         """The working directory of the last known server, as the kernel reports it."""
         return self._real_data_dir
 
+    def children(self, title: re.Pattern[str]) -> list[processes.Process]:
+        """Return the running postmaster's children that have this title."""
+        running = self.postmaster()
+        found = processes.children(running.pid) if running else []
+        return [child for child in found if title.match(processes.title(child.pid))]
+
     def abandon(self, killed: Postmaster | None) -> None:
         """Treat a killed server as gone, although its process may still be waiting for a disk."""
         with self._lock:
             self._postmaster, self._abandoned, self.positions = None, killed, None
 
     def end_backends(self) -> None:
-        """Kill the processes that have outlived the last known postmaster, without accessing its disk, which may
-        hang."""
+        """Kill the processes that have outlived the last known postmaster. Its disk may hang, and is not accessed."""
         postmaster.kill_backends_in(self._real_data_dir)
 
     def crashed(self, at: float | None = None) -> None:
@@ -271,8 +277,7 @@ class ServerRuntime:
 
     @property
     def major(self) -> int:
-        """The major version, such as 150000, or 0 if PG_VERSION is unreadable. While the disk hangs, the last known
-        one."""
+        """The major version, such as 150000, or 0 if PG_VERSION is unreadable. If the disk hangs, the last one."""
         if self.disk_silent():
             return self._known_major
         self._known_major = (found := controldata.major_version(self.settings.data_dir)) or self._known_major

@@ -321,8 +321,7 @@ class PgSettings:
         return self._lines("pg_hba")
 
     def role_section(self, key: str, role: str) -> Any:
-        """Return `parameters`, `pg_hba` or `pg_ident` for `primary`, `replica` or `standby_leader`, or None if
-        unset."""
+        """Return `parameters`, `pg_hba` or `pg_ident` for `primary`, `replica` or `standby_leader`, if it is set."""
         return self.raw.get(f"{key}_{role}")
 
     @property

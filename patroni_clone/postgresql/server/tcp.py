@@ -30,8 +30,7 @@ class _Connection(NamedTuple):
 
 
 class _Backlog(NamedTuple):
-    """The consecutive retransmissions on a connection, and the bytes that the process has not read from it, or that
-    the peer has not acknowledged."""
+    """The consecutive retransmissions on a connection, and the bytes that are unread here or unacknowledged there."""
 
     retransmissions: int
     unread: int

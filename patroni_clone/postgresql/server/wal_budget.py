@@ -48,9 +48,9 @@ def usable_space(settings: PgSettings, directory: Path, max_wal_size: str, plann
     A disk of the server keeps twice `max_wal_size` (in MB) free, because a standby removes WAL only at a restartpoint.
     The data directory's disk also keeps the `planned` bytes that pg_rewind is about to write."""
     try:
-        place = directory if directory.exists() else directory.parent
-        free = shutil.disk_usage(place).free
-        own, data, wal = (os.stat(path).st_dev for path in (place, settings.data_dir, settings.wal_dir))
+        existing = directory if directory.exists() else directory.parent
+        free = shutil.disk_usage(existing).free
+        own, data, wal = (os.stat(path).st_dev for path in (existing, settings.data_dir, settings.wal_dir))
     except OSError:
         return 0
     if not free:
@@ -64,7 +64,7 @@ class WalBudget:
 
     def __init__(self, limit: Callable[[], float] = lambda: DEFAULT_LIMITS.saving_wal) -> None:
         self.commits_wait: Callable[[], bool] = lambda: False
-        """It returns True while commits may be waiting for this member. Only that time is limited."""
+        """Returns True while commits may be waiting for this member. Only that time is limited."""
         self._limit = limit
         self._spent = self._measured_at = 0.0
 

@@ -61,14 +61,13 @@ class FailoverSlots:
         runtime: ServerRuntime,
         application: str,
         promoting: Callable[[], bool],
-        warn: Callable[[str, str], None] | None = None,
+        warn: Callable[[str, str], None],
     ) -> None:
         """A promotion cancels the statements of the sessions that are named `application`.
 
-        `warn(topic, text)` reports a lasting problem, which is otherwise only logged."""
-        self._runtime, self._application, self._promoting = runtime, application, promoting
+        `warn(topic, text)` reports a lasting problem."""
+        self._runtime, self._application, self._promoting, self._warn = runtime, application, promoting, warn
         self._log_once = LogOnce(logger)
-        self._warn = warn or (lambda topic, text: self._log_once.log(logging.WARNING, "%s", text, topic=topic))
 
     def maintain(self, plan: SlotPlan, snapshot: ServerSnapshot, first_seen: dict[str, LeaderSlot]) -> dict[str, int]:
         """Replace or drop the leftovers where that loses nothing, and return the LSNs to advance the others to.
@@ -134,7 +133,7 @@ class FailoverSlots:
     def _replace(self, session: Connection, names: list[str], oldest: Sequence[str]) -> bool:
         """Replace the leftovers with synchronized copies. Return False if they were not dropped.
 
-        Only the slots in `oldest` get a temporary copy, because `max_replication_slots` may leave few places."""
+        Only the slots in `oldest` get a temporary copy, because `max_replication_slots` may leave few free."""
         timeout, listed = self._runtime.settings.limits.slot_query, ", ".join(names)
         # The temporary slots have their own session, because any error in a session drops them.
         with closing(self._session()) as retainer:

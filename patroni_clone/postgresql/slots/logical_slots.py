@@ -43,10 +43,10 @@ from .failover_slots import FailoverSlots, leftovers
 from .replacement import differs
 from .slot_copy import (
     LeaderSlot,
+    free_slot_count,
     has_snapshot,
     leader_slots,
     place,
-    places_left,
     prepare,
     read_copies,
     read_snapshot,
@@ -117,18 +117,17 @@ class _Findings:
 
 
 def follows(xid: int, other: int) -> bool:
-    """Return True if `xid` equals or follows `other`, allowing for wraparound (PostgreSQL manual, "Routine
-    Vacuuming")."""
+    """Return True if the transaction ID `xid` equals or follows `other`, allowing for wraparound."""
     return (xid - other) % 0x1_0000_0000 < 0x8000_0000
 
 
-def is_safe(leader: LeaderSlot, tether: LeaderSlot | None, local_xmin: int | None) -> bool:
+def is_safe(leader: LeaderSlot, feedback_slot: LeaderSlot | None, local_xmin: int | None) -> bool:
     """Return True if the primary retains the catalog rows that a copied slot needs.
 
     `leader` is the primary's slot at a time since which the feedback slot has protected the copy. The former has
     retained the rows until that time, and the latter retains them since.
     """
-    return _retains(leader, local_xmin) and _retains(tether, local_xmin)
+    return _retains(leader, local_xmin) and _retains(feedback_slot, local_xmin)
 
 
 def _retains(slot: LeaderSlot | None, xmin: int | None) -> bool:
@@ -147,18 +146,17 @@ class LogicalSlots:
         wal_level: Callable[[], str | None],
         restart: Callable[[Callable[[], None], CriticalTask | None], StartResult],
     ) -> None:
-        """`wal_level` returns the value for the next start. `restart` restarts the server and calls a function in
-        between."""
+        """`wal_level` returns the value for the next start. `restart` calls a function between stop and start."""
         self._runtime = runtime
         self._wal_level = wal_level
-        self._restarted = restart
+        self._restart_server = restart
         self._lock = threading.Lock()
         self._thread: Thread | None = None
         self._halted = False
         self._found = _Findings()
-        self._look_at = 0.0
+        self._next_failover_check = 0.0
         self._copied: dict[str, LeaderSlot] = {}
-        self._spoiled: dict[str, LeaderSlot] = {}  # the state of slots whose copy became unusable
+        self._unusable: dict[str, LeaderSlot] = {}  # the state of slots whose copy became unusable
         self._exact: dict[str, int | None] = {}
         """The `restart_lsn` at which each local slot needs no snapshot file, because it equals an original."""
         self._log_once = LogOnce(logger)
@@ -168,8 +166,7 @@ class LogicalSlots:
     # -- for the loop
 
     def follow(self, plan: SlotPlan, snapshot: ServerSnapshot, missing: Sequence[str]) -> Sequence[str]:
-        """Start a round unless one is running. Return the slots that, according to the last round, `copy` could
-        fetch."""
+        """Start a round unless one is running. Return the slots that `copy` could fetch as of the last round."""
         with self._lock:
             source = plan.remote or plan.leader
             if snapshot.in_recovery is False:
@@ -185,12 +182,10 @@ class LogicalSlots:
             found.present = plan.logical.keys() & snapshot.slots.keys()
             found.safe &= found.present
             lost = {name for name in found.present if snapshot.slots[name].wal_status == "lost"}
-            if (
-                plan.keep_invalidated
-            ):  # Such a copy stays until it is replaced, so that no promotion recreates the slot.
+            if plan.keep_invalidated:  # Such a copy stays until it is replaced, so no promotion recreates the slot.
                 found.broken |= lost
                 found.safe -= lost
-            self._spoiled |= {name: self._copied[name] for name in (lost | found.broken) & self._copied.keys()}
+            self._unusable |= {name: self._copied[name] for name in (lost | found.broken) & self._copied.keys()}
             obtainable = sorted(found.obtainable & (set(missing) | found.broken))
             if not self._halted and (self._thread is None or not self._thread.is_alive()):
                 self._runtime.remarks.put("logical slots", *self._failures)
@@ -248,8 +243,8 @@ class LogicalSlots:
             absent = {name for name in absent if plan.logical[name].get("lsn") is not None}
             different = {name for name in copies if differs(plan, snapshot.slots[name])}
             uncertain = (found.present - found.safe) | found.broken | absent | different
-            if snapshot.server_version >= pg.FAILOVER_SLOTS and time.monotonic() >= self._look_at:
-                self._look_at = time.monotonic() + self._runtime.settings.limits.slot_failover_interval
+            if snapshot.server_version >= pg.FAILOVER_SLOTS and time.monotonic() >= self._next_failover_check:
+                self._next_failover_check = time.monotonic() + self._runtime.settings.limits.slot_failover_interval
                 uncertain |= found.present  # the client may have turned on `failover` for its slot
             uncertain = {n for n in uncertain if n not in snapshot.slots or not snapshot.slots[n].failover}
             if uncertain and plan.leader is not None and not self._halted:
@@ -295,27 +290,27 @@ class LogicalSlots:
                 "Logical slots need hot_standby_feedback = on, but it is off. Check postgresql.auto.conf",
             )
         for name in sorted(names):
-            leaders, earlier = theirs.get(name), found.protected_at.pop(name, None)
-            if leaders is not None and leaders.failover:
+            original, earlier = theirs.get(name), found.protected_at.pop(name, None)
+            if original is not None and original.failover:
                 self._leave_to_server(name, name in found.present, local)
                 continue
             if self._lacks_wal(local.restart_lsns.get(name), local):
                 found.broken.add(name)
                 found.safe.discard(name)
             if name in found.present and name not in found.broken:
-                if name in found.safe or leaders is None or not self._ensure_snapshot(plan, source, leaders, local):
+                if name in found.safe or original is None or not self._ensure_snapshot(plan, source, original, local):
                     continue
-                tether, xmin = theirs.get(plan.tether or ""), local.xmins.get(name)
-                if not (local.feedback and _retains(tether, xmin)):
+                feedback_slot, xmin = theirs.get(plan.tether or ""), local.xmins.get(name)
+                if not (local.feedback and _retains(feedback_slot, xmin)):
                     continue
-                found.protected_at[name] = earlier or leaders
-                if is_safe(earlier or leaders, tether, xmin):
+                found.protected_at[name] = earlier or original
+                if is_safe(earlier or original, feedback_slot, xmin):
                     found.safe.add(name)
                     logger.info("Logical replication slot %s is safe to use after a failover", name)
                 continue
-            if leaders is None:
+            if original is None:
                 continue
-            problem = self._problem(name, leaders, local)
+            problem = self._problem(name, original, local)
             if problem:
                 self._warn(name, f"Logical replication slot {name} cannot be copied from {source.name}: {problem}")
             else:
@@ -388,14 +383,14 @@ class LogicalSlots:
             return "hot_standby_feedback is off on this member"
         if self._runtime.major < pg.AUTO_WAL_LEVEL and (local.wal_level != "logical" or self._wal_level() != "logical"):
             return "wal_level is not logical on this member"
-        if places_left(data_dir, local.max_slots, [name]) < 1:
+        if free_slot_count(data_dir, local.max_slots, [name]) < 1:
             return f"all {local.max_slots} slots of max_replication_slots are in use on this member"
         if self._lacks_wal(slot.restart_lsn, local):
             return (
                 f"the WAL that it needs since {format_lsn(slot.restart_lsn)} is not on this member; "
                 "the slot's client must confirm more changes first"
             )
-        last = self._spoiled.get(name)
+        last = self._unusable.get(name)
         if last is not None and (last.restart_lsn, last.catalog_xmin) == (slot.restart_lsn, slot.catalog_xmin):
             return "its last copy became unusable on this member"
         return None
@@ -418,7 +413,7 @@ class LogicalSlots:
         except QueryError as error:
             logger.warning("Logical replication slots could not be read from %s: %s", source.name, error)
             return False
-        free_slots = places_left(runtime.settings.data_dir, local.max_slots, [s.name for s in found])
+        free_slots = free_slot_count(runtime.settings.data_dir, local.max_slots, [s.name for s in found])
         slots = [s for s in found if not s.failover][:free_slots]
         task = task or CriticalTask()
         if not slots or not self._await_replay(max(s.confirmed_flush_lsn or 0 for s in slots), task):
@@ -439,8 +434,7 @@ class LogicalSlots:
         return self._restart(slots, task)
 
     def _await_replay(self, lsn: int, task: CriticalTask) -> bool:
-        """Wait until this standby has replayed `lsn`. A slot ahead of its server would skip changes after a
-        promotion."""
+        """Wait until this standby has replayed `lsn`. A slot that is ahead would skip changes after a promotion."""
 
         def reached() -> bool:
             try:
@@ -460,4 +454,4 @@ class LogicalSlots:
             except OSError as error:
                 logger.error("The copied logical replication slots could not be moved into pg_replslot: %s", error)
 
-        return self._restarted(between, task) is not StartResult.FAILED
+        return self._restart_server(between, task) is not StartResult.FAILED

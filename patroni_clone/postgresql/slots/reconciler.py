@@ -81,8 +81,7 @@ _AT_ONCE = 20  # slots that are advanced by one statement
 
 
 def ignored(slot: SlotInfo, matchers: Sequence[Mapping[str, Any]]) -> bool:
-    """Return True if an entry of `ignore_slots` matches in each of name, database, plugin and type that it
-    specifies."""
+    """Return True if an entry of `ignore_slots` matches in all of name, database, plugin and type that it has."""
     facts = {"name": slot.name, "database": slot.database, "plugin": slot.plugin, "type": slot.type}
     return any(
         any(key in facts for key in matcher) and all(facts[key] == matcher[key] for key in facts if key in matcher)
@@ -104,8 +103,8 @@ class Slots:
     ) -> None:
         """No statement begins later than `seconds` into a cycle; the next cycle does the rest.
 
-        `query_without_timeout_in` is like `query_in` without a timeout, for background threads. `record_deletion` is called for each
-        slot that is dropped for disk space.
+        `query_without_timeout_in` is for background threads. `record_deletion` is called for each slot that is dropped
+        for disk space.
         """
         self._query = query
         self._query_in = query_in
@@ -145,7 +144,7 @@ class Slots:
         self._deadline = Deadline(self._seconds)
         self.managed.update(_adopted(plan, snapshot), snapshot.slots)
         try:
-            existing = self._drop_unfit(plan, snapshot)
+            existing = self._drop_unwanted(plan, snapshot)
             self._create_physical(plan, existing, snapshot)
             return self._create_logical(plan, existing, standby=snapshot.in_recovery)
         except Unreachable as error:
@@ -173,7 +172,7 @@ class Slots:
 
     # -- dropping
 
-    def _drop_unfit(self, plan: SlotPlan, snapshot: ServerSnapshot) -> dict[str, SlotInfo]:
+    def _drop_unwanted(self, plan: SlotPlan, snapshot: ServerSnapshot) -> dict[str, SlotInfo]:
         """Drop unwanted and unusable slots, and return the others."""
         left = dict(snapshot.slots)
         for name, slot in snapshot.slots.items():
@@ -392,8 +391,7 @@ class Slots:
             self._note_gap(name, "was missing", confirmed)
 
     def _create_in_background(self, name: str, database: str, plugin: str) -> None:
-        """Create the slot in the background, because PostgreSQL waits for all writing transactions, which may take
-        hours."""
+        """Create the slot in a thread, because PostgreSQL may wait hours for the writing transactions."""
 
         def make() -> None:
             try:

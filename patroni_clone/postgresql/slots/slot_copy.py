@@ -154,9 +154,8 @@ def write_snapshot(data_dir: str, lsn: int, snapshot: bytes) -> None:
     write_atomically(path, snapshot, mode=file_mode(path, data_dir))
 
 
-def places_left(data_dir: str, limit: int, names: Collection[str]) -> int:
-    """Return how many of these slots fit into `max_replication_slots` beside the others. With more, the server cannot
-    start."""
+def free_slot_count(data_dir: str, limit: int, names: Collection[str]) -> int:
+    """Return how many of these slots fit into `max_replication_slots` beside the others. More prevent a start."""
     with contextlib.suppress(OSError):
         entries = os.listdir(os.path.join(data_dir, "pg_replslot"))
         return max(0, limit - sum(1 for entry in entries if entry not in names and not entry.endswith(".tmp")))

@@ -26,9 +26,8 @@ _PIECE = 1 << 20
 _FREE_SEGMENTS = 2  # segments that must be free for the copy
 
 
-class CutOff(Struct, frozen=True):
-    """The incomplete record starts at `lsn`, in `segment` of the ended timeline. `copy` names the next timeline's first
-    segment."""
+class IncompleteRecord(Struct, frozen=True):
+    """An incomplete record at `lsn`, in `segment` of the ended timeline. `copy` is the next one's first segment."""
 
     wal_dir: str
     lsn: int
@@ -38,7 +37,7 @@ class CutOff(Struct, frozen=True):
     size: int
 
     @property
-    def curable(self) -> bool:
+    def repairable(self) -> bool:
         """True if there is enough disk space for the copy."""
         try:
             return shutil.disk_usage(self.wal_dir).free >= _FREE_SEGMENTS * self.size
@@ -46,7 +45,7 @@ class CutOff(Struct, frozen=True):
             return False
 
 
-def find(wal_dir: str, replayed: int, received: int) -> CutOff | None:
+def find(wal_dir: str, replayed: int, received: int) -> IncompleteRecord | None:
     """Examine a standby that is not streaming, has replayed up to `replayed`, and reports a later `received` LSN.
 
     Return None if it has no such incomplete record, or already has the copy.
@@ -69,10 +68,10 @@ def find(wal_dir: str, replayed: int, received: int) -> CutOff | None:
     old, new = (segment_name(number, replayed, size) for number in (timeline, following[0] if following else newest))
     if old not in segments or new in segments:
         return None
-    return CutOff(wal_dir, replayed, timeline, old, new, size)
+    return IncompleteRecord(wal_dir, replayed, timeline, old, new, size)
 
 
-def repair(found: CutOff) -> None:
+def repair(found: IncompleteRecord) -> None:
     """Create the copy of the segment, unless it exists by now. Raises OSError."""
     source = os.path.join(found.wal_dir, found.segment)
     descriptor, temporary = tempfile.mkstemp(prefix="xlogtemp.", dir=found.wal_dir)  # the server removes leftovers

@@ -1,4 +1,4 @@
-"""Find the last commits in the WAL of a stopped or crashed primary.
+"""Finds the last commits in the WAL of a stopped or crashed primary.
 
 The records are read directly, because pg_waldump cannot read backwards or begin within a record.
 Only the record header is needed, and its layout has not changed since PostgreSQL 9.5.

@@ -61,7 +61,7 @@ def test_patronis_warning_is_logged_once_for_each_failure(tmp_path: Path, caplog
 
 def test_a_look_before_the_postmaster_exists_reports_no_crash(server: Member) -> None:
     def observe_concurrently() -> bool:
-        server.server._starter.look()
+        server.server._starter.check_ready()
         return True
 
     assert server.server.stop()

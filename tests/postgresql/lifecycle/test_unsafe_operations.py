@@ -13,21 +13,28 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.domain.server import ControlData, Role, StartResult, StopMode, Upstream
+from patroni_clone.domain.server import ControlData, Role, ServerSnapshot, StartResult, StopMode, Upstream
 from patroni_clone.domain.waiver import Waiver
 from patroni_clone.postgresql.archiving import remaining_wal
+from patroni_clone.postgresql.configuration import Configuration
 from patroni_clone.postgresql.directory import note_names, rewind_marker
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.lifecycle import checkpoint_wait, promote, replication_monitor, start_diagnosis
 from patroni_clone.postgresql.lifecycle.crash_recovery import crash_recovery
+from patroni_clone.postgresql.lifecycle.promotion_attempt import PromotionAttempt
 from patroni_clone.postgresql.lifecycle.replication_login import ReplicationLogin
 from patroni_clone.postgresql.lifecycle.restore_commands import give_up_archive
 from patroni_clone.postgresql.server.child_programs import Commands
+from patroni_clone.postgresql.server.runtime import ServerRuntime
 from testbed.postgresql.postgres import NO_SLOTS, Member, connect, eventually, member_config, primary
 
 pytestmark = pytest.mark.ci
 
 SEGMENT = f"{1:08X}{255:016X}"
+
+
+def run_promotion(runtime: ServerRuntime, wait_seconds: float) -> bool:
+    return promote.promote(runtime, wait_seconds, None, PromotionAttempt(Configuration(runtime), ServerSnapshot()))
 
 
 @pytest.fixture
@@ -171,7 +178,7 @@ def test_a_refused_replication_login_is_reported(tmp_path: Path, caplog: pytest.
 
 def test_a_primary_is_not_disturbed_by_a_promotion(tmp_path: Path) -> None:
     with primary(member_config(tmp_path)) as member:
-        assert promote.promote(member.server.runtime, 1, None)
+        assert run_promotion(member.server.runtime, 1)
         assert member.query("SELECT 1") == [(1,)]
 
 
@@ -191,14 +198,14 @@ def test_a_cancelled_promotion_leaves_a_standby(replica: Member) -> None:
 
 def test_a_promotion_that_outlasts_the_wait_is_completed_in_the_background(replica: Member) -> None:
     with suspended(replica.pid()):
-        assert promote.promote(replica.server.runtime, 0.1, None)
+        assert run_promotion(replica.server.runtime, 0.1)
         assert replica.server.runtime.role is Role.PROMOTED
     eventually(lambda: replica.server.runtime.role is Role.PRIMARY, 20)
 
 
 def test_a_promote_file_that_cannot_be_created_stops_the_server(replica: Member) -> None:
     Path(replica.settings.data_dir, "promote").mkdir()
-    assert not promote.promote(replica.server.runtime, 1, None)
+    assert not run_promotion(replica.server.runtime, 1)
     assert replica.server.runtime.postmaster() is None
 
 
@@ -214,7 +221,7 @@ def test_a_server_that_exits_during_its_promotion_is_reported(
     replica: Member, caplog: pytest.LogCaptureFixture
 ) -> None:
     with suspended(replica.pid()):
-        assert promote.promote(replica.server.runtime, 0.1, None)
+        assert run_promotion(replica.server.runtime, 0.1)
         os.kill(replica.pid(), signal.SIGKILL)
     eventually(lambda: "The promotion has failed: PostgreSQL has exited" in caplog.text, 10)
 
@@ -229,7 +236,7 @@ def test_a_hung_archive_is_given_up_on_request_or_with_the_waiver(tmp_path: Path
         runtime.waiver = waiver
         assert not give_up_archive(runtime, 0)
         hang.touch()
-        assert promote.promote(runtime, 2, None)
+        assert run_promotion(runtime, 2)
         if waiver is Waiver.NONE:
             assert runtime.role is Role.PROMOTED
             eventually(lambda: give_up_archive(runtime, 0), 10)

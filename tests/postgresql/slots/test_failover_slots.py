@@ -177,7 +177,9 @@ def test_a_failover_slot_is_not_replaced_once_a_promotion_has_begun(pair: Pair) 
 
     def interrupted() -> bool:
         plan = SlotPlan({}, leader=n2.upstream, tether="n1", leader_is_primary=True)
-        FailoverSlots(n1.server.runtime, "test", promoting).maintain(plan, n1.server.observe(), {})
+        FailoverSlots(n1.server.runtime, "test", promoting, lambda topic, text: None).maintain(
+            plan, n1.server.observe(), {}
+        )
         return promotion.is_set()
 
     eventually(interrupted)

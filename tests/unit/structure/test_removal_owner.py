@@ -61,7 +61,7 @@ OTHERS = {
     "postgresql/archiving/saved_segments.py": "undo_moves",
     "postgresql/archiving/wal_backlog.py": "_archive_saved _remove_archived _linked",
     "postgresql/archiving/remaining_wal.py": "mark_archived can_restore mark_copied_wal_archived request_absent_file",
-    "postgresql/lifecycle/crash_recovery.py": "_hide_done_files recall_archived",
+    "postgresql/lifecycle/crash_recovery.py": "_hide_done_files restore_done_files",
     "postgresql/lifecycle/promote.py": "withdraw",
     "postgresql/server/postmaster.py": "remove_unusable_pid_file",
     "postgresql/wal/timelines.py": "release",

@@ -115,7 +115,7 @@ def test_a_clone_is_refused_if_protected_data_cannot_be_renamed(
 def test_no_segment_is_made_from_one_that_ends_before_the_cut_off_record(tmp_path: Path) -> None:
     write(tmp_path / SEGMENT, "short")
     with pytest.raises(OSError, match="too short"):
-        incomplete_record.repair(incomplete_record.CutOff(str(tmp_path), 100, 1, SEGMENT, "copy", 1024))
+        incomplete_record.repair(incomplete_record.IncompleteRecord(str(tmp_path), 100, 1, SEGMENT, "copy", 1024))
     assert os.listdir(tmp_path) == [SEGMENT]
 
 

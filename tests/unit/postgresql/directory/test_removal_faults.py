@@ -93,7 +93,7 @@ def test_undoing_an_interrupted_rename_overwrites_no_wal(tmp_path: Path, data: P
 def test_a_base_backup_removes_only_wal_of_its_own_attempts(tmp_path: Path, protect: Protect) -> None:
     foreign, own = (create(tmp_path / "disk" / name / SEGMENT) for name in ("wal", "wal.failed"))
     copies = TablespaceCopies(settings_of(member_config(tmp_path)), Upstream("n2", {}), [f"--waldir={foreign.parent}"])
-    copies.make_room()
+    copies.free_disk_space()
     protect(tmp_path / "disk")
     assert not copies.prepare()
     copies.abandon()

@@ -86,13 +86,13 @@ def test_a_sign_of_work_starts_the_time_of_a_late_try_again_and_hides_no_full_di
     history = ProbeHistory()
     history.begin(0.0)
     for now in range(5, 600, 5):
-        history.goes_on(float(now))
+        history.note_progress(float(now))
         assert history.look(now + 4.9).trouble is None
     assert history.look(600.0).failing_since == 595.0, "there was no sign since"
     history.failed(601.0, Fault.NO_ROOM, "full")
     history.begin(610.0)
     history.look(620.0)
-    history.goes_on(620.0)
+    history.note_progress(620.0)
     assert (history.tried.trouble, history.tried.failing_since) == (Fault.NO_ROOM, 595.0)
 
 
@@ -335,7 +335,7 @@ def test_the_process_that_kills_is_there_before_its_disk_hangs(
     watchdog = Watchdog({"mode": "off"}, Timing(), guard)
     with subprocess.Popen([program, "60"], cwd=data_dir) as server:
         try:
-            directory = processes.home(server.pid)
+            directory = processes.working_directory(server.pid)
             assert watchdog.ready(directory, 60)
             monkeypatch.setattr("sys.executable", str(tmp_path / "hangs"))
             assert server.poll() is None

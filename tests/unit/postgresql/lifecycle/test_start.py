@@ -130,13 +130,13 @@ def test_a_failed_start_publishes_no_line_of_the_log(
 def test_an_aborted_start_is_no_crash(server: ImitatedServer, starter: Starter, aborted: bool) -> None:
     starter.expect_ready(None)
     server.runtime.set_start_aborted(aborted)
-    assert not starter.look()
+    assert not starter.check_ready()
     assert server.runtime.state is PgState.START_FAILED
     assert bool(server.runtime.crashes) is bool(failure(server)) is not aborted
 
 
 def test_a_stopped_server_has_not_failed_to_start(server: ImitatedServer, starter: Starter) -> None:
-    assert not starter.look()
+    assert not starter.check_ready()
     assert server.runtime.state is PgState.STOPPED
 
 

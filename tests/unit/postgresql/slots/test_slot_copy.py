@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.postgresql.slots.logical_slots import follows, is_safe
-from patroni_clone.postgresql.slots.slot_copy import LeaderSlot, place, places_left, prepare, wal_present
+from patroni_clone.postgresql.slots.slot_copy import LeaderSlot, free_slot_count, place, prepare, wal_present
 
 SEGMENT = 16 * 1024 * 1024
 WANTED = {"database": "app", "plugin": "pgoutput"}
@@ -94,10 +94,10 @@ def test_a_snapshot_is_put_in_place_only_while_the_server_is_stopped(tmp_path: P
 def test_free_slots_are_counted(tmp_path: Path) -> None:
     for name in ("a", "b", "c.tmp"):
         (tmp_path / "pg_replslot" / name).mkdir(parents=True)
-    assert places_left(str(tmp_path), 4, ["x"]) == 2
-    assert places_left(str(tmp_path), 4, ["a"]) == 3
-    assert places_left(str(tmp_path), 1, []) == 0
-    assert places_left(str(tmp_path / "absent"), 4, []) == 0
+    assert free_slot_count(str(tmp_path), 4, ["x"]) == 2
+    assert free_slot_count(str(tmp_path), 4, ["a"]) == 3
+    assert free_slot_count(str(tmp_path), 1, []) == 0
+    assert free_slot_count(str(tmp_path / "absent"), 4, []) == 0
 
 
 def test_wal_is_looked_for_on_any_timeline(tmp_path: Path) -> None:

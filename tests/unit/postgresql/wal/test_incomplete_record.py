@@ -27,7 +27,7 @@ def test_the_new_timeline_begins_with_what_the_old_one_has_before_the_record(wal
     before = {path: path.read_bytes() for path in wal.iterdir()}
     found = incomplete_record.find(str(wal), END, 7 * SIZE)
     assert found is not None
-    assert (found.timeline, found.lsn, found.curable) == (3, END, True)
+    assert (found.timeline, found.lsn, found.repairable) == (3, END, True)
     incomplete_record.repair(found)
     made = wal / "000000040000000000000005"
     assert made.read_bytes() == bytes([5]) * 1000 + bytes(SIZE - 1000)
