@@ -9,7 +9,7 @@ diverged: it has records that the new primary never had. It cannot stream until 
 3. The source must have completed its first checkpoint as a primary. Until then its pg_control shows the old timeline,
    and pg_rewind would find nothing to do. The same applies to this server; see `_behind_its_timeline`.
 4. A dry run finds most problems while the data directory is still intact. It is stopped once pg_rewind knows what it
-   would copy, because it would then fetch all of that. `rehearsal` checks what only the real run would show.
+   would copy, because it would then fetch all of that. `dry_run_checks` checks what only the real run would show.
 5. The marker `<data_dir>.rewinding` is written, and pg_rewind copies. No server starts while the marker exists, because
    after an interruption the files are a mix of two histories. The marker names the target history, because only a
    rewind to that same history can complete the work.
@@ -60,7 +60,7 @@ from ..server.orphans import marker_environment
 from ..server.settings import PgSettings
 from ..server.wal_budget import WalBudget
 from ..wal.timelines import local_history
-from . import lineage, rehearsal
+from . import dry_run_checks, lineage
 from .diverged_wal import DivergedWal
 from .flushing import prepare_flush
 from .missing_wal import MissingWal, missing_segment
@@ -183,10 +183,10 @@ class Rewinder:
                 return self._handle_failure(source, done)
             if _SAME_TIMELINE in done.stdout + done.stderr:
                 return self._same_timeline(source, repeated)
-            if full := rehearsal.missing_space(data_dir, done.stderr):
+            if full := dry_run_checks.missing_space(data_dir, done.stderr):
                 logger.error("pg_rewind is postponed: %s", full)
                 return RewindResult.RETRY
-            planned = rehearsal.planned_bytes(done.stderr)
+            planned = dry_run_checks.planned_bytes(done.stderr)
         if not repeated:
             diverged.save(self._budget, planned)
             save_unarchived(self._settings, self._budget, planned)
@@ -203,7 +203,7 @@ class Rewinder:
         with preserved_log(self._settings), held_open(self._settings):
             done = self._run(source, archives)
         same_timeline = done.ok and _SAME_TIMELINE in done.stdout + done.stderr
-        if not repeated and (same_timeline or (not done.ok and rehearsal.changed_nothing(done))):
+        if not repeated and (same_timeline or (not done.ok and dry_run_checks.changed_nothing(done))):
             unmark(data_dir)
         else:
             diverged.report_discarded(self._inventory)
@@ -232,7 +232,7 @@ class Rewinder:
         """Check that the source allows the rewind role to read blocks. A refusal is logged."""
         try:
             with open_session(rewind_conn(self._settings, source)) as session:
-                refused = rehearsal.missing_privilege(
+                refused = dry_run_checks.missing_privilege(
                     session, rewind_user(self._settings).username or "", self._settings.limits
                 )
         except QueryError as error:
@@ -260,7 +260,7 @@ class Rewinder:
             logger.error("pg_control is damaged, so %s can no longer be rewound", self._settings.data_dir)
             return RewindResult.FAILED
         replaceable = self._settings.remove_on_rewind_failure or self._settings.remove_on_diverged_timelines
-        self._interrupted = rehearsal.was_interrupted(done) and not replaceable
+        self._interrupted = dry_run_checks.was_interrupted(done) and not replaceable
         if self._commands.cancelled or ("No space left on device" in done.stderr and not replaceable):
             return RewindResult.RETRY
         try:
@@ -371,7 +371,7 @@ class Rewinder:
             f"pg_rewind from {source.name}{' (dry run)' if dry_run else ''}", self._publish, self._settings.limits
         )
         watch = SourceWatch(self._settings, source, f"pg_rewind from {source.name}")
-        hooks = OutputHooks(reader.line, rehearsal.is_plan_line if dry_run else None, watch)
+        hooks = OutputHooks(reader.line, dry_run_checks.is_plan_line if dry_run else None, watch)
         with contextlib.closing(reader), secret_environment(conn) as secrets, contextlib.ExitStack() as cleanup:
             flush = prepare_flush(self._settings, cleanup) if syncing else None
             env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
