@@ -92,7 +92,7 @@ class Monitor:
         self.closing = False
         """True if the postmaster was last seen in a shutdown that the daemon had not begun."""
         self._stopping = False  # from the pid file, which is read before the query so that an answer is newer
-        self._acting = 0
+        self._acting = 0  # the number of running actions; see `acting`
         self._lock = threading.Lock()
         self._adopting = False
         self._timelines = TimelineTracker(runtime, self._pid)
@@ -163,6 +163,7 @@ class Monitor:
         return pid_file is not None and pid_file.status == "stopping"
 
     def _observe(self) -> ServerSnapshot:
+        """Collect the facts and run the monitoring statement. This also applies an outdated configuration."""
         self.runtime.ask_disk()
         self._detect_state_change()
         snapshot = self._facts()
@@ -403,8 +404,7 @@ class Monitor:
         return self._by_replication(replace(self._facts(), error=str(error), last_timeline=last), deadline)
 
     def _by_replication(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
-        """Read a standby's position over a replication connection if the superuser cannot log in, so that it can still
-        be promoted.
+        """Read a standby's position as the replication user, so that it can be promoted if the superuser is refused.
 
         The password or pg_hba.conf may have been changed. On a full disk, the first session in a database after a start
         also fails ("could not write init file"). A replication connection uses no database.

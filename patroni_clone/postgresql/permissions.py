@@ -88,7 +88,7 @@ def fix_directory_mode(data_dir: str, major: int) -> None:
 
 
 def fix_key_mode(path: str, data_dir: str) -> None:
-    """Likewise restrict the server's private TLS key, if it is located in the data directory. Errors are logged."""
+    """Restrict the permissions of the server's private TLS key, if it is in the data directory. Errors are logged."""
     try:
         found = os.stat(path)
         if found.st_uid != os.geteuid() or not found.st_mode & 0o077 or not inside(path, data_dir):

@@ -53,10 +53,10 @@ class Configuration:
         self.files = ConfigFiles(runtime.settings)
         self._check, self._recovery_check = self._new_check(), self._new_check()
         self._users_file = UsersFile(runtime.settings, self.files.base, self._check)
-        self.written: dict[str, str] = {}
+        self.written: dict[str, str] = {}  # the parameters in postgresql.conf
         self._unknown: set[str] = set()  # The running server lacks these parameters of the installed version.
         self.outdated = False  # the running server may lack some of the current settings
-        self.recovery: dict[str, str] | None = None
+        self.recovery: dict[str, str] | None = None  # the recovery settings of a standby
         self.history_only = False  # restore_command fetches no segments
         self._rejected_recovery: dict[str, str] = {}
         self._left_by_promotion: dict[str, str] = {}
@@ -309,6 +309,7 @@ class Configuration:
             )
 
     def _apply(self, force: bool) -> None:
+        """Apply the configuration. After a refused login, install the configured pg_hba.conf and try again."""
         began = time.monotonic()
         try:
             self._compare_and_apply(force)

@@ -72,11 +72,6 @@ def _case_insensitive(parameters: Mapping[str, Any]) -> dict[str, tuple[str, Any
     return {str(name).lower(): (str(name), value) for name, value in parameters.items() if value is not None}
 
 
-def _dynamic_parameters(settings: PgSettings) -> dict[str, Any]:
-    parameters = mapping_at(settings.dynamic.data, "postgresql.parameters")
-    return {name: value for name, (_, value) in _case_insensitive(parameters).items()}
-
-
 def _log_invalid(name: str, value: object, default: object) -> None:
     logger.warning("postgresql parameter %s=%s failed validation, defaulting to %s", name, value, default)
 
@@ -112,7 +107,9 @@ def default_in_version(name: str, usual: object, major: int) -> object:
 
 
 def _protected(settings: PgSettings, major: int, hot_standby: bool) -> dict[str, str]:
-    dynamic = _dynamic_parameters(settings)
+    """Return the parameters that only the dynamic configuration or the daemon itself may set."""
+    configured = _case_insensitive(mapping_at(settings.dynamic.data, "postgresql.parameters"))
+    dynamic = {name: value for name, (_, value) in configured.items()}
     result = {
         "listen_addresses": settings.listen_addresses,
         "port": str(settings.port),

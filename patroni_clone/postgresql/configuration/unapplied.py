@@ -45,8 +45,7 @@ class UnappliedParameters:
         self.checked("start parameters", self._changed_at_start, {})
 
     def reconfigured(self, configured: Mapping[str, str], rows: Iterable[SettingRow]) -> None:
-        """Withdraw the remarks from the start on parameters that have changed since, and report what ALTER SYSTEM
-        overrides. `rows` are the server's values."""
+        """Withdraw the start's remarks on changed parameters, and report the `rows` that ALTER SYSTEM overrides."""
         self.starting(
             {name: value for name, value in self._changed_at_start.items() if configured.get(name) == value}, {}
         )

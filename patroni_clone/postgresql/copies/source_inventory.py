@@ -75,12 +75,12 @@ def left_behind(login: Login, own_slot: str = "", own_name: str = "") -> list[st
     )
     archive = "The source's WAL archive and backups" if settings["archive_mode"] != "off" else "Backups of the source"
     return [
-        *(f"{text}: {_some(names)}" for text, names in kinds if names),
+        *(f"{text}: {_first_few(names)}" for text, names in kinds if names),
         *([_PG_CRON] if cron_logs_in else []),
         *([_PATRONI] if has_patroni else []),
         f"{archive} end with the move, so the new cluster needs its own",
     ]
 
 
-def _some(names: Sequence[str]) -> str:
+def _first_few(names: Sequence[str]) -> str:
     return ", ".join(names[:_SHOWN]) + (f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else "")

@@ -230,6 +230,7 @@ class Keeper:
             return self._give_up(keep, problem)
 
     def _must_keep(self, disposal: Disposal) -> bool:
+        """Return True if the clone is refused when the data cannot be kept. Otherwise they are then deleted."""
         if disposal.superseded_at:
             return True
         if disposal.discard or not self._count:

@@ -1,4 +1,4 @@
-"""Probes whether WAL reaches the disk. The positions from the monitoring statement are usually enough."""
+"""Checks whether WAL reaches the disk: by the positions from the monitoring statement, or else by a test commit."""
 
 from __future__ import annotations
 

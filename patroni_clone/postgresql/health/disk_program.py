@@ -55,9 +55,8 @@ def write(path: str, size: int) -> None:
         os.close(descriptor)
 
 
-def unused(directory: str) -> int:
-    """Return 0 if a server uses the directory. Otherwise return ENOENT, or the file system's error, as after an XFS
-    shutdown."""
+def usage_error(directory: str) -> int:
+    """Return 0 if a server uses the directory, and otherwise ENOENT or the file system's error, such as EIO."""
     found = errno.ENOENT
     for mark in MARKS:
         try:
@@ -73,8 +72,7 @@ def unused(directory: str) -> int:
 def attempt(directory: str) -> int:
     """Write a small file, and return the errno or 0. A directory that is still being created is left alone."""
     path = os.path.join(directory, TRIED)
-    refused = unused(directory)
-    if refused:
+    if refused := usage_error(directory):
         return refused
     try:
         remove(path)
@@ -113,9 +111,8 @@ def reserve(directory: str, size: int) -> int:
     return 0
 
 
-def look(directory: str) -> None:
-    """Read a file that every data directory has. On a network file system, opening it needs an answer from the
-    server."""
+def check_readable(directory: str) -> None:
+    """Read a file that every data directory has. A network file system must ask its server to open it."""
     for mark in MARKS:
         try:
             with open(os.path.join(directory, mark), "rb", buffering=0) as stream:
@@ -216,7 +213,7 @@ def main(directory: str, looked: int, scarce: int = 0) -> None:
         elif request == "tablespaces":
             print("s", *tablespaces(directory), flush=True)
         elif request == "look":
-            look(directory)
+            check_readable(directory)
             os.write(looked, b"l")
         else:
             if not device_reported:

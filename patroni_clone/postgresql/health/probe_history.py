@@ -28,6 +28,7 @@ class ProbeHistory:
     def __init__(self, limits: Callable[[], TimeLimits] = lambda: DEFAULT_LIMITS) -> None:
         self._limits = limits
         self.tried = ProbeState()
+        """The results of the attempts so far."""
         self.begun: float | None = None
         """When the running attempt began, or None if no attempt is running."""
         self.ended = float("-inf")

@@ -256,8 +256,7 @@ class _OutputReader:
         """True if the program was still running when `enough` accepted a line."""
 
     def until_end(self, child: subprocess.Popen[bytes], timeout: float | None) -> None:
-        """Return when the program has exited, `enough` has accepted a line, or the supervisor has given up. Raises
-        TimeoutExpired like `Popen.wait`."""
+        """Wait until the program exits or a hook ends it. Raises TimeoutExpired like `Popen.wait`."""
         end = None if timeout is None else time.monotonic() + timeout
         often = _ENOUGH_SECONDS if self._hooks.enough else _LISTEN_SECONDS
         while True:

@@ -1,4 +1,4 @@
-"""Flushes a new data directory to disk."""
+"""Flushes files, data directories and whole file systems to disk."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class Inventory:
-    """What one member keeps, and the deletions that are not yet in its decision log."""
+    """The old data that one member keeps, and the deletions that are not yet in its decision log."""
 
     def __init__(self, member: str) -> None:
         self._member = member

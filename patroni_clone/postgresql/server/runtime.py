@@ -41,8 +41,7 @@ class Positions(Struct, frozen=True):
 
 
 class ServerRuntime:
-    """The shared state of one server. Thread-safe. `on_change` is called, with no lock held, when state or role
-    changes.
+    """The thread-safe state of one server. `on_change` is called, without a lock, when state or role changes.
 
     Any module may read the public attributes, but only the owner that is named above an attribute assigns it."""
 

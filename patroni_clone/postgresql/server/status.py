@@ -265,13 +265,9 @@ class StatusRow(Struct, frozen=True, dict=True):
             synchronous_standby_names=self.synchronous_standby_names,
             deaf=bool(self.reload_pending),
             walsenders=self._senders,
-            slots=_slot_infos(self.slots or ""),
+            slots=MappingProxyType({row["name"]: SlotInfo(**row) for row in _rows(self.slots)}),
         )
 
 
 def _rows(text: str | None) -> list[dict[str, Any]]:
     return json.decode(text, type=list) if text else []
-
-
-def _slot_infos(text: str) -> Mapping[str, SlotInfo]:
-    return MappingProxyType({row["name"]: SlotInfo(**row) for row in _rows(text)})

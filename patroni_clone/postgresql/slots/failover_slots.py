@@ -1,8 +1,8 @@
 """Keeps the failover slots of a former primary usable (PostgreSQL 17 and later).
 
-Such a *leftover* stops PostgreSQL's synchronization of slots, because it has the name of a slot on the primary.
-Dropping it is not enough. PostgreSQL completes a new copy only if the standby retains the WAL and the catalog rows that
-the primary's slot needs, so the standby would have no copy for as long as the consumer is stopped. Therefore:
+Such a slot is a *leftover*. It stops PostgreSQL's synchronization of slots, because the primary has a slot of the same
+name. Dropping it is not enough. PostgreSQL completes a new copy only if the standby retains the WAL and the catalog
+rows that the primary's slot needs, so the standby would have no copy while the consumer is stopped. Therefore:
 
 * If the leftovers retain all that the primary's slots need, they are replaced with synchronized copies. Temporary slots
   retain the WAL, the rows and the primary's snapshots meanwhile.
@@ -80,8 +80,8 @@ class FailoverSlots:
             return {}
         with closing(self._session()) as session:
             # PostgreSQL synchronizes no slot to a cascading standby, or to one that streams without a slot.
-            tether = source.slot_name if plan.remote else plan.tether
-            direct = tether is not None and snapshot.receiver_slot == tether
+            own_slot = source.slot_name if plan.remote else plan.tether
+            direct = own_slot is not None and snapshot.receiver_slot == own_slot
             synchronizing = self._ask(session, _SYNCHRONIZING)
             # PostgreSQL's worker uses the replication role, so pg_hba.conf admits that role.
             login = settings.replication if synchronizing else settings.rewind

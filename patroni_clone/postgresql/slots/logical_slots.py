@@ -6,8 +6,8 @@ PostgreSQL does not replicate slots before version 17. This module does so in fo
    because a server reads state files only at its start. A copy that is found without its snapshot gets the primary's,
    or else is dropped and copied again.
 2. *Protect.* The slot needs old catalog rows. `hot_standby_feedback` reports that to the primary through this standby's
-   physical slot (the feedback slot, `tether`). `is_safe` compares the transaction IDs: until the primary retains
-   enough, the copy may need rows that the primary has already removed.
+   physical slot (the feedback slot, `plan.tether`). `is_safe` compares the transaction IDs: until the primary
+   retains enough, the copy may need rows that the primary has already removed.
 3. *Advance.* The copy follows the LSN that the consumer confirms on the primary, but never passes this standby's replay
    position.
 4. *Promote.* `halted` stops the advancing, and reports the slots that were not safe yet.
