@@ -200,29 +200,29 @@ class Watchdog:
                 logger.error("The watchdog %s cannot be fed: %s", self._settings.device, error)
                 self._abandon_device()
 
-    def ready(self, place: str, seconds: float = 0.0) -> bool:
+    def ready(self, directory: str, seconds: float = 0.0) -> bool:
         """Make sure that a process exists that can carry out `execute`, while the disks still respond.
 
-        That process is the guardian, or else a killer process that waits for the order. An empty `place` means that
+        That process is the guardian, or else a killer process that waits for the order. An empty `directory` means that
         none is needed. Return True if the process is ready within `seconds`. If `seconds` is 0, a guardian that is
         about to be armed counts as ready.
         """
         with self._lock:
             if self._guard is None:
                 return True
-            if not place or self._guardian_armed:
+            if not directory or self._guardian_armed:
                 self._guard.drop_killer()
                 return True
             if not seconds and self._device is None and self._guardian_allowed and self._wanted.slack >= 0:
                 return True
         # The lock is not held here, because the HA loop must not wait for a disk that hangs.
-        return self._guard.ready(place, seconds)
+        return self._guard.ready(directory, seconds)
 
-    def execute(self, place: str) -> None:
-        """Immediately kill the server whose working directory, as the kernel reports it, is `place`."""
+    def execute(self, directory: str) -> None:
+        """Immediately kill the server with this working directory, which must be given as the kernel reports it."""
         with self._lock:
             if self._guard is not None:
-                self._guard.execute(place)
+                self._guard.execute(directory)
 
     def disable(self) -> None:
         with self._lock:

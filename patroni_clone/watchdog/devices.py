@@ -1,18 +1,16 @@
-"""Watchdog devices: Linux (Documentation/watchdog/watchdog-api.rst), and a FIFO that stands in for one in tests."""
+"""Watchdog devices: Linux (Documentation/watchdog/watchdog-api.rst), and a FIFO that replaces one in tests."""
 
 from __future__ import annotations
 
 import fcntl
 import os
 import struct
-from typing import Protocol
+from abc import ABC, abstractmethod
 
 _SUPPORT = struct.Struct("II32s")  # struct watchdog_info: options, firmware version, identity
 _INT = struct.Struct("i")
 _OPTION_SETTIMEOUT = 0x80
 _OPTION_MAGICCLOSE = 0x100
-
-
 SYSFS = "/sys"
 _MISC_DEVICE = (10, 130)  # The device number of /dev/watchdog, which is an alias of /dev/watchdog0.
 
@@ -41,57 +39,39 @@ _WDIOC_SETTIMEOUT = _ioctl_number(3, 6, _INT.size)
 _WDIOC_GETTIMEOUT = _ioctl_number(2, 7, _INT.size)
 
 
-class Device(Protocol):
+class Device(ABC):
     """An open device, which resets the machine unless it is fed. All methods raise OSError."""
 
-    @property
-    def identity(self) -> str: ...
-
-    @property
-    def can_set_timeout(self) -> bool: ...
-
-    @property
-    def can_be_disarmed(self) -> bool:
-        """True if `close` disarms the device."""
-        ...
-
-    @property
-    def outlives_daemon(self) -> bool:
-        """True if the device stays armed when the daemon is killed."""
-        ...
-
-    def set_timeout(self, seconds: int) -> None: ...
-
-    def timeout(self) -> int:
-        """Return the timeout that the device reports, in seconds."""
-        ...
-
-    def feed(self) -> None: ...
-
-    def close(self) -> None:
-        """Disarm the device if possible, and close it."""
-        ...
-
-
-class _File:
-    """The base class of both devices, which are fed and disarmed by writing to a file."""
-
+    identity: str
+    can_set_timeout: bool
+    can_be_disarmed: bool
+    """True if `close` disarms the device."""
+    outlives_daemon: bool
+    """True if the device stays armed when the daemon is killed."""
     _flags = os.O_WRONLY | os.O_CLOEXEC
 
     def __init__(self, path: str) -> None:
         self._descriptor = os.open(path, self._flags)
 
+    @abstractmethod
+    def set_timeout(self, seconds: int) -> None: ...
+
+    @abstractmethod
+    def timeout(self) -> int:
+        """Return the timeout that the device reports, in seconds."""
+
     def feed(self) -> None:
         os.write(self._descriptor, b"1")
 
     def close(self) -> None:
+        """Disarm the device if possible, and close it."""
         try:
             os.write(self._descriptor, b"V")
         finally:
             os.close(self._descriptor)
 
 
-class LinuxDevice(_File):
+class LinuxDevice(Device):
     """A Linux watchdog device such as `/dev/watchdog`. Opening the device arms it."""
 
     def __init__(self, path: str) -> None:
@@ -118,7 +98,7 @@ class LinuxDevice(_File):
         return seconds
 
 
-class TestingDevice(_File):
+class TestingDevice(Device):
     """A FIFO from which a test can read the commands that a real device would receive."""
 
     __test__ = False
@@ -140,4 +120,4 @@ class TestingDevice(_File):
         return self._timeout
 
 
-DRIVERS: dict[str, type[LinuxDevice] | type[TestingDevice]] = {"default": LinuxDevice, "testing": TestingDevice}
+DRIVERS: dict[str, type[Device]] = {"default": LinuxDevice, "testing": TestingDevice}

@@ -52,13 +52,13 @@ HEAD = struct.Struct("8sqq")
 # These fields are native and aligned, so reads and writes are atomic.
 PID, DEADLINE = (8, struct.Struct("q")), (16, struct.Struct("q"))
 ORDERED = (24, struct.Struct("q"))  # 1 if the daemon has set the deadline to now, to kill a server that hangs.
-MEMORY = (32, struct.Struct("q"))  # The guardian's descriptor of the shared memory, or 0 if only the file is used.
+MEMORY = (32, struct.Struct("q"))  # The guardian's descriptor of the shared memory, or 0 until it has started.
 REASON_AT, SIZE = 64, 4096
 ROUNDS = 20
 MAP_LOCKED = 0x2000
 
 
-class Server:
+class Process:
     """A process, referenced by a pidfd so that a later process with the same pid cannot be mistaken for it."""
 
     def __init__(self, pid: int) -> None:
@@ -77,13 +77,13 @@ class Server:
             return False
         return True
 
-    def ended(self, seconds: float = 0) -> bool:
+    def has_exited(self, seconds: float = 0) -> bool:
         poller = select.poll()
         poller.register(self.fd, select.POLLIN)
         return bool(poller.poll(seconds * 1000))
 
 
-def belongs(pid: int, data: int | str, program: str) -> bool:
+def is_server_process(pid: int, data: int | str, program: str) -> bool:
     """Return True if the process belongs to the PostgreSQL server of the directory `data`.
 
     `data` is an open descriptor, or a path as the kernel reports it. Only such paths are compared, because the kernel
@@ -98,29 +98,29 @@ def belongs(pid: int, data: int | str, program: str) -> bool:
     return same and name in (program, "postgres", "postmaster") and not in_container(pid)
 
 
+def read_proc(pid: int, name: str) -> bytes:
+    """Return the beginning of a file in /proc/PID, or no bytes if it cannot be read."""
+    try:
+        with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
+            return file.read(4096)
+    except OSError:
+        return b""
+
+
 def in_container(pid: int) -> bool:
     """Return True if the process is in a nested pid namespace, where the same path may be a different directory."""
-    try:
-        descriptor = os.open(f"/proc/{pid}/status", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return False
-    try:
-        numbers = os.read(descriptor, 4096).partition(b"\nNSpid:")[2].partition(b"\n")[0]
-        return len(numbers.split()) > 1
-    except OSError:
-        return False
-    finally:
-        os.close(descriptor)
+    numbers = read_proc(pid, "status").partition(b"\nNSpid:")[2].partition(b"\n")[0]
+    return len(numbers.split()) > 1
 
 
-def postmasters(data: int | str, program: str) -> list[Server]:
+def postmasters(data: int | str, program: str) -> list[Process]:
     """Return the postmasters of this directory, usually one, and each backend that has outlived its postmaster."""
     parent_pids = parents()
     found = []
     for pid, parent in parent_pids.items():
-        if belongs(pid, data, program) and not belongs(parent, data, program):
+        if is_server_process(pid, data, program) and not is_server_process(parent, data, program):
             try:
-                found.append(Server(pid))
+                found.append(Process(pid))
             except OSError:
                 continue  # The process has exited.
     return found
@@ -139,15 +139,9 @@ def parents() -> dict[int, int]:
 
 def parent_of(pid: int) -> int | None:
     try:
-        descriptor = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
+        return int(read_proc(pid, "stat").rpartition(b")")[2].split()[1])
+    except (ValueError, IndexError):
         return None
-    try:
-        return int(os.read(descriptor, 1024).rpartition(b")")[2].split()[1])
-    except (OSError, ValueError, IndexError):
-        return None
-    finally:
-        os.close(descriptor)
 
 
 def descendants(root: int) -> dict[int, int]:
@@ -162,16 +156,16 @@ def descendants(root: int) -> dict[int, int]:
     return found
 
 
-def send(pid: int, parent: int, number: int) -> bool:
+def signal_child(pid: int, parent: int, number: int) -> bool:
     """Send a signal to a process if it is still a child of `parent`. Return True if the signal was sent."""
     try:
-        child = Server(pid)
+        child = Process(pid)
     except OSError:
         return False
     return parent_of(pid) == parent and child.signal(number)
 
 
-def kill_tree(server: Server) -> set[int]:
+def kill_tree(server: Process) -> set[int]:
     """Kill a postmaster and all its descendants, and return their pids.
 
     All processes first get SIGSTOP, parents before children. A stopped process cannot fork. It cannot exit before its
@@ -184,33 +178,35 @@ def kill_tree(server: Server) -> set[int]:
         family = descendants(server.pid)
         if family.keys() <= stopped:
             break
-        stopped |= {pid for pid, parent in family.items() if pid not in stopped and send(pid, parent, signal.SIGSTOP)}
-    killed = {pid for pid, parent in reversed(family.items()) if send(pid, parent, signal.SIGKILL)}
+        stopped |= {
+            pid for pid, parent in family.items() if pid not in stopped and signal_child(pid, parent, signal.SIGSTOP)
+        }
+    killed = {pid for pid, parent in reversed(family.items()) if signal_child(pid, parent, signal.SIGKILL)}
     server.signal(signal.SIGKILL)
     return killed | {server.pid}
 
 
-def execute(data: int | str, program: str) -> int:
+def kill_server(data: int | str, program: str) -> int:
     """Kill every server process of this directory, including backends without a postmaster, and return their number."""
     killed: set[int] = set()
     for _ in range(ROUNDS):  # A process that starts in the meantime is found in the next round.
-        servers = [server for server in postmasters(data, program) if not server.ended()]
+        servers = [server for server in postmasters(data, program) if not server.has_exited()]
         if not servers:
             break
         for server in servers:
-            if belongs(server.pid, data, program):
+            if is_server_process(server.pid, data, program):
                 killed |= kill_tree(server)
         for server in servers:
             # A process that is blocked on the disk exits when the disk responds, and runs no code before that.
-            server.ended(0.1)
+            server.has_exited(0.1)
     return len(killed)
 
 
-def value(memory: mmap.mmap, field: tuple[int, struct.Struct]) -> int:
+def read_field(memory: mmap.mmap, field: tuple[int, struct.Struct]) -> int:
     return int(field[1].unpack_from(memory, field[0])[0])
 
 
-def report(descriptor: int, memory: mmap.mmap, directory: str, late: float, count: int, *, ordered: bool) -> None:
+def report_kill(descriptor: int, memory: mmap.mmap, directory: str, late: float, count: int, *, ordered: bool) -> None:
     """Write the reason for the kill to standard error, and to the file and `memory` for the next daemon."""
     text = (
         f"the leader lock was not renewed in time, and the daemon did not stop PostgreSQL in {directory}. The "
@@ -226,11 +222,11 @@ def report(descriptor: int, memory: mmap.mmap, directory: str, late: float, coun
     reason = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"
     memory[REASON_AT : REASON_AT + len(reason)] = reason
     priority = "<2>" if "JOURNAL_STREAM" in os.environ else ""  # The systemd journal reads this prefix as "critical".
-    say(f"{priority}{stamp} CRITICAL: guardian: {text}\n")
+    write_stderr(f"{priority}{stamp} CRITICAL: guardian: {text}\n")
     os.pwrite(descriptor, reason, REASON_AT)
 
 
-def say(line: str) -> None:
+def write_stderr(line: str) -> None:
     """Write a line to standard error, or drop it if the write would block. A blocked guardian would seem armed."""
     poller = select.poll()
     poller.register(2, select.POLLOUT)
@@ -241,7 +237,7 @@ def say(line: str) -> None:
         return
 
 
-def shared(descriptor: int) -> mmap.mmap:
+def map_shared_memory(descriptor: int) -> mmap.mmap:
     """Map the shared memory. Lock its page if that is allowed, so that it is never swapped out."""
     try:
         return mmap.mmap(descriptor, SIZE, flags=mmap.MAP_SHARED | MAP_LOCKED)
@@ -249,7 +245,7 @@ def shared(descriptor: int) -> mmap.mmap:
         return mmap.mmap(descriptor, SIZE)
 
 
-def urgent() -> None:
+def raise_priority() -> None:
     """Raise the scheduling priority of this process as far as the OS user may."""
     try:
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
@@ -260,7 +256,7 @@ def urgent() -> None:
             return
 
 
-def tell_daemon() -> None:
+def report_ready() -> None:
     """Report to the daemon that the guardian is armed. If the daemon is already dead, its deadline still applies."""
     try:
         os.write(1, b"ready\n")
@@ -268,7 +264,8 @@ def tell_daemon() -> None:
         return
 
 
-def guard(directory: str, program: str, common: int) -> int:
+def guard(directory: str, program: str, memory_descriptor: int) -> int:
+    """Sleep until the deadline and then kill the server, unless the daemon disarms the guardian first."""
     wake_signals = (signal.SIGUSR1, signal.SIGUSR2)
     signal.pthread_sigmask(signal.SIG_BLOCK, wake_signals)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE):
@@ -278,23 +275,23 @@ def guard(directory: str, program: str, common: int) -> int:
     descriptor = os.open(FILE, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, dir_fd=data)
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     os.pwrite(descriptor, PID[1].pack(os.getpid()), PID[0])
-    os.pwrite(descriptor, MEMORY[1].pack(common), MEMORY[0])
+    os.pwrite(descriptor, MEMORY[1].pack(memory_descriptor), MEMORY[0])
     os.chdir("/")
-    urgent()
-    memory = shared(common)
-    tell_daemon()
+    raise_priority()
+    memory = map_shared_memory(memory_descriptor)
+    report_ready()
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     os.dup2(null, 1)
     while True:
-        deadline = value(memory, DEADLINE)
+        deadline = read_field(memory, DEADLINE)
         left = deadline - time.monotonic_ns()
         if not deadline:
             return 0
         if left <= 0:
-            count = execute(data, program)
+            count = kill_server(data, program)
             if count:
-                ordered = bool(value(memory, ORDERED))
-                report(descriptor, memory, directory, -left / 1e9, count, ordered=ordered)
+                ordered = bool(read_field(memory, ORDERED))
+                report_kill(descriptor, memory, directory, -left / 1e9, count, ordered=ordered)
             return 0
         woken = signal.sigtimedwait(wake_signals, left / 1e9)
         if woken is not None and woken.si_signo == signal.SIGUSR1:
@@ -302,12 +299,12 @@ def guard(directory: str, program: str, common: int) -> int:
 
 
 if __name__ == "__main__" and sys.argv[3:] == ["now"]:
-    urgent()
-    execute(sys.argv[1], sys.argv[2])
+    raise_priority()
+    kill_server(sys.argv[1], sys.argv[2])
 elif __name__ == "__main__" and sys.argv[3:] == ["ordered"]:
-    urgent()
-    tell_daemon()
+    raise_priority()
+    report_ready()
     while os.read(0, 1):
-        execute(sys.argv[1], sys.argv[2])
+        kill_server(sys.argv[1], sys.argv[2])
 elif __name__ == "__main__" and os.read(0, 1):
     sys.exit(guard(sys.argv[1], sys.argv[2], int(sys.argv[3])))

@@ -78,10 +78,7 @@ class GuardianClient:
         return False
 
     def adopt(self) -> bool:
-        """Adopt the guardian that a previous daemon has left, with its current deadline.
-
-        Return True if there is one.
-        """
+        """Adopt the guardian that a previous daemon has left, with its current deadline. Return True if one exists."""
         if self.alive:
             return True
         try:
@@ -143,20 +140,20 @@ class GuardianClient:
         if earlier:
             self._send(signal.SIGUSR2)
 
-    def ready(self, place: str, seconds: float = 0.0) -> bool:
+    def ready(self, directory: str, seconds: float = 0.0) -> bool:
         """Start a killer process that waits for `execute`. Return True if it is ready within `seconds`.
 
         It must be started in advance, because no process can be started once the disk with the programs hangs.
         """
         killer = self._killer
-        if killer is None or killer.poll() is not None or self._killer_directory != place:
+        if killer is None or killer.poll() is not None or self._killer_directory != directory:
             self.drop_killer()
             try:
-                killer = self._popen(place, "ordered")
+                killer = self._popen(directory, "ordered")
             except OSError as error:
-                logger.warning("Could not start the process that would kill the server in %s: %s", place, error)
+                logger.warning("Could not start the process that would kill the server in %s: %s", directory, error)
                 return False
-            self._killer, self._killer_directory = killer, place
+            self._killer, self._killer_directory = killer, directory
         assert killer.stdout is not None
         poller = select.poll()
         try:
@@ -181,8 +178,8 @@ class GuardianClient:
         except (OSError, ValueError):
             return False
 
-    def execute(self, place: str) -> None:
-        """Order the immediate kill of the server whose working directory is `place`. Does not wait for the kill."""
+    def execute(self, directory: str) -> None:
+        """Order the immediate kill of the server with this working directory. Does not wait for the kill."""
         self._executing = True
         if self.alive:
             self._write(guardian.ORDERED, 1)
@@ -190,12 +187,12 @@ class GuardianClient:
             self.move(time.monotonic())
             self.deadline = due  # The order does not change the end of the lease.
             return
-        if self._send_order(place):
+        if self._send_order(directory):
             return
         try:
-            self._unreaped.append(self._popen(place, "now"))
+            self._unreaped.append(self._popen(directory, "now"))
         except OSError as error:
-            logger.error("Could not start the process that kills the server in %s: %s", place, error)
+            logger.error("Could not start the process that kills the server in %s: %s", directory, error)
 
     def disarm(self) -> None:
         """Make the guardian exit without killing the server."""
@@ -266,10 +263,9 @@ class GuardianClient:
         if spare is None or spare.poll() is not None:
             spare = self._spawn()
         self._process = process = spare
-        self._memory = memory = self._shared_memory
-        assert memory is not None
-        guardian.PID[1].pack_into(memory, guardian.PID[0], process.pid)
-        guardian.DEADLINE[1].pack_into(memory, guardian.DEADLINE[0], int(deadline * 1e9))
+        self._memory = self._shared_memory
+        self._write(guardian.PID, process.pid)
+        self._write(guardian.DEADLINE, int(deadline * 1e9))
         assert process.stdin is not None
         assert process.stdout is not None
         with process.stdin as pipe:
@@ -335,8 +331,7 @@ class GuardianClient:
 
     def _read(self, field: tuple[int, struct.Struct]) -> int:
         assert self._memory is not None
-        value: int = field[1].unpack_from(self._memory, field[0])[0]
-        return value
+        return guardian.read_field(self._memory, field)
 
     def _write(self, field: tuple[int, struct.Struct], value: int) -> None:
         assert self._memory is not None

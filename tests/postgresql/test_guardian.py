@@ -147,7 +147,7 @@ def test_nobody_escapes_by_the_death_of_its_parent() -> None:
     with subprocess.Popen(["/bin/sh", "-c", script]) as root:
         everybody = eventually(lambda: len(found := psutil.Process(root.pid).children(recursive=True)) == 40 and found)
         try:
-            assert guardian.kill_tree(guardian.Server(root.pid)) == {root.pid, *(p.pid for p in everybody)}
+            assert guardian.kill_tree(guardian.Process(root.pid)) == {root.pid, *(p.pid for p in everybody)}
             eventually(lambda: all(gone(p) for p in everybody), TIMEOUT)
         finally:
             for process in everybody:
@@ -294,7 +294,7 @@ def test_a_server_in_a_container_is_never_killed(unharmed: Member) -> None:
         try:
             (inside,) = eventually(lambda: psutil.Process(container.pid).children())
             eventually(lambda: inside.exe() == str(server))
-            assert not guardian.belongs(inside.pid, data_dir, "postgres")
+            assert not guardian.is_server_process(inside.pid, data_dir, "postgres")
             assert inside.pid not in processes.server_processes(data_dir, {"postgres"})
             assert unharmed.pid() in processes.server_processes(data_dir, {"postgres"})
         finally:
