@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, TypeVar
 
 from ..domain.timing import Deadline
+from .errors import DcsError
+
+if TYPE_CHECKING:
+    import threading
 
 T = TypeVar("T")
 
@@ -37,6 +42,16 @@ class Budget(Deadline):
     def for_one_try(self) -> float:
         """Return the seconds to wait for one answer, leaving time for further attempts."""
         return min(self._try, self.remaining())
+
+    @contextmanager
+    def holding(self, mutex: threading.Lock | threading.RLock, busy: str) -> Iterator[None]:
+        """Hold a mutex. Raises DcsError with the message `busy` if another thread does not release it in time."""
+        if not mutex.acquire(timeout=self.remaining()):
+            raise DcsError(busy)
+        try:
+            yield
+        finally:
+            mutex.release()
 
 
 def retry_denied(

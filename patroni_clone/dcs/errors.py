@@ -8,7 +8,7 @@ _CLIENT_REFUSED = ("alert bad certificate", "alert certificate required", "alert
 
 
 def certificate_advice(error: object) -> str:
-    """Return a sentence to append if the error says that a certificate was refused, or else ''."""
+    """Return a sentence to append if the error says that a certificate was refused, or else an empty string."""
     if any(symptom in str(error) for symptom in _EXPIRED):
         return ". Renew the certificate or its CA. In a cluster from patronictl setup, use patronictl setup renew"
     if any(symptom in str(error) for symptom in _CLIENT_REFUSED):
@@ -35,6 +35,11 @@ class DcsError(Exception):
     def names_remedy(self) -> bool:
         """True if the message already has advice, which a caller must not follow with general advice."""
         return bool(self._names_remedy or getattr(self.__cause__, "names_remedy", False) or certificate_advice(self))
+
+
+def uncertain_write(key: str) -> DcsError:
+    """Return the error for a condition that may have failed only because an unanswered attempt has succeeded."""
+    return DcsError(f"a request got no response, so it is unknown whether that request or another client wrote {key}")
 
 
 class TooLarge(DcsError):

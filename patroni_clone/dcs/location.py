@@ -1,5 +1,6 @@
-"""Finds out which reading of ambiguous DCS settings a cluster uses, by looking for its keys with both.
+"""Finds the cluster if Patroni and earlier releases of patroni_clone interpret its DCS settings differently.
 
+Each interpretation is a *reading* (see `config/dcs_readings.py`), and this module reads the keys with both.
 A wrong choice would split the cluster, so the keys decide, which all members and `patronictl` see alike. On Kubernetes,
 the member's pod decides first, because another namespace may have an unrelated cluster of the same name.
 """

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
+
+from ..domain.cluster import RawKey
+from .backend import ChangeKind, kind_of
 
 T = TypeVar("T")
 
@@ -56,6 +59,15 @@ class OwnWrites:
                     del writes[: index + 1]
                     return True
         return False
+
+    def changes_by_others(
+        self, before: Mapping[str, RawKey], now: Mapping[str, RawKey]
+    ) -> Iterator[tuple[str, ChangeKind]]:
+        """Yield the keys that other clients have changed between two reads."""
+        for key in sorted(before.keys() | now.keys()):
+            old, new = before.get(key), now.get(key)
+            if old != new and not self.made(key, new.value if new else None):
+                yield key, kind_of(old.value if old else None, new.value if new else None)
 
     def seen_until(self, moment: float) -> None:
         """Forget the writes that finished before `moment` (monotonic seconds).

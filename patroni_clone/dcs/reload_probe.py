@@ -21,16 +21,14 @@ _FIRST_SECONDS = 1.0
 """How long a reload waits for the first attempt, so that the next cycle already uses the new settings if they work."""
 
 Attempt = Callable[[], Callable[[], None]]
-"""Makes a request with the new settings, and returns a function that applies them. Raises DcsError or
-DcsConfigError.
-"""
+"""Tests the new settings with a request, and returns a function that applies them. Raises DcsError, DcsConfigError."""
 
 
 class ReloadProbe:
     """Tests the newest settings in a background thread. Starting a test cancels the previous one."""
 
-    def __init__(self, store: str) -> None:
-        self._dcs_name = store
+    def __init__(self, dcs_name: str) -> None:
+        self._dcs_name = dcs_name
         self._lock = threading.Lock()
         self._wanted: Attempt | None = None
         self._closed = threading.Event()

@@ -80,8 +80,8 @@ DCS_KINDS: dict[str, Callable[[Path], Any]] = {
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some writes get one try of a second or two, as the next cycle repeats them. A test has no next cycle."""
-    monkeypatch.setattr(raft.backend, "_QUICK", LONG_TIMEOUTS.retry_timeout)
-    monkeypatch.setattr(raft.backend, "_QUICKEST", LONG_TIMEOUTS.retry_timeout)
+    monkeypatch.setattr(raft.backend, "_QUICK_SECONDS", LONG_TIMEOUTS.retry_timeout)
+    monkeypatch.setattr(raft.backend, "_QUICKEST_SECONDS", LONG_TIMEOUTS.retry_timeout)
     monkeypatch.setattr(zookeeper.backend, "_QUICK_SECONDS", LONG_TIMEOUTS.retry_timeout)
 
 

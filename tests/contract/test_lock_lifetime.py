@@ -122,17 +122,17 @@ def test_a_late_request_does_not_bind_the_lock_to_an_older_lease(etcd: EtcdFixtu
     observer = etcd.client("n2")
     assert etcd.client("n1").acquire_lock()
     delayed = connect({"host": etcd.server.address})
-    send = delayed.backend._transaction
+    send = delayed.backend._call
 
     def overtaken(*request: Any) -> Any:
-        delayed.backend._transaction = send
+        delayed.backend._call = send
         assert etcd.client("n1").renew_lock(None)
         newest = observer.get_cluster().leader
         send(*request)
         assert observer.get_cluster().leader == newest
         raise DcsError("the daemon has given up on this request")
 
-    delayed.backend._transaction = overtaken
+    delayed.backend._call = overtaken
     with pytest.raises(DcsError, match="given up"):
         delayed.renew_lock(None)
 

@@ -95,7 +95,7 @@ def test_new_addresses_are_used_as_soon_as_they_answer(
         leader.reload({"hosts": [line.address], "use_proxies": True})
         assert leads(leader)
         line.pass_on()
-        wait_until(lambda: [node.port for node in leader.backend._client.nodes()] == [line.port])
+        wait_until(lambda: [node.port for node in leader.backend._client.servers.known()] == [line.port])
         assert leads(leader)
 
 

@@ -8,10 +8,11 @@ the new index in their answer.
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -22,7 +23,7 @@ from ...domain.timing import Timing
 from ...log.remarks import log_failure
 from ..backend import Backend, ChangeKind, DcsSettings, Grant, OnChange
 from ..budget import EARLY_FACTOR, Budget, retry_denied
-from ..errors import DcsConfigError, DcsError, DcsRefused, TooLarge, Vacant
+from ..errors import DcsConfigError, DcsError, DcsRefused, TooLarge, Vacant, uncertain_write
 from ..operations import Dcs
 from ..own_writes import OwnWrites
 from ..reload_probe import ReloadProbe
@@ -40,6 +41,7 @@ _RETRY_SECONDS = 5.0  # The pause between attempts to reach the agent at start.
 _TRIES = 5  # Attempts of a conditional write that loses against concurrent writes.
 _SHORTEST_TTL = 10.0  # The minimum TTL of a session, if neither the servers nor the agent report it.
 _WRONG_NAME = "invalid key name"
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
 class ConsulBackend(Backend):
@@ -75,11 +77,7 @@ class ConsulBackend(Backend):
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
             return "Consul treats it as a directory"
-        return (
-            "Consul does not accept control characters"
-            if any(ord(letter) in (*range(32), 127) for letter in part)
-            else None
-        )
+        return "Consul does not accept control characters" if _CONTROL.search(part) else None
 
     # ---------------------------------------------------------------- life cycle
 
@@ -184,8 +182,7 @@ class ConsulBackend(Backend):
         return failures
 
     def _test_settings(self, settings: ConsulSettings) -> None:
-        """Check that the settings allow this member to renew its session and write its key. Raises DcsRefused or
-        DcsError."""
+        """Check that the settings let this member renew its session and write its key. Raises DcsRefused, DcsError."""
         agent = self._agent(Budget(self.timing.retry_timeout), settings=settings)
         never = {"Verb": "cas", "Key": self._path(self._member_key), "Value": "", "Index": 1}  # No key has index 1.
         try:
@@ -249,8 +246,7 @@ class ConsulBackend(Backend):
         return found
 
     def _read_all(self, agent: Agent, index: int = 0, wait: float = 0.0) -> tuple[int, dict[str, RawKey]]:
-        """Return the index of the read and all keys. With `index`, block until there is a change or `wait` seconds
-        pass."""
+        """Return the index of the read and all keys. With `index`, wait up to `wait` seconds for a change."""
         consistency = "consistent" if self.settings.ctl or self._read_consistently else None
         new_index, items = agent.kv.get(
             self._prefix, recurse=True, index=index or None, wait=f"{wait}s", consistency=consistency
@@ -287,15 +283,8 @@ class ConsulBackend(Backend):
         """The session's TTL in seconds. Consul keeps a session for up to twice as long."""
         return max(self.timing.ttl / 2, self._shortest_ttl)
 
-    @contextmanager
-    def _session_mutex(self, budget: Budget) -> Iterator[None]:
-        """Hold the mutex of the session. Raises DcsError if another thread does not release it within the budget."""
-        if not self._session_lock.acquire(timeout=budget.remaining()):
-            raise DcsError("another request is still waiting for Consul to renew the session")
-        try:
-            yield
-        finally:
-            self._session_lock.release()
+    def _session_mutex(self, budget: Budget) -> AbstractContextManager[None]:
+        return budget.holding(self._session_lock, "another request is still waiting for Consul to renew the session")
 
     def _keep_session(self, agent: Agent, older_than: float) -> str:
         """Return the session. Renew it first if there is none or its last renewal is `older_than` seconds old."""
@@ -342,14 +331,14 @@ class ConsulBackend(Backend):
         name = f"{self.settings.scope}-{self.name}"
         ttl = self._session_ttl
         try:
-            return agent.create_session(name, ttl, (), node)
+            return agent.create_session(name, ttl, node)
         except Rejected as error:
             if "Invalid Session TTL" not in str(error):
                 raise
             refusal = str(error)
         self._shortest_ttl = agent.least_session_ttl(refusal) or _SHORTEST_TTL
         logger.warning("Changing Session TTL from %s to %s", ttl, self._session_ttl)
-        return agent.create_session(name, self._session_ttl, (), node)
+        return agent.create_session(name, self._session_ttl, node)
 
     # ---------------------------------------------------------------- the leader key
 
@@ -409,11 +398,6 @@ class ConsulBackend(Backend):
         )
         return Grant() if self._held else None
 
-    def _relock(self, agent: Agent, key: str, value: str, session: str) -> bool:
-        """Delete and lock a key in one transaction, whichever session held it."""
-        delete = {"Verb": "delete", "Key": self._path(key)}
-        return agent.transaction(delete, self._lock_operation(key, value, session)) is not None
-
     def release(self, timeout: float) -> bool:
         def release(agent: Agent, budget: Budget) -> bool:
             found = self._read(agent, keys.LEADER)
@@ -449,7 +433,8 @@ class ConsulBackend(Backend):
             done = (known is None or known.session in ("", session)) and agent.kv.put(
                 self._path(key), value, acquire=session
             )
-            if done or self._relock(agent, key, value, session):
+            delete = {"Verb": "delete", "Key": self._path(key)}  # This takes the key from whichever session holds it.
+            if done or agent.transaction(delete, self._lock_operation(key, value, session)) is not None:
                 self._member = RawKey(value, 0, session)
                 return True
             return False
@@ -477,10 +462,7 @@ class ConsulBackend(Backend):
             if new is None and budget.unsure:
                 found = self._read(agent, key)
                 if found is not None and found.value == value:
-                    raise DcsError(
-                        "a request got no response, so it is unknown whether that request or another client wrote "
-                        f"{key}"
-                    )
+                    raise uncertain_write(key)
             return new
 
         return self._own.writing(key, value, lambda: self._run_write(swap, None, Budget(timeout)))

@@ -18,12 +18,7 @@ from consul.base import Consul as ConsulApi
 from consul.base import HTTPClient, Response
 from consul.callback import CB
 from urllib3.connection import HTTPConnection, HTTPSConnection
-from urllib3.exceptions import (
-    ConnectTimeoutError,
-    HTTPError,
-    InsecureRequestWarning,
-    NewConnectionError,
-)
+from urllib3.exceptions import ConnectTimeoutError, HTTPError, InsecureRequestWarning, NewConnectionError
 
 from ...domain.cluster import RawKey
 from ...system.addresses import Names, UnknownAddress
@@ -157,8 +152,7 @@ class Connections:
 
 
 class _Transport(HTTPClient):  # type: ignore[misc]
-    """The HTTP client that py-consul uses for one operation. `wait` is the extra time that a blocking query may
-    take."""
+    """The HTTP client that py-consul uses for one operation. `wait` is the extra time for a blocking query."""
 
     def __init__(self, connections: Connections, budget: Budget, wait: float, stale_limit: float) -> None:
         self._connections, self._budget, self._wait, self._stale_limit = connections, budget, wait, stale_limit
@@ -199,8 +193,7 @@ class _Transport(HTTPClient):  # type: ignore[misc]
             self._connections.closed.wait(backoff.next_pause())
 
     def _try(self, method: str, url: str, body: Any, headers: Mapping[str, str]) -> Response | str:
-        """Make one attempt. Return Consul's answer, or the reason why there is none. Raises Rejected or
-        InvalidSession."""
+        """Make one attempt. Return Consul's answer, or why there is none. Raises Rejected or InvalidSession."""
         seconds = max(self._budget.for_one_try(), 0.01)
         try:
             answer = self._connections.send(
@@ -274,15 +267,9 @@ class Agent(ConsulApi):  # type: ignore[misc]
         answer: T = self.http.put(callback, path, params, json.dumps(content), self.prepare_headers())
         return answer
 
-    def create_session(self, name: str, ttl_seconds: float, checks: tuple[Any, ...], node: str = "") -> str:
+    def create_session(self, name: str, ttl_seconds: float, node: str = "") -> str:
         """Create a session whose keys are deleted with it. It is attached to `node`, or else to the agent's node."""
-        content = {
-            "Name": name,
-            "TTL": f"{ttl_seconds}s",
-            "LockDelay": "1ms",
-            "Behavior": "delete",
-            "Checks": list(checks),
-        }
+        content = {"Name": name, "TTL": f"{ttl_seconds}s", "LockDelay": "1ms", "Behavior": "delete", "Checks": []}
         if node:
             content["Node"] = node
         return self._put_json(lambda answer: str(json.loads(answer.body)["ID"]), "/v1/session/create", content)
@@ -302,12 +289,12 @@ class Agent(ConsulApi):  # type: ignore[misc]
         may differ."""
         named = re.search(r"between \[([\d.hms]+)=", refusal)
         if named is not None:
-            return _seconds(named[1])
+            return parse_duration(named[1])
         content = self._agent_config()
         given = next(
             (content[part]["SessionTTLMin"] for part in _CONFIG_SECTIONS if "SessionTTLMin" in content.get(part, {})), 0
         )
-        return given / 1e9 if isinstance(given, int) else _seconds(str(given))
+        return given / 1e9 if isinstance(given, int) else parse_duration(str(given))
 
     def is_server(self) -> bool:
         """Return True if the agent is a Consul server, or if the token does not allow the question."""
@@ -364,14 +351,13 @@ class Agent(ConsulApi):  # type: ignore[misc]
         return self._put_json(decide, "/v1/txn", [{"KV": operation} for operation in encoded])
 
 
-def _seconds(text: str) -> float:
+def parse_duration(text: str) -> float:
     """Convert a Go duration such as `1m30s` to seconds."""
     return sum(float(number) * _UNITS[unit] for number, unit in re.findall(r"([\d.]+)(ms|s|m|h)", text))
 
 
 def raw_key(item: Mapping[str, Any]) -> RawKey:
-    """Convert one item of a read. Bytes that are not UTF-8 become replacement characters, so that the codec reports
-    them."""
+    """Convert one item of a read. Invalid UTF-8 becomes replacement characters, so that the codec reports it."""
     return RawKey(
         (item.get("Value") or b"").decode("utf-8", "replace"), int(item["ModifyIndex"]), item.get("Session") or ""
     )

@@ -15,7 +15,7 @@ from ...domain.cluster import Member
 from ...domain.reporting.inspection import Need, ProbeResult
 from ...log.log_once import LogOnce
 from ..errors import DcsError
-from .client import Agent, InvalidSession, Rejected, _seconds
+from .client import Agent, InvalidSession, Rejected, parse_duration
 from .settings import ConsulSettings
 
 logger = logging.getLogger(__name__)
@@ -129,7 +129,7 @@ class Service:
             message = "DNS cannot find the service %s, because its name is longer than 63 characters"
             self._once.log(logging.WARNING, message, self._name, topic="length")
         self._check_at = time.monotonic() + _CHECK_SECONDS
-        self._result_at = time.monotonic() + _seconds(wanted.check["interval"]) + _RESULT_SECONDS
+        self._result_at = time.monotonic() + parse_duration(wanted.check["interval"]) + _RESULT_SECONDS
         agent.agent.service.register(
             self._name,
             service_id=self._id,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from ...domain.cluster import RawKey
 from ...system.backoff import Backoff
 from ...system.threads import Thread
-from ..backend import ChangeKind, kind_of
+from ..backend import OnChange
 from ..errors import DcsError
 from ..own_writes import OwnWrites
 from .client import Rejected
@@ -27,14 +27,7 @@ Read = Callable[[int], tuple[int, Mapping[str, RawKey]]]
 class Watch:
     """The watching thread. `read` must return within a bounded time even if nothing changes."""
 
-    def __init__(
-        self,
-        read: Read,
-        index: int,
-        keys: Mapping[str, RawKey],
-        own: OwnWrites,
-        notify: Callable[[str, ChangeKind], None],
-    ) -> None:
+    def __init__(self, read: Read, index: int, keys: Mapping[str, RawKey], own: OwnWrites, notify: OnChange) -> None:
         """`index` and `keys` are the result of the last read."""
         self._read, self._index, self.keys, self._own, self._notify = read, index, keys, own, notify
         self._closed = threading.Event()
@@ -62,15 +55,10 @@ class Watch:
             else:
                 # A lower index means that Consul was rebuilt.
                 self._index = index if index >= self._index else 0
-                self._report_changes(keys)
+                before, self.keys = self.keys, keys
+                for key, kind in self._own.changes_by_others(before, keys):
+                    self._notify(key, kind)
                 self._own.seen_until(sent)
                 backoff.reset()
                 continue
             self._closed.wait(backoff.next_pause())
-
-    def _report_changes(self, keys: Mapping[str, RawKey]) -> None:
-        before, self.keys = self.keys, keys
-        for key in sorted(before.keys() | keys.keys()):
-            old, new = before.get(key), keys.get(key)
-            if old != new and not self._own.made(key, new.value if new else None):
-                self._notify(key, kind_of(old.value if old else None, new.value if new else None))

@@ -17,7 +17,7 @@ from ...domain import cluster as keys
 from ...domain.cluster import Leader, RawKey
 from ..backend import DcsSettings, Grant
 from ..budget import EARLY_FACTOR, Budget, retry_denied
-from ..errors import DcsConfigError, DcsError, DcsRefused, Vacant
+from ..errors import DcsConfigError, DcsError, DcsRefused, Vacant, uncertain_write
 from ..etcd_common.backend import EtcdBackendBase
 from ..etcd_common.endpoints import EtcdSettings
 from ..operations import Dcs
@@ -49,8 +49,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         self._member_written_at = float("-inf")
         """When the last successful write of the member key was sent (monotonic seconds)."""
         self._must_reread = False
-        """True if the cache may be outdated, because a condition was refused or this member has just acquired
-        the lock."""
+        """True if the cache may be outdated, after a refused condition or after acquiring the lock."""
 
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
@@ -87,7 +86,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
     @property
     def _caches_ca_files(self) -> bool:
-        return any(endpoint.tls for endpoint in self._client.nodes())
+        return any(endpoint.tls for endpoint in self._client.servers.known())
 
     def _ttl_changed(self) -> None:
         self._member_written_at = float("-inf")
@@ -210,10 +209,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
                 return self._write(key, value, budget, **condition).revision
             except Rejected as error:
                 if budget.unsure and error.code in (COMPARE_FAILED, KEY_EXISTS) and self._has_value(key, value, budget):
-                    raise DcsError(
-                        "a request got no response, so it is unknown whether that request or another client wrote "
-                        f"{key}"
-                    ) from None
+                    raise uncertain_write(key) from None
                 raise
         return None
 

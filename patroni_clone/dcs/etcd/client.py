@@ -22,7 +22,7 @@ class Client:
     """A client of one etcd cluster. Thread-safe."""
 
     def __init__(self, settings: EtcdSettings, refresh_seconds: float) -> None:
-        self._settings, self._http = settings, Http(settings)
+        self._http = Http(settings)
         self.servers = Servers(settings, refresh_seconds)
         self._lock = threading.Lock()
 
@@ -71,15 +71,11 @@ class Client:
             raise DcsError(f"{endpoint}: {error}") from None
         return stream
 
-    def nodes(self) -> tuple[Endpoint, ...]:
-        """Return the known servers, with the preferred one first. Raises DcsConfigError."""
-        return self.servers.known()
-
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None:
         """Switch to new settings. `configured` is passed to `Servers.reconfigure`."""
         fresh = Http(settings)
         with self._lock:
-            old, self._http, self._settings = self._http, fresh, settings
+            old, self._http = self._http, fresh
         self.servers.reconfigure(settings, configured)
         old.close()
 

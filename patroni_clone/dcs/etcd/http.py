@@ -12,6 +12,8 @@ import json
 import ssl
 import threading
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from socket import SHUT_RDWR
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -31,12 +33,12 @@ _RAFT_INTERNAL, _LEADER_ELECTION = 300, 301
 _POOL_SIZE = 4
 _MACHINES = "/v2/machines"
 _NETWORK_ERRORS = (urllib3.exceptions.HTTPError, http.client.HTTPException, OSError, ValueError)
+_UNSENT = (urllib3.exceptions.NewConnectionError, urllib3.exceptions.ConnectTimeoutError, urllib3.exceptions.SSLError)
 _LONGEST_LINE = 16 << 20  # The size limit of one event, in bytes.
 
 
 class Rejected(Exception):
-    """etcd understood the request and refused it. `code` is the API's errorCode, and `index` is etcd's current
-    index."""
+    """etcd understood the request and refused it. `code` is its errorCode, and `index` is its current index."""
 
     def __init__(self, code: int, text: str, index: int = 0, cluster_id: str = "") -> None:
         super().__init__(text)
@@ -67,13 +69,14 @@ class Answer(Struct, frozen=True):
 
 
 class Stream:
-    """The events of a watch that stays open."""
+    """The events of a watch that stays open. It fails when the server has been silent for `silence` seconds."""
 
-    def __init__(self, endpoint: Endpoint, response: urllib3.BaseHTTPResponse) -> None:
-        self.endpoint = endpoint
+    def __init__(self, response: urllib3.BaseHTTPResponse, silence: float) -> None:
         self.head = Answer({}, *_position(response))
         self._response = response
         self._socket: Any = getattr(response.connection, "sock", None)
+        if self._socket is not None:
+            self._socket.settimeout(silence)
 
     def events(self) -> Iterator[Mapping[str, Any]]:
         """Yield events until the stream ends. Raises EndpointError."""
@@ -91,11 +94,9 @@ class Stream:
 
     def close(self) -> None:
         """Interrupt the stream. Any thread may call this."""
-        try:
-            if self._socket is not None:
-                self._socket.shutdown(2)
-        except OSError:
-            pass  # The server has already closed it.
+        if self._socket is not None:
+            with suppress(OSError):  # The server may have closed it already.
+                self._socket.shutdown(SHUT_RDWR)
 
     def free(self) -> None:
         """Close the connection. Only the reading thread may call this."""
@@ -151,10 +152,7 @@ class Http:
         if response.status != 200:
             _parse_response(response, self._read_body(response, Deadline(seconds)))
             raise EndpointError(f"HTTP status {response.status}")
-        stream = Stream(endpoint, response)
-        if stream._socket is not None:
-            stream._socket.settimeout(silence)
-        return stream
+        return Stream(response, silence)
 
     def close(self) -> None:
         """Close the idle connections. A request in progress closes its connection when it finishes."""
@@ -199,10 +197,9 @@ class Http:
 
     def _pool(self, endpoint: Endpoint, address: str) -> urllib3.HTTPConnectionPool:
         with self._lock:
-            pool = self._pools.get((endpoint, address))
-            if pool is None:
-                pool = self._pools[endpoint, address] = self._new_pool(endpoint, address)
-        return pool
+            if (endpoint, address) not in self._pools:
+                self._pools[endpoint, address] = self._new_pool(endpoint, address)
+            return self._pools[endpoint, address]
 
     def _new_pool(self, endpoint: Endpoint, address: str) -> urllib3.HTTPConnectionPool:
         if not endpoint.tls:
@@ -233,13 +230,6 @@ class Http:
             raise EndpointError(_reason(error)) from None
         response.release_conn()
         return data
-
-
-_UNSENT = (
-    urllib3.exceptions.NewConnectionError,
-    urllib3.exceptions.ConnectTimeoutError,
-    urllib3.exceptions.SSLError,
-)
 
 
 def _host_header(endpoint: Endpoint) -> str:

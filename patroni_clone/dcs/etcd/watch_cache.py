@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from ...domain.cluster import RawKey
-from ..backend import ChangeKind
+from ..backend import OnChange
 from ..budget import Budget
 from ..errors import DcsError
 from ..etcd_common.servers import EndpointError
@@ -64,14 +64,9 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
     _failure_message = "The watch ended: %s"
 
     def __init__(
-        self,
-        client: Client,
-        base: str,
-        seconds: Callable[[], float],
-        silence: Callable[[], float],
-        notify: Callable[[str, ChangeKind], None],
+        self, client: Client, base: str, seconds: Callable[[], float], silence: Callable[[], float], notify: OnChange
     ) -> None:
-        """The stream counts as broken after `silence()` seconds without an event. The member key causes one a cycle."""
+        """The stream counts as broken after `silence()` seconds without an event. Each cycle causes an event."""
         super().__init__(base, seconds, notify)
         self._client, self._silence = client, silence
         self._floor = 0
@@ -79,9 +74,9 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         self._seen = 0
         """The index of the last event of the current stream."""
         self._live = False
-        self._proven_at = float("-inf")
+        self._current_at = float("-inf")
         self._expected: list[tuple[int, float]] = []
-        """The revisions of own writes that have not appeared in the stream yet, and when each write was sent."""
+        """The revisions of this daemon's writes that have yet to appear in the stream, and when each was sent."""
         self._stream: Stream | None = None
 
     def start(self) -> None:
@@ -100,13 +95,12 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
     def snapshot(self, younger_than: float) -> Mapping[str, RawKey] | None:
         """Return the keys, or None if they were not proven to be current within the last `younger_than` seconds."""
         with self._condition:
-            if not self._live or time.monotonic() - self._proven_at >= younger_than:
+            if not self._live or time.monotonic() - self._current_at >= younger_than:
                 return None
             return dict(self._keys)
 
     def wrote(self, key: str, raw: RawKey | None, revision: int, sent_at: float) -> None:
-        """Record a successful own write, so that readers see it at once. It was sent at `sent_at` (monotonic
-        seconds)."""
+        """Record a write that this daemon sent at `sent_at` (monotonic seconds), so that readers see it at once."""
         with self._condition:
             self._store(key, raw, revision)
             if self._live:
@@ -114,15 +108,15 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
                 self._note_echoes()
 
     def wait_for_echo(self, revision: int, seconds: float) -> bool:
-        """Wait until the own write with this revision has appeared in the stream. Return False if it does not."""
+        """Wait until this daemon's write with this revision appears in the stream. Return False if it does not."""
         with self._condition:
             self._condition.wait_for(lambda: not self._live or self._seen >= revision, seconds)
             return self._live and self._seen >= revision
 
     def _note_echoes(self) -> None:
-        """Note that the cache was current at the time of sending of each own write that has appeared in the stream."""
+        """Note that the cache is at least as new as each write of this daemon that has appeared in the stream."""
         while self._expected and self._expected[0][0] <= self._seen:
-            self._proven_at = max(self._proven_at, self._expected.pop(0)[1])
+            self._current_at = max(self._current_at, self._expected.pop(0)[1])
 
     def position(self) -> int:
         """Return the newest index that is known to have existed."""
@@ -154,9 +148,9 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
     def _store(self, key: str, raw: RawKey | None, revision: int) -> bool:
         return revision > self._floor and super()._store(key, raw, revision)
 
-    def _is_news(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
+    def _should_report(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
         """Ignore writes that only extend the TTL of a key."""
-        return value_of(old) != value_of(new) and super()._is_news(key, old, new)
+        return value_of(old) != value_of(new) and super()._should_report(key, old, new)
 
     def _replace(self, keys: Mapping[str, RawKey], index: int) -> Changes:
         """Replace the cache with a complete read, except for keys that are known to have changed after it."""
@@ -166,7 +160,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         fresh |= {key: raw for key, raw in before.items() if key in newer}
         self._keys, self._floor = fresh, index
         self._revisions = {key: self._revisions[key] for key in newer}
-        return self._changes_since(before, self._is_news)
+        return self._changes_since(before, self._should_report)
 
     # ---------------------------------------------------------------- the stream
 
@@ -189,7 +183,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
             tree = read_tree(self._client, self._base, Budget(self._seconds()))
             self.absorb(tree, before)
             with self._condition:
-                self._live, self._proven_at, self._expected = not self._closed.is_set(), asked, []
+                self._live, self._current_at, self._expected = not self._closed.is_set(), asked, []
                 self._condition.notify_all()
             yield from stream.events()
         finally:

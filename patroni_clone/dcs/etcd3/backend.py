@@ -18,7 +18,7 @@ from ...domain import cluster as keys
 from ...domain.cluster import Leader, RawKey, Status
 from ..backend import DcsSettings, Grant
 from ..budget import EARLY_FACTOR, Budget, retry_denied
-from ..errors import DcsError, DcsRefused, TooLarge, Vacant
+from ..errors import DcsError, DcsRefused, TooLarge, Vacant, uncertain_write
 from ..etcd_common.backend import EtcdBackendBase
 from ..etcd_common.endpoints import EtcdSettings
 from ..operations import Dcs
@@ -30,9 +30,12 @@ from .wire import (
     PUT,
     RANGE,
     TXN,
+    Answer,
     Compare,
     DeleteRequest,
     KeyValue,
+    Message,
+    Method,
     Operation,
     PutRequest,
     RangeRequest,
@@ -45,6 +48,7 @@ from .wire import (
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+R = TypeVar("R", bound=Answer)
 
 _TRIES = 5  # Attempts of a conditional write that loses against concurrent writes.
 
@@ -167,8 +171,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
     # ---------------------------------------------------------------- the lease
 
     def _with_lease(self, budget: Budget, older_than: float, write: Callable[[int], T]) -> T:
-        """Run a write that binds a key to the lease. If the lease has expired, repeat the write once with a new
-        lease."""
+        """Run a write that binds a key to the lease. If the lease has expired, repeat it once with a new lease."""
         with self._exclusive(budget):
             lease = self._lease.keep(budget, older_than)
             try:
@@ -208,15 +211,14 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         request = TxnRequest((Compare.absent(path),), (put, everything), (Operation(range=RangeRequest(path)),))
         budget.unsure = False
         with self._writing(keys.LEADER, self.name):
-            answer = self._transaction(request, budget)
+            answer = self._call(TXN, request, budget)
             if answer.succeeded:
                 self._cache_write(keys.LEADER, self.name, lease, answer.header.revision)
                 found = answer.responses[1].range
                 if self._cache is not None and found is not None:
                     self._cache.absorb(found.kvs, answer.header.revision)
                 return True
-        held = self._found_instead(answer)
-        self._check_cache(keys.LEADER, held)
+        held = self._found_instead(keys.LEADER, answer)
         if held is None or not budget.unsure or not self._is_mine(raw_key(held)):
             return False
         # The key exists with this daemon's lease, so an earlier attempt of this call has succeeded.
@@ -319,9 +321,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         with self._translate_errors():
             found, revision = self._write_if(condition, key, value, 0, budget)
             if revision is None and budget.unsure and found is not None and found.value == value:
-                raise DcsError(
-                    f"a request got no response, so it is unknown whether that request or another client wrote {key}"
-                )
+                raise uncertain_write(key)
             return revision
         return None
 
@@ -366,9 +366,10 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
                 raise on_rejection(error) from None
             logger.warning("etcd rejected a request: %s", error)
 
-    def _transaction(self, request: TxnRequest, budget: Budget) -> TxnResponse:
+    def _call(self, method: Method[R], request: Message, budget: Budget) -> R:
+        """Like `Client.call`, but raise _LeaseLost if the request names a lease that etcd does not know."""
         try:
-            return self._client.call(TXN, request, budget)
+            return self._client.call(method, request, budget)
         except Rejected as error:
             if error.lease_lost:
                 raise _LeaseLost from None
@@ -376,30 +377,23 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
 
     def _set(self, key: str, value: str, lease: int, budget: Budget) -> bool:
         with self._writing(key, value):
-            try:
-                answer = self._client.call(PUT, PutRequest(self._path(key), value.encode(), lease), budget)
-            except Rejected as error:
-                if error.lease_lost:
-                    raise _LeaseLost from None
-                raise
+            answer = self._call(PUT, PutRequest(self._path(key), value.encode(), lease), budget)
             self._cache_write(key, value, lease, answer.header.revision)
         return True
 
     def _write_if(
         self, condition: Compare, key: str, value: str, lease: int, budget: Budget
     ) -> tuple[RawKey | None, int | None]:
-        """Write a key on a condition. Return (None, the new revision), or (the key's current content, None) if
-        refused."""
+        """Write a key on a condition. Return (None, the new revision), or (the current key, None) if refused."""
         path = self._path(key)
         write = Operation(put=PutRequest(path, value.encode(), lease))
         request = TxnRequest((condition,), (write,), (Operation(range=RangeRequest(path)),))
         with self._writing(key, value):
-            answer = self._transaction(request, budget)
+            answer = self._call(TXN, request, budget)
             if answer.succeeded:
                 self._cache_write(key, value, lease, answer.header.revision)
                 return None, answer.header.revision
-        found = self._found_instead(answer)
-        self._check_cache(key, found)
+        found = self._found_instead(key, answer)
         return (raw_key(found) if found else None), None
 
     def _delete_if(self, condition: Compare, key: str, budget: Budget, status: str | None = None) -> tuple[bool, bool]:
@@ -412,21 +406,13 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             changes.insert(0, Operation(put=PutRequest(self._path(keys.STATUS), status.encode())))
         request = TxnRequest((condition,), tuple(changes), (Operation(range=RangeRequest(path)),))
         with self._writing(key, None), self._writing(keys.STATUS, status) if status else nullcontext():
-            answer = self._transaction(request, budget)
+            answer = self._call(TXN, request, budget)
             if answer.succeeded:
                 self._cache_deletion(key, answer.header.revision)
                 if status:
                     self._cache_write(keys.STATUS, status, 0, answer.header.revision)
                 return True, True
-        found = self._found_instead(answer)
-        self._check_cache(key, found)
-        return found is None, False
-
-    @staticmethod
-    def _found_instead(answer: TxnResponse) -> KeyValue | None:
-        """Return the key that a transaction read after its condition had failed."""
-        read = answer.responses[0].range if answer.responses else None
-        return read.kvs[0] if read is not None and read.kvs else None
+        return self._found_instead(key, answer) is None, False
 
     # ---------------------------------------------------------------- the watch cache
 
@@ -438,12 +424,15 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         if self._cache is not None:
             self._cache.wrote(key, None, revision)
 
-    def _check_cache(self, key: str, found: KeyValue | None) -> None:
-        """Rebuild the cache if it differs from what a refused transaction has found."""
+    def _found_instead(self, key: str, answer: TxnResponse) -> KeyValue | None:
+        """Return the key as a refused transaction has read it. Rebuild the cache if it has another revision."""
+        read = answer.responses[0].range if answer.responses else None
+        found = read.kvs[0] if read is not None and read.kvs else None
         if self._cache is not None:
             cached = self._cache.get(key)
             if (cached.revision if cached else 0) != (found.mod_revision if found else 0):
                 self._cache.invalidate(f"{key} differs from the cached value")
+        return found
 
 
 class Etcd3(Dcs):

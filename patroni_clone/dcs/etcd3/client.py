@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Answer)
-T = TypeVar("T")
 
 _REQUIRE_LEADER = ("hasleader", "true")  # A server without a raft leader then refuses calls and ends watches.
 _TOKEN_ERRORS = ("invalid auth token", "revision of auth store is old", "user name is empty", "permission denied")
@@ -71,16 +70,12 @@ _BY_ONE_SERVER = (LEASE_KEEP_ALIVE, MEMBER_LIST)  # These calls do not need the 
 _SETTLED_SECONDS = 0.5  # A working watch reports a change within this time.
 _POLL_SECONDS = 0.1  # How often servers that are late are checked for an answer.
 
-Question = tuple[Method[Any], bytes]
+EncodedRequest = tuple[Method[Any], bytes]
 """A method and its encoded request."""
 
 
 class Rejected(Exception):
     """etcd understood the request and refused it."""
-
-    def __init__(self, code: str, text: str) -> None:
-        super().__init__(text)
-        self.code = code
 
     @property
     def lease_lost(self) -> bool:
@@ -161,13 +156,13 @@ class Connection:
         except CallFailed as error:
             raise _translate(error) from None
 
-    def send(self, questions: Sequence[Question], timeout: float, token: str | None) -> Sent:
+    def send(self, encoded: Sequence[EncodedRequest], timeout: float, token: str | None) -> Sent:
         """Send requests without waiting for their answers. Raises Rejected or EndpointError.
 
         Each renewal of a lease is a separate call. An etcd proxy answers only the first renewal of a call at once, and
         later ones only when it renews the lease itself."""
         at = time.monotonic()
-        calls = [(method.path, payload, method.streams) for method, payload in questions]
+        calls = [(method.path, payload, method.streams) for method, payload in encoded]
         try:
             streams = self.channel.send(calls, _metadata(token), timeout)
         except CallFailed as error:
@@ -180,10 +175,6 @@ class Connection:
             return self.channel.stream(method.path, payload, _metadata(token), stays_open=method.streams)
         except CallFailed as error:
             raise _translate(error) from None
-
-    def usable(self) -> bool:
-        """Return True unless the server has closed the connection."""
-        return self.channel.usable()
 
     def close(self) -> None:
         self.channel.close()
@@ -212,7 +203,7 @@ def _translate(error: CallFailed) -> Rejected | EndpointError:
     if name == "CANCELLED":
         return EndpointError("the connection was closed during the call")
     if name in _DECISIONS or any(refusal in text for refusal in _REFUSALS):
-        return Rejected(name, text)
+        return Rejected(text)
     advice = f". {_NEEDS_GRPC}" if any(symptom in text for symptom in _NO_GRPC) else ""
     return EndpointError(f"{name}: {text[-200:]}{advice}", names_remedy=bool(advice))
 
@@ -250,13 +241,13 @@ class Client:
         A server that has used up its share of the budget may only be slow, like all the others. Its connection
         therefore stays open while another server is asked, and the first complete answers count. Raises the same
         exceptions as `call`."""
-        questions = [(method, request.encode()) for method, request in requests]
+        encoded = [(method, request.encode()) for method, request in requests]
         waiting: list[Sent] = []
 
         def attempt(endpoint: Endpoint, until: Deadline) -> tuple[list[Any], Sent]:
             connection = self._connection_to(endpoint) if not waiting else self._another_connection(endpoint, budget)
             try:
-                return self._first_answers(connection, questions, waiting, until, budget)
+                return self._first_answers(connection, encoded, waiting, until, budget)
             except EndpointTimeout:
                 connection.channel.postpone_address()
                 self._log_in_in_background(connection, budget.seconds)
@@ -280,7 +271,7 @@ class Client:
         return answers
 
     def _first_answers(
-        self, connection: Connection, questions: Sequence[Question], waiting: list[Sent], until: Deadline,
+        self, connection: Connection, encoded: Sequence[EncodedRequest], waiting: list[Sent], until: Deadline,
         budget: Budget,
     ) -> tuple[list[Any], Sent]:  # fmt: skip
         """Send the requests to one server, and wait for its answers or for those of a server that was asked earlier.
@@ -288,11 +279,11 @@ class Client:
         Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_accept_answers`. Afterwards,
         `waiting` contains the requests that may still be answered."""
         for last in (False, False, True):
-            waiting.append(self._send(connection, questions, budget.remaining()))
+            waiting.append(self._send(connection, encoded, budget.remaining()))
             answered = self._first_settled(waiting, until)
             waiting.remove(answered)
             try:
-                return self._accept_answers(answered, questions), answered
+                return self._accept_answers(answered, encoded), answered
             except Rejected as error:
                 if error.user_unknown and self._settings.username is None:
                     raise EndpointRefused(error) from None
@@ -326,8 +317,8 @@ class Client:
             if not left or self.servers.closed.is_set():
                 raise EndpointTimeout("no answer in time")
 
-    def _send(self, connection: Connection, questions: Sequence[Question], seconds: float) -> Sent:
-        sent = connection.send(questions, seconds, self._token)
+    def _send(self, connection: Connection, encoded: Sequence[EncodedRequest], seconds: float) -> Sent:
+        sent = connection.send(encoded, seconds, self._token)
         with self._lock:
             connection.waiting += 1
         return sent
@@ -343,11 +334,10 @@ class Client:
             connection.waiting -= 1
         self._close_if_unused(connection)
 
-    def _accept_answers(self, sent: Sent, questions: Sequence[Question]) -> list[Any]:
-        """Decode and check the answers of a server, and prefer that server from now on. Raises Rejected or
-        EndpointError."""
+    def _accept_answers(self, sent: Sent, encoded: Sequence[EncodedRequest]) -> list[Any]:
+        """Decode and check a server's answers, and prefer it from now on. Raises Rejected or EndpointError."""
         connection, answers, restored = sent.connection, [], False
-        for (method, _), data in zip(questions, sent.answers(), strict=True):
+        for (method, _), data in zip(encoded, sent.answers(), strict=True):
             answer = _decode(method, data)
             self._check_term(answer, connection)
             restored |= self._note_revision(answer.header.revision, sent)
@@ -357,18 +347,9 @@ class Client:
         else:
             self._keep(connection)
         self.servers.answered(connection.endpoint)
-        if any(method not in _BY_ONE_SERVER for method, _ in questions):
+        if any(method not in _BY_ONE_SERVER for method, _ in encoded):
             self.agreed_at = max(sent.at, self.agreed_at)
         return answers
-
-    def _run_on(self, endpoint: Endpoint, attempt: Callable[[Connection, Deadline], T], until: Deadline) -> T:
-        """Run an attempt on one server, and close the connection if it raises EndpointError."""
-        connection = self._connection_to(endpoint)
-        try:
-            return attempt(connection, until)
-        except EndpointError:
-            self._drop(connection)
-            raise
 
     def _member_urls(self, connection: Connection, until: Deadline) -> list[str]:
         """Return the client addresses of all servers, or none if etcd refuses to list them. Raises EndpointError.
@@ -396,11 +377,11 @@ class Client:
     # ---------------------------------------------------------------- login
 
     def _log_in_in_background(self, connection: Connection, seconds: float) -> None:
-        """Replace the token in the background after a late answer, at most once in `seconds`. Requests go on meanwhile,
-        because etcd may just be slow.
+        """Replace the token in the background after a late answer, at most once in `seconds`.
 
         A simple token contains the raft index of its login. An etcd that was emptied or restored does not refuse such a
-        token, but holds each request until its own log has reached that index."""
+        token, but holds each request until its own log has reached that index. Requests continue during the login,
+        because etcd may only be slow."""
         with self._lock:
             old, settings, now = self._token, self._settings, time.monotonic()
             if old is None or now < self._next_background_login:
@@ -436,11 +417,16 @@ class Client:
         if self._settings.username is None:
             return
 
-        def attempt(connection: Connection, until: Deadline) -> None:
-            self._authenticate(connection, until, self._token)
+        def attempt(endpoint: Endpoint, until: Deadline) -> None:
+            connection = self._connection_to(endpoint)
+            try:
+                self._authenticate(connection, until, self._token)
+            except EndpointError:
+                self._drop(connection)
+                raise
 
         try:
-            self.servers.ask_once(lambda endpoint, until: self._run_on(endpoint, attempt, until), budget)
+            self.servers.ask_once(attempt, budget)
         except EndpointError as error:
             raise DcsError(str(error)) from error
 
@@ -487,17 +473,13 @@ class Client:
 
     # ---------------------------------------------------------------- the connection
 
-    def nodes(self) -> tuple[Endpoint, ...]:
-        """Return the known servers, with the preferred one first. Raises DcsConfigError."""
-        return self.servers.known()
-
     def _connection_to(self, endpoint: Endpoint) -> Connection:
         """Return the current connection if it is open and leads to this server. Otherwise replace it with a new one."""
         with self._lock:
             if self.servers.closed.is_set():
                 raise EndpointError("the client is closed")
             current = self._connection
-            if current is not None and current.endpoint == endpoint and current.usable():
+            if current is not None and current.endpoint == endpoint and current.channel.usable():
                 return current
             self._connection = fresh = self._new_connection(endpoint)
         if current is not None:
@@ -512,8 +494,7 @@ class Client:
             raise DcsError(str(error)) from None
 
     def _another_connection(self, endpoint: Endpoint, budget: Budget) -> Connection:
-        """Return an additional connection. It connects in a thread, because the current one may still get its
-        answers."""
+        """Return an additional connection. It connects in a thread, because the current one may still answer."""
         connection, seconds = self._new_connection(endpoint), budget.remaining()
         start_thread("etcd handshake", connection.channel.connect, seconds)
         return connection
@@ -579,8 +560,7 @@ class Client:
 
 
 def _new_token(connection: Connection, settings: EtcdSettings, seconds: float) -> str | None:
-    """Log in and return the token, or None if there are no credentials or etcd needs none. Raises AuthenticationFailed
-    or EndpointError."""
+    """Log in and return the token, or None if none is used. Raises AuthenticationFailed or EndpointError."""
     if settings.username is None or settings.password is None:
         return None
     request = AuthenticateRequest(settings.username, settings.password)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 
 from ...domain.cluster import RawKey
-from ..backend import ChangeKind
+from ..backend import OnChange
 from ..budget import Budget
 from ..errors import DcsError
 from ..etcd_common.watch_cache import Changes, WatchCache
@@ -61,9 +61,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
     _failures = (DcsError, Rejected, AuthenticationFailed)
     _failure_message = "watchprefix failed: %s"
 
-    def __init__(
-        self, client: Client, base: str, seconds: Callable[[], float], notify: Callable[[str, ChangeKind], None]
-    ) -> None:
+    def __init__(self, client: Client, base: str, seconds: Callable[[], float], notify: OnChange) -> None:
         super().__init__(base, seconds, notify)
         self._client = client
         self._own: dict[str, tuple[RawKey | None, int]] = {}
@@ -93,13 +91,13 @@ class V3WatchCache(WatchCache[WatchResponse]):
                 self._keys, self._built = dict(keys), True
 
     def wrote(self, key: str, raw: RawKey | None, revision: int) -> None:
-        """Record a successful own write, so that readers see it at once."""
+        """Record a successful write of this daemon, so that readers see it at once."""
         with self._condition:
             self._own[key] = (raw, revision)
             self._store(key, raw, revision)
 
     def absorb(self, kvs: Iterable[KeyValue], revision: int) -> None:
-        """Apply a complete read at `revision` that was part of an own transaction. Readers see it at once."""
+        """Apply a complete read at `revision` that was part of this daemon's transaction. Readers see it at once."""
         keys = _relative(kvs, self._base.encode())
         with self._condition:
             self._read_outdated = True
@@ -109,8 +107,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
                 self._store(key, raw, raw.revision)
 
     def verify(self, budget: Budget, interval: float, read: Read | None = None) -> None:
-        """Drop the cache if etcd has changes that the watch has not reported. Raises the same exceptions as
-        `Client.call`.
+        """Drop the cache if etcd has changes that the watch has not reported. Raises what `Client.call` raises.
 
         If this cluster is etcd's only user, the revisions agree and no request is needed. In a shared etcd they never
         agree. A small read, at most once in `interval` seconds, then proves that no key below the base path is newer.

@@ -259,8 +259,7 @@ class LeaseGrantRequest(Message, frozen=True):
 
 
 class LeaseResponse(Answer, frozen=True):
-    """The answer to a grant or a renewal. `ttl` is in seconds, and 0 after a renewal means that the lease has
-    expired."""
+    """The answer to a grant or a renewal. `ttl` is in seconds, and is 0 if the lease to renew has expired."""
 
     id: Annotated[int, 2] = 0
     ttl: Annotated[int, 3] = 0

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 from abc import abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from ...domain import cluster as keys
@@ -33,7 +33,6 @@ class AnyClient(Protocol):
 
     servers: Servers
 
-    def nodes(self) -> tuple[Endpoint, ...]: ...
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None: ...
     def close(self) -> None: ...
 
@@ -51,7 +50,7 @@ class EtcdBackendBase(Backend, Generic[C, W]):
     _exclusive_purpose: ClassVar[str]
     """What `_exclusive` protects, in the words of its error message."""
 
-    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
         super().__init__(settings, loop_hangs)
         self._member_key = keys.MEMBERS + self.name
         self._client = self._new_client(
@@ -71,10 +70,9 @@ class EtcdBackendBase(Backend, Generic[C, W]):
 
     @abstractmethod
     def _contact(self, client: C, *, writes: bool = False) -> None:
-        """Test the connection with a read. With `writes`, also check the permission to write the member key, without
-        changing it.
+        """Test the connection with a read. Raises DcsRefused, DcsConfigError or DcsError.
 
-        Raises DcsRefused, DcsConfigError or DcsError."""
+        With `writes`, also check the permission to write the member key, without changing the key."""
 
     @property
     def _caches_ca_files(self) -> bool:
@@ -141,15 +139,8 @@ class EtcdBackendBase(Backend, Generic[C, W]):
             self._reload_probe.begin(attempt)
         return ()
 
-    @contextmanager
-    def _exclusive(self, budget: Budget) -> Iterator[None]:
-        """Hold the back end's mutex. Raises DcsError if another thread does not release it within the budget."""
-        if not self._lock.acquire(timeout=budget.remaining()):
-            raise DcsError(f"another request is still waiting for etcd to {self._exclusive_purpose}")
-        try:
-            yield
-        finally:
-            self._lock.release()
+    def _exclusive(self, budget: Budget) -> AbstractContextManager[None]:
+        return budget.holding(self._lock, f"another request is still waiting for etcd to {self._exclusive_purpose}")
 
     def _writing(self, key: str, value: str | None) -> AbstractContextManager[None]:
         """Mark a write as in flight, so that the watch cache does not report its event."""

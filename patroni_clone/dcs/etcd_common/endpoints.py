@@ -70,33 +70,32 @@ class EtcdSettings:
     key: str | None = None
 
     @classmethod
-    def parse(cls, section: Mapping[str, Any], what: str = "etcd3") -> EtcdSettings:
-        """Parse the section named `what`. Raises DcsConfigError, which names the invalid setting."""
-        values = strict_section(what, section)
+    def parse(cls, section: Mapping[str, Any], dcs: str = "etcd3") -> EtcdSettings:
+        """Parse the section named `dcs`. Raises DcsConfigError, which names the invalid setting."""
+        values = strict_section(dcs, section)
         url = section.get("proxy") or section.get("url")
         username, password = values["username"], values["password"]
         if url:
             given = urlsplit(str(url))
             if given.username:
                 username, password = unquote(given.username), unquote(given.password or "")
-        static = _static_endpoints(section, what)
+        static = _static_endpoints(section, dcs)
         srv = values["srv"] or (None if static else values["discovery_srv"] or values["srv_domain"])
         if not static and not srv:
-            raise DcsConfigError(f"Neither srv, hosts, host nor url are defined in {what} section of config")
+            raise DcsConfigError(f"Neither srv, hosts, host nor url are defined in {dcs} section of config")
         if srv and find_spec("dns") is None:
             if not static:
                 raise DcsConfigError(_NO_DNSPYTHON)
-            logger.warning("%s.%s. Only the configured addresses are used", what, _NO_DNSPYTHON)
+            logger.warning("%s.%s. Only the configured addresses are used", dcs, _NO_DNSPYTHON)
             srv = None
         tls = any(endpoint.tls for endpoint in static)
         # Whether the servers of `srv` use TLS is known only after the lookup.
         files = [
-            values[name] if srv and not tls else tls_file(what, section, name, tls)
-            for name in ("cacert", "cert", "key")
+            values[name] if srv and not tls else tls_file(dcs, section, name, tls) for name in ("cacert", "cert", "key")
         ]
         return cls(
             static,
-            bool(section.get("proxy")) or Section(what, section)["use_proxies"],
+            bool(section.get("proxy")) or Section(dcs, section)["use_proxies"],
             srv,
             values["srv_suffix"],
             username,
@@ -117,9 +116,9 @@ class EtcdSettings:
         return self.static
 
 
-def _static_endpoints(section: Mapping[str, Any], what: str) -> tuple[Endpoint, ...]:
-    port = (Section if section.get("proxy") or section.get("url") else strict_section)(what, section)["port"]
-    tls = Section(what, section)["protocol"] == "https"  # Any other protocol means http.
+def _static_endpoints(section: Mapping[str, Any], dcs: str) -> tuple[Endpoint, ...]:
+    port = (Section if section.get("proxy") or section.get("url") else strict_section)(dcs, section)["port"]
+    tls = Section(dcs, section)["protocol"] == "https"  # Any other protocol means http.
     for name in ("proxy", "url", "hosts", "host"):
         value = section.get(name)
         if not value:
@@ -130,7 +129,7 @@ def _static_endpoints(section: Mapping[str, Any], what: str) -> tuple[Endpoint, 
             return unique(Endpoint.parse(text, tls=tls, port=port) for text in texts if text)
         except ValueError as error:
             reason = str(error) if name in ("hosts", "host") else "expected http(s)://host:port"  # It may be secret.
-            raise InvalidSetting(f"{what}.{name}", reason) from None
+            raise InvalidSetting(f"{dcs}.{name}", reason) from None
     return ()
 
 
@@ -138,7 +137,7 @@ def unique(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
     return tuple(dict.fromkeys(endpoints))
 
 
-def begun_again(
+def order_for_retry(
     known: tuple[Endpoint, ...], configured: tuple[Endpoint, ...], *, fixed: bool = False
 ) -> tuple[Endpoint, ...]:
     """Return the order in which to try the servers after none of `known` has answered.
@@ -152,7 +151,7 @@ def begun_again(
     return unique(known[:1] + added + known[1:])
 
 
-def slices(remaining: float, nodes: int) -> tuple[int, float]:
+def divide_timeout(remaining: float, nodes: int) -> tuple[int, float]:
     """Divide `remaining` seconds among `nodes` servers. Return the attempts per server and the seconds per attempt.
 
     An attempt gets at least one second, or 0.6 seconds if the budget is short. A short budget therefore reaches all

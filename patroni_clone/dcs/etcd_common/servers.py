@@ -1,7 +1,7 @@
 """The choice of an etcd server for each request, for both versions of the API.
 
 The servers are kept in a list. Every request goes to the first server until that one fails and moves to the end. The
-time budget of a request is divided among the servers (`endpoints.slices`), so that one hanging server does not use it
+time budget of a request is divided among the servers (`divide_timeout`), so that one hanging server does not use it
 up. If no server answers, the request is repeated after a pause until the budget is spent.
 
 Two kinds of answer are discarded:
@@ -36,7 +36,7 @@ from ...system.backoff import Backoff
 from ...system.threads import try_start_thread
 from ..budget import Budget
 from ..errors import DcsError, certificate_advice
-from .endpoints import Endpoint, EtcdSettings, begun_again, slices, unique
+from .endpoints import Endpoint, EtcdSettings, divide_timeout, order_for_retry, unique
 
 logger = logging.getLogger(__name__)
 
@@ -45,12 +45,11 @@ T = TypeVar("T")
 _FIRST_PAUSE, _LONGEST_PAUSE, _JITTER = 0.1, 1.0, 0.8
 """Seconds between rounds over all servers. The jitter keeps the members from all asking a restarted server at once."""
 _LAG_SECONDS = 10.0
-"""How long stale answers are discarded. A server that is cut off stops answering after an election timeout, which is
-shorter.
-"""
+"""How long stale answers are discarded. A server that is cut off stops answering sooner, after an election timeout."""
 LIST_SECONDS, _SPARE_SECONDS = 1.0, 0.5
 """How long a server may take to list the cluster's members, and how much time an operation must have left to ask."""
 _UNSTARTED_SECONDS = 45.0
+"""How long a member list counts as current for its learners and its voters that have never run."""
 _LIST_AGAIN_SECONDS = 10.0
 """The pause after a failed request for the member list. It is short because the daemon may know only one server, and
 not zero because a proxy may refuse every such request.
@@ -60,8 +59,9 @@ _SRV_SECONDS = 3.0
 
 
 class EndpointError(Exception):
-    """One server gave no usable answer, but another one may. If `sent` is True, the request may have been
-    carried out. See also `DcsError.names_remedy`."""
+    """One server gave no usable answer, but another one may.
+
+    If `sent` is True, the request may have been carried out. See also `DcsError.names_remedy`."""
 
     def __init__(self, text: str, *, sent: bool = True, names_remedy: bool = False) -> None:
         super().__init__(text)
@@ -95,12 +95,12 @@ class Servers:
         self.closed = threading.Event()
         self._lock = threading.Lock()
         self._known: tuple[Endpoint, ...] = ()
-        self._listed: frozenset[Endpoint] = frozenset()
+        self.advertised: frozenset[Endpoint] = frozenset()
         """The servers that etcd has advertised. A server may also be known by a configured address, but gets only one
         share of a budget."""
         self._unstarted: tuple[float, dict[str, str]] = 0.0, {}
         self._learners: frozenset[str] = frozenset()
-        self._advertised = 0
+        self._advertised_count = 0
         """The number of advertised addresses, including duplicates. All servers may advertise 0.0.0.0 or localhost."""
         self.configured = () if settings.srv else settings.static
         """The configured addresses. With `srv`, these are the addresses from the last DNS answer."""
@@ -114,8 +114,8 @@ class Servers:
         """The servers whose failure has been logged, with the latest cause."""
         self._selected: Endpoint | None = None
         """The server that gave the last answer."""
-        self._cluster_id, self._term = "", 0
-        """The ID of the cluster in use, and the highest raft term that it has reported."""
+        self.cluster_id, self._term = "", 0
+        """The ID of the cluster in use (empty until a server answers), and the highest raft term that it reported."""
         self._behind_since = float("inf")
         """Since when all answers have come from an older term or from another cluster (monotonic seconds)."""
         self._foreign: dict[Endpoint, str] = {}
@@ -123,16 +123,6 @@ class Servers:
         self.only: str | None = None
         """While new addresses are tested, the ID of the cluster that they must belong to, or an empty string if it is
         unknown. The caller then logs the failures. It is None for the servers in use."""
-
-    @property
-    def cluster_id(self) -> str:
-        """The ID of the cluster in use. It is empty until a server has answered."""
-        return self._cluster_id
-
-    @property
-    def advertised(self) -> frozenset[Endpoint]:
-        """The addresses in etcd's last list of its servers."""
-        return self._listed
 
     def known(self, seconds: float = _SRV_SECONDS) -> tuple[Endpoint, ...]:
         """Return all servers, with the preferred one first. If none is known, wait up to `seconds` for DNS."""
@@ -183,7 +173,7 @@ class Servers:
         Raises EndpointError with one of the failures. If all servers refuse the request, raises their reason.
         """
         known = self.known(budget.remaining())
-        tries, seconds = slices(budget.remaining(), min(len(known), len(self._listed) or len(known)))
+        tries, seconds = divide_timeout(budget.remaining(), min(len(known), len(self.advertised) or len(known)))
         if budget.quick:
             seconds = budget.remaining()
         tried: Counter[Endpoint] = Counter()
@@ -234,7 +224,7 @@ class Servers:
         elif recovered:
             logger.info("Server %s is responding again", endpoint)
 
-    def failed(self, endpoint: Endpoint, trouble: str) -> None:
+    def failed(self, endpoint: Endpoint, cause: str) -> None:
         """Prefer the next server from now on."""
         with self._lock:
             self._refresh_at = 0.0
@@ -242,10 +232,10 @@ class Servers:
                 self._known = self._known[1:] + self._known[:1]
             is_new = endpoint not in self._logged_failures and not self.closed.is_set() and self.only is None
             if endpoint not in self.configured:
-                trouble += " (not configured: etcd advertises this address, see its option --advertise-client-urls)"
-            self._logged_failures[endpoint] = trouble
+                cause += " (not configured: etcd advertises this address, see its option --advertise-client-urls)"
+            self._logged_failures[endpoint] = cause
         level = logging.WARNING if is_new else logging.DEBUG
-        logger.log(level, "Request to server %s failed: %s", endpoint, trouble)
+        logger.log(level, "Request to server %s failed: %s", endpoint, cause)
         logger.log(level, "Reconnection allowed, looking for another server.")
 
     def check_term(self, endpoint: Endpoint, cluster_id: str, term: int) -> None:
@@ -260,12 +250,12 @@ class Servers:
                 f"{endpoint} belongs to a different etcd cluster than the servers in use. To move to it, stop the "
                 "daemons of all members, then start them with the new settings, beginning with the former leader"
             )
-        if not term and self._cluster_id in ("", cluster_id):
-            self._cluster_id = cluster_id
+        if not term and self.cluster_id in ("", cluster_id):
+            self.cluster_id = cluster_id
             return
         now, error, minority = time.monotonic(), None, False
         self._behind_since = min(self._behind_since, now)
-        if self._cluster_id not in ("", cluster_id):
+        if self.cluster_id not in ("", cluster_id):
             self._foreign[endpoint] = cluster_id
             minority = not self._was_rebuilt(
                 {server for server, other_id in self._foreign.items() if other_id == cluster_id}
@@ -280,7 +270,7 @@ class Servers:
             )
         if error is not None and (minority or now - self._behind_since < _LAG_SECONDS):
             raise EndpointError(error)
-        self._cluster_id, self._term, self._behind_since, self._foreign = cluster_id, term, float("inf"), {}
+        self.cluster_id, self._term, self._behind_since, self._foreign = cluster_id, term, float("inf"), {}
 
     def _was_rebuilt(self, foreign: set[Endpoint]) -> bool:
         """Return True if most servers now belong to another cluster.
@@ -288,8 +278,8 @@ class Servers:
         One server can be known by several addresses, such as the advertised one, a host name and localhost. The foreign
         addresses must therefore be the majority of one list (configured or advertised), and at least half the number of
         servers."""
-        found = ((len(foreign.intersection(each)), len(set(each))) for each in (self.configured, self._listed))
-        return any(2 * count > size and 2 * count >= self._advertised for count, size in found)
+        found = ((len(foreign.intersection(each)), len(set(each))) for each in (self.configured, self.advertised))
+        return any(2 * count > size and 2 * count >= self._advertised_count for count, size in found)
 
     # ---------------------------------------------------------------- the list
 
@@ -307,7 +297,7 @@ class Servers:
             self._looked_up.set()
 
     def _add_configured(self) -> None:
-        self._known = begun_again(self._known, self.configured, fixed=self.settings.fixed)
+        self._known = order_for_retry(self._known, self.configured, fixed=self.settings.fixed)
 
     def _look_up(self, settings: EtcdSettings) -> None:
         """Use the current SRV records. If DNS does not answer, keep its last answer."""
@@ -378,7 +368,7 @@ class Servers:
         random.shuffle(found)
         if found:
             with self._lock:
-                self._listed, self._advertised = frozenset(found), len(found)
+                self.advertised, self._advertised_count = frozenset(found), len(found)
                 others = [server for server in self.configured if server != endpoint]
                 random.shuffle(others)
                 more = [server for server in found if server != endpoint]

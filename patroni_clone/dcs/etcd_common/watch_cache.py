@@ -117,30 +117,26 @@ class WatchCache(ABC, Generic[E]):
         self._keys[key] = raw
         return True
 
-    def _is_in_flight(self, key: str, raw: RawKey | None) -> bool:
-        """Return True if this member is writing this very value."""
-        return key in self._in_flight and self._in_flight[key] == value_of(raw)
-
-    def _is_news(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
-        """Return True if an event that changed the cache should wake the HA loop."""
-        return not self._is_in_flight(key, new)
+    def _should_report(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
+        """Return True if an event that changed the cache should wake the HA loop. This member's write does not."""
+        return key not in self._in_flight or self._in_flight[key] != value_of(new)
 
     def _store_event(self, key: str, raw: RawKey | None, revision: int) -> Changes:
         """Apply one event of the watch, and return the change to report, if any."""
         old = self._keys.get(key)
-        if self._store(key, raw, revision) and self._is_news(key, old, raw):
+        if self._store(key, raw, revision) and self._should_report(key, old, raw):
             return [(key, kind_of(value_of(old), value_of(raw)))]
         return []
 
     def _changes_since(
-        self, before: Mapping[str, RawKey], is_news: Callable[[str, RawKey | None, RawKey | None], bool]
+        self, before: Mapping[str, RawKey], wanted: Callable[[str, RawKey | None, RawKey | None], bool]
     ) -> Changes:
         """Return the changes to report after a complete read has replaced the keys in `before`."""
         first, self._built = not self._built, True
         if first:
             return []
         pairs = ((key, before.get(key), self._keys.get(key)) for key in before.keys() | self._keys.keys())
-        return [(key, kind_of(value_of(old), value_of(new))) for key, old, new in pairs if is_news(key, old, new)]
+        return [(key, kind_of(value_of(old), value_of(new))) for key, old, new in pairs if wanted(key, old, new)]
 
     def _report(self, changes: Iterable[tuple[str, ChangeKind]]) -> None:
         """Call `notify`. The caller must not hold the lock."""

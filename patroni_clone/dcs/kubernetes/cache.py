@@ -24,7 +24,7 @@ from .layout import PODS, Layout, Part
 from .lock import LockObserver, Record
 from .resources import Resource, ResourceList
 
-_News = list[tuple[str, ChangeKind]]
+_Notifications = list[tuple[str, ChangeKind]]
 
 
 class _Entry(Struct, frozen=True):
@@ -45,7 +45,7 @@ class _Collection:
 
 
 class Cache:
-    """Thread-safe. `lock` may be used only while `mutex` is held. Changes are reported without holding it."""
+    """The cached objects and pods. Thread-safe. `lock` needs `mutex`, which is released before changes are reported."""
 
     def __init__(self, layout: Layout, name: str, ttl: Callable[[], int], notify: OnChange) -> None:
         """`name` is empty in `patronictl`. `ttl` returns the value for a record that has none."""
@@ -105,23 +105,23 @@ class Cache:
 
     def store(self, kind: str, resource: Resource, *, deleted: bool = False) -> None:
         """Apply a watch event or a response, unless a newer version is known."""
-        with self._changing() as news:
+        with self._changing() as pending:
             collection = self._collections[kind]
             known = collection.entries.get(resource.name)
             if resource.version > (known.version if known else collection.listed_version):
-                self._set(kind, resource.name, None if deleted else resource, resource.version, news)
+                self._set(kind, resource.name, None if deleted else resource, resource.version, pending)
 
     def store_read(self, kind: str, name: str, resource: Resource | None, asked_at: float) -> None:
         """Apply the result of a request for one object, which is None if it does not exist."""
-        with self._changing() as news:
+        with self._changing() as pending:
             known = self._collections[kind].entries.get(name)
             version = resource.version if resource else known.version if known else 0
             if known is None or known.stored_at < asked_at or version > known.version:
-                self._set(kind, name, resource, version, news)
+                self._set(kind, name, resource, version, pending)
 
     def store_list(self, kind: str, found: ResourceList, asked_at: float) -> int:
         """Apply a list, unless one that was requested later is known. Return the version from which to watch."""
-        with self._changing() as news:
+        with self._changing() as pending:
             collection, version = self._collections[kind], int(found.metadata.resource_version)
             if asked_at < collection.listed_at:
                 return collection.listed_version
@@ -130,11 +130,11 @@ class Cache:
                 known = collection.entries.get(name)
                 if known is not None and known.stored_at >= asked_at and known.version > version:
                     continue
-                self._set(kind, name, items.get(name), version, news)
+                self._set(kind, name, items.get(name), version, pending)
                 if name not in items:
                     del collection.entries[name]
             if collection.listed_at == -inf:
-                news.clear()
+                pending.clear()
             collection.listed_at, collection.listed_version = asked_at, version
         return version
 
@@ -151,14 +151,14 @@ class Cache:
                 self._writes.remove(write)
 
     @contextmanager
-    def _changing(self) -> Iterator[_News]:
-        news: _News = []
+    def _changing(self) -> Iterator[_Notifications]:
+        pending: _Notifications = []
         with self.mutex:
-            yield news
-        for key, kind in news:
+            yield pending
+        for key, kind in pending:
             self._notify(key, kind)
 
-    def _set(self, kind: str, name: str, resource: Resource | None, version: int, news: _News) -> None:
+    def _set(self, kind: str, name: str, resource: Resource | None, version: int, pending: _Notifications) -> None:
         entries = self._collections[kind].entries
         before = entries[name].resource if name in entries else None
         entries[name] = _Entry(resource, version, time.monotonic())
@@ -178,9 +178,9 @@ class Cache:
             if target == name and all(present.get(each) == value for each, value in changes.items())
             for key in written
         }
-        news += [change for change in found if change[0] not in own]
+        pending += [change for change in found if change[0] not in own]
 
-    def _update_key(self, key: str, part: Part | None, resource: Resource | None) -> _News:
+    def _update_key(self, key: str, part: Part | None, resource: Resource | None) -> _Notifications:
         """Update a key. Its revision is the version of the object in which this process first saw its last write."""
         if codec.PART_OF[key] != part:
             return []
@@ -194,7 +194,7 @@ class Cache:
             self._keys[key], self._identities[key] = RawKey(value, resource.version), identity
         return [] if before and before.value == value else [(key, "changed" if before else "created")]
 
-    def _update_member(self, name: str, before: Resource | None, pod: Resource | None) -> _News:
+    def _update_member(self, name: str, before: Resource | None, pod: Resource | None) -> _Notifications:
         key = keys.MEMBERS + name
         old, new = (each.annotations.get(members.STATUS) if each else None for each in (before, pod))
         value = members.member_key(new, own=name == self._name)
@@ -204,7 +204,7 @@ class Cache:
             self._keys[key] = RawKey(value if self._name else members.with_remarks(value, pod, self.layout.kind))
         return [] if old == new else [(key, kind_of(old, new))]
 
-    def _leader_change(self) -> _News:
+    def _leader_change(self) -> _Notifications:
         before, self._reported_leader = self._reported_leader, self.holder()
         return [] if before == self._reported_leader else [(keys.LEADER, kind_of(before, self._reported_leader))]
 
@@ -213,9 +213,9 @@ class Cache:
     def report_expiry(self) -> None:
         """Report the leader key as deleted at the moment at which the lock expires. Runs until `close` is called."""
         while not self._closed:
-            with self._changing() as news:
-                news += self._leader_change()
-                if not news and not self._closed:
+            with self._changing() as pending:
+                pending += self._leader_change()
+                if not pending and not self._closed:
                     left = self.lock.expires_at(self._ttl()) - time.monotonic()
                     self.mutex.wait(max(0.0, min(left, 3600.0)) if self._reported_leader else None)
 

@@ -99,7 +99,7 @@ def _is_denial(outcome: Reply | str) -> bool:
 
 
 class Client:
-    """Thread-safe. With `interactive`, a denied request is not repeated and the server's warnings are not shown."""
+    """The client of the API server. Thread-safe. With `interactive`, it neither retries denials nor logs warnings."""
 
     def __init__(self, access: Access, *, interactive: bool = False) -> None:
         self._access, self._interactive = access, interactive

@@ -36,7 +36,7 @@ _CLUSTER_INFO = ("server", "tls-server-name", "insecure-skip-tls-verify", "certi
 
 
 class Authorization:
-    """The value of the header of that name. It is read again each minute, because tokens are rotated. Thread-safe."""
+    """The value of the Authorization header. It is read again each minute, because tokens are rotated. Thread-safe."""
 
     def __init__(self, read: Callable[[], str | None], first: str | None = None) -> None:
         self._read, self._lock = read, threading.Lock()

@@ -20,7 +20,7 @@ from .resources import Resource
 from .settings import KubernetesSettings
 
 _SHORTEST_GRACE_SECONDS = 30
-_FULL = 0.8
+_FULL = 0.8  # The share of the limit for annotations above which a warning is reported.
 _SLOW_SECONDS = 1.0
 
 _MISSING_RIGHTS = Topic("kubernetes").error(

@@ -53,17 +53,17 @@ class LeaderObject:
         """This member's address, if Endpoints are used."""
 
     def acquire(self, budget: Budget) -> bool:
-        """Return False if the lock is held, or if its record changes between the verdict and the write."""
+        """Return False if the lock is held, or if its record changes between the check and the write."""
         sent: list[Record] = []
-        judged: list[Record | None] = []
+        examined: list[Record | None] = []
 
         def plan(current: Resource) -> Patch | bool:
             record = Record.read(current.annotations)
             if record in sent:
                 return True
-            if self._cache.holder() is not None or judged[:1] not in ([], [record]):
+            if self._cache.holder() is not None or examined[:1] not in ([], [record]):
                 return False
-            judged.append(record)
+            examined.append(record)
             sent.append(self._lock.next_record(datetime.now(UTC), self._ttl(), acquire=True))
             status = codec.carry_over_status(current.annotations, sent[-1].acquire_time)
             return Patch({**sent[-1].annotations(), **status}, (keys.LEADER,), self._address(current))

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 
 class OwnPod:
-    """Thread-safe. It shares no mutex with the writes to the leader object, so a slow patch delays no renewal."""
+    """Patches this member's pod. Thread-safe, with a mutex of its own, so that a slow patch delays no renewal."""
 
     def __init__(
         self, client: Client, cache: Cache, settings: KubernetesSettings, pod: Resource, on_deleted: Callable[[], None]
@@ -49,9 +49,7 @@ class OwnPod:
 
     def publish(self, value: str | None, budget: Budget) -> bool:
         """Write the member key, by default the last one, and the labels, if they differ. Raises DcsError."""
-        if not self._mutex.acquire(timeout=budget.remaining()):
-            raise DcsError(f"an earlier patch of pod {self._name} has not finished")
-        try:
+        with budget.holding(self._mutex, f"an earlier patch of pod {self._name} has not finished"):
             self._value = value or self._value
             if self._deleted or self._value is None:
                 return False
@@ -63,8 +61,6 @@ class OwnPod:
             if self._is_current(pod, self._value, labels):
                 return True
             return self.patch({members.STATUS: self._value, **self._marks}, labels, budget)
-        finally:
-            self._mutex.release()
 
     def patch(self, annotations: Changes, labels: Changes, budget: Budget) -> bool:
         """Change this pod, but never a successor of the same name. Return False if it is gone. Raises DcsError."""

@@ -97,7 +97,7 @@ def _is_ready(pod: Resource | None, cluster: Cluster) -> bool:
 
 
 class Rollout:
-    """Makes the requests. Only one thread at a time may use it, and not the loop's."""
+    """Deletes the outdated pods. Only one thread at a time may use it, which must not be that of the HA loop."""
 
     def __init__(self, client: Client, cache: Cache, statefulset: str, member: str) -> None:
         self._client, self._cache, self._statefulset, self._member = client, cache, statefulset, member

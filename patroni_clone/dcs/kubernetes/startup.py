@@ -31,7 +31,7 @@ _SAME_SETTINGS = "Give all members the same kubernetes.use_endpoints, kubernetes
 
 
 class Startup:
-    """Its methods raise DcsError if the API server is unavailable, and DcsConfigError for a mistake."""
+    """Runs the checks. They raise DcsError if the API server is unavailable, and DcsConfigError for a mistake."""
 
     def __init__(
         self, client: Client, cache: Cache, reader: Reader, settings: KubernetesSettings, timing: Callable[[], Timing]

@@ -31,9 +31,11 @@ leader object must not have it, because the annotation also prevents mirroring t
 
 
 class Patch(Struct, frozen=True):
+    """One change of an object."""
+
     annotations: Changes
     keys: Collection[str]
-    """The keys that it writes."""
+    """The keys of the cluster that the patch writes."""
     subsets: list[dict[str, Any]] | None = None
     """None leaves the addresses of the Endpoints as they are."""
 
@@ -44,7 +46,7 @@ be written, and False if the write's condition does not hold. The cache does not
 
 
 class Writer:
-    """Thread-safe. One mutex for each object orders this member's writes."""
+    """Creates and patches the objects. Thread-safe. One mutex for each object orders this member's writes."""
 
     def __init__(self, client: Client, cache: Cache, reader: Reader) -> None:
         self._client, self._cache, self._reader, self._layout = client, cache, reader, cache.layout
@@ -55,9 +57,7 @@ class Writer:
 
         A conflict is not a refusal, because another annotation may have changed, or an earlier attempt of this write
         may have succeeded. The plan therefore decides again, and it can refuse only after a fresh read."""
-        if not self._mutexes[part].acquire(timeout=budget.remaining()):
-            raise DcsError(f"an earlier write to {self._layout.name(part)} has not finished")
-        try:
+        with budget.holding(self._mutexes[part], f"an earlier write to {self._layout.name(part)} has not finished"):
             fresh = sent = False
             while True:
                 with self._cache.mutex:
@@ -73,8 +73,6 @@ class Writer:
                     return current if patch else None
                 self._reader.read(part, budget)
                 fresh = True
-        finally:
-            self._mutexes[part].release()
 
     def write_key(
         self, key: str, value: str | None, condition: Callable[[RawKey | None], bool], budget: Budget

@@ -20,7 +20,7 @@ from .trust import PAUSE_SECONDS, Address, Trust, Voter, plain_address
 logger = logging.getLogger(__name__)
 
 _HOLD_SECONDS = 0.5
-"""How long connections from unknown addresses wait for the lookups and questions that the first of them has started."""
+"""How long connections from unknown addresses wait for the lookups and requests that the first of them has started."""
 _MAX_HELD = 16
 _SAVE_SECONDS = 10.0
 _LOG_SECONDS, _MAX_LOGGED = 300.0, 10

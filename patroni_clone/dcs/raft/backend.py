@@ -31,11 +31,11 @@ from .survey import Survey, survey
 
 logger = logging.getLogger(__name__)
 
-_QUICK = 2.0
-_QUICKEST = 1.0
+_QUICK_SECONDS = 2.0  # The timeout of a quick write.
+_QUICKEST_SECONDS = 1.0  # The timeout for the release of the lock, and for the keys that follow a renewal.
 _WAITING_LOG_PERIOD = 5.0
-_SEAT_SECONDS = 30.0
-_EXPLAIN_SECONDS = 1.0
+_JOIN_SECONDS = 30.0
+_EXPLAIN_SECONDS = 1.0  # How long to ask the voters why the raft cluster does not answer.
 
 
 class RaftBackend(Backend):
@@ -84,7 +84,7 @@ class RaftBackend(Backend):
                 if observer and (refusal := self.ask_voters(_EXPLAIN_SECONDS).describe_refusal()):
                     refusals.log(logging.ERROR, "%s", refusal)
         if not self.settings.ctl:  # Automation may stop the next member as soon as this one is up.
-            self._node.seated.wait(_SEAT_SECONDS)
+            self._node.joined.wait(_JOIN_SECONDS)
         self._watching = True
 
     def close(self) -> None:
@@ -146,8 +146,7 @@ class RaftBackend(Backend):
     # ---------------------------------------------------------------- writes
 
     def _write(self, key: str, value: str, timeout: float, *, lease: bool = False, **conditions: Any) -> Entry | None:
-        """Set a key. Return its new entry, or None if a condition does not hold. With `lease`, the key expires after
-        ttl.
+        """Set a key, which expires after ttl with `lease`. Return its new entry, or None if a condition fails.
 
         The timestamp identifies the write. If the command was applied but its answer was lost, the repeated command is
         refused, and the timestamp in the entry shows that the first one succeeded."""
@@ -190,11 +189,12 @@ class RaftBackend(Backend):
         return None
 
     def release(self, timeout: float) -> bool:
-        return self._remove(keys.LEADER, self._quick_timeout(_QUICKEST, timeout), prevValue=self.name)
+        return self._remove(keys.LEADER, self._quick_timeout(_QUICKEST_SECONDS, timeout), prevValue=self.name)
 
     def touch(self, value: str, timeout: float) -> bool:
         return (
-            self._write(keys.MEMBERS + self.name, value, self._quick_timeout(_QUICK, timeout), lease=True) is not None
+            self._write(keys.MEMBERS + self.name, value, self._quick_timeout(_QUICK_SECONDS, timeout), lease=True)
+            is not None
         )
 
     def create(self, key: str, value: str, timeout: float) -> int | None:
@@ -202,7 +202,10 @@ class RaftBackend(Backend):
 
     def put(self, key: str, value: str, timeout: float) -> bool:
         frequent = key in (keys.STATUS, keys.LEGACY_OPTIME, keys.FAILSAFE)
-        return self._write(key, value, self._quick_timeout(_QUICKEST if frequent else _QUICK, timeout)) is not None
+        return (
+            self._write(key, value, self._quick_timeout(_QUICKEST_SECONDS if frequent else _QUICK_SECONDS, timeout))
+            is not None
+        )
 
     def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
         return _index(self._write(key, value, timeout, prevIndex=revision))

@@ -56,6 +56,7 @@ class _Work(Struct):
     cuts: int
     snapshot: bytes | None
     needed: bool
+    """True if the log does not contain the snapshot's entries, so that a failure to write it fails the batch."""
     rewrite: int
     log: list[Record]
     new: list[Record]
@@ -116,12 +117,8 @@ class Disk:
             _write_all(descriptor, bytes(tail), self._end)
         with suppress(OSError):  # If the disk is full, the journal keeps its size.
             _reserve(descriptor, RESERVED)
-        for path in (
-            self._journal,
-            self._dump,
-            self._votes,
-            self._journal.parent,
-        ):  # The previous daemon may not have flushed.
+        # The previous daemon may not have flushed these files.
+        for path in (self._journal, self._dump, self._votes, self._journal.parent):
             _fsync_path(path)
         return descriptor
 
@@ -265,8 +262,7 @@ class Disk:
         self._rewrite, self._new_meta = _NO, False
 
     def _run(self) -> None:
-        """Write batches and retry every failure, because without this thread the voter can neither acknowledge nor
-        vote."""
+        """Write batches, and retry every failure, because the voter needs this thread to acknowledge and to vote."""
         while True:
             try:
                 if not self._write_next():

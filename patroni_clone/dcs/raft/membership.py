@@ -1,4 +1,4 @@
-"""Keeps a voter's place among the voters: it joins, retires its previous addresses, and reports why it has to wait."""
+"""Adds this voter to the raft cluster, removes its previous addresses, and logs why there is no raft leader."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Voter(Protocol):
     """The part of `node.RaftNode` that `Membership` uses."""
 
     settings: RaftSettings
-    seated: threading.Event
+    joined: threading.Event
 
     @property
     def status(self) -> VoterStatus | None: ...
@@ -49,7 +49,7 @@ class Membership:
 
     def run(self) -> None:
         if not self._former_addresses():
-            self._node.seated.set()
+            self._node.joined.set()
         for partner in self._node.settings.partner_addrs:  # This makes them connect to this voter at once.
             start_thread("raft-ask", send_command, self._node.settings, partner, ["members"])
         rounds = 0
@@ -63,7 +63,7 @@ class Membership:
                     self._review(report=rounds > _QUICK_ROUNDS)
                 except (RuntimeError, MemoryError) as error:
                     self._log.log(logging.WARNING, "Could not ask the other raft voters: %r", error, topic="error")
-            joining = not self._node.seated.is_set() or (self._contact.unlisted and not self._contact.removed)
+            joining = not self._node.joined.is_set() or (self._contact.unlisted and not self._contact.removed)
             self._closing.wait(1 if joining or rounds <= _QUICK_ROUNDS else _SLOW_SECONDS)
 
     def _review(self, *, report: bool) -> None:
@@ -125,7 +125,7 @@ class Membership:
                 *(address, address),
             )
         self._settled = True
-        self._node.seated.set()
+        self._node.joined.set()
 
     def _former_addresses(self) -> set[str]:
         """Return the addresses of the other voters that have used this data directory.

@@ -88,7 +88,7 @@ class RaftNode:
         self._leases_as_of, self._first_expiry = -1, inf
         """The last applied index that `_leases` reflects, and the earliest time in it."""
         self._closing = threading.Event()
-        self.seated = threading.Event()
+        self.joined = threading.Event()
         """Set once the other voters no longer count a previous address of this voter."""
         self._threads: list[Thread] = []
 
@@ -122,11 +122,11 @@ class RaftNode:
             raise DcsConfigError(f"raft: cannot listen on {settings.bind_addr}") from None
         except OSError as error:
             raise DcsConfigError(f"raft.data_dir: cannot use {settings.data_dir}: {error.strerror}") from None
-        self._spawn(self._tick_until_closed, "raft")
+        self._threads.append(start_thread("raft", self._tick_until_closed))
         if settings.self_addr:
-            self._spawn(Membership(self, self._contact, self._closing).run, "raft-join")
+            self._threads.append(start_thread("raft-join", Membership(self, self._contact, self._closing).run))
         else:
-            self.seated.set()
+            self.joined.set()
 
     def reload(self, settings: RaftSettings) -> None:
         """Take the passwords, `allowlist` and `partner_addrs`. The latter do not change the voters."""
@@ -155,11 +155,6 @@ class RaftNode:
     @property
     def closing(self) -> bool:
         return self._closing.is_set()
-
-    def _spawn(self, target: Any, name: str) -> None:
-        thread = Thread(target=target, name=name)
-        self._threads.append(thread)
-        thread.start()
 
     def _conf(self, listen: str | None) -> SyncObjConf:
         settings, voter = self.settings, self.settings.self_addr is not None
@@ -227,14 +222,15 @@ class RaftNode:
     # ---------------------------------------------------------------- membership
 
     def ask_members(self) -> list[str] | None:
-        """Return the addresses of all voters according to the first partner that answers, or None if none does
-        in time."""
+        """Return the addresses of all voters according to the first partner that answers in time, or None."""
         partners = self.settings.partner_addrs
-        answers: queue.SimpleQueue[list[str] | None] = queue.SimpleQueue()
+        answers: queue.SimpleQueue[list[str]] = queue.SimpleQueue()
         limit = self._ask_seconds()
 
         def ask(partner: str) -> None:
-            answers.put(self._addresses(self._admin_command(partner, ["members"], limit)))
+            answer = send_command(self.settings, partner, ["members"], limit)
+            rows = answer if isinstance(answer, list) else []
+            answers.put([row["addr"] for row in rows if isinstance(row, dict) and isinstance(row.get("addr"), str)])
 
         for partner in partners:
             start_thread("raft-ask", ask, partner)
@@ -248,15 +244,6 @@ class RaftNode:
 
     def _ask_seconds(self) -> float:
         return max(self._timing.retry_timeout / max(len(self.settings.partner_addrs), 1), 0.5)
-
-    def _admin_command(self, partner: str, command: list[str], limit: float) -> Any:
-        return send_command(self.settings, partner, command, limit)
-
-    @staticmethod
-    def _addresses(answer: Any) -> list[str] | None:
-        if not isinstance(answer, list):
-            return None
-        return [row["addr"] for row in answer if isinstance(row, dict) and isinstance(row.get("addr"), str)]
 
     @property
     def status(self) -> VoterStatus | None:
@@ -326,8 +313,7 @@ class RaftNode:
 
     @staticmethod
     def _transfer_leadership(store: KVStoreTTL) -> None:
-        """Transfer the raft leadership before stopping, so that the other nodes need not wait for an election
-        timeout."""
+        """Transfer the raft leadership before stopping, so that the others need not wait for an election timeout."""
         if store._isLeader() and store.otherNodes and hasattr(store, "transferLeadership"):
             with suppress(Exception):  # A failure must not prevent the shutdown.
                 answers: list[int] = []
@@ -353,10 +339,8 @@ class RaftNode:
             in_touch = self._contact.majority(store.otherNodes, silence)
         else:
             in_touch = leader is not None and self._contact.seconds_since(leader) <= silence and store.hasQuorum
-        before, self._tick_state = (
-            self._tick_state,
-            TickState(time.monotonic(), store.raftCurrentTerm, leader, in_touch),
-        )
+        before = self._tick_state
+        self._tick_state = TickState(time.monotonic(), store.raftCurrentTerm, leader, in_touch)
         if (before.term, before.leader) != (self._tick_state.term, leader):
             with self._leadership:
                 self._leadership.notify_all()
@@ -438,13 +422,13 @@ class RaftNode:
 
         That requires a proof in this term, no overdue command, and contact with the majority. A command that its
         caller has only briefly waited for is not overdue, because on a slow disk each read would then take a write."""
-        pulse, store = self._tick_state, self._store
+        tick, store = self._tick_state, self._store
         return (
             store is not None
-            and pulse.in_touch
-            and pulse.term == self._proven_term
+            and tick.in_touch
+            and tick.term == self._proven_term
             and time.monotonic() - self._unanswered_since < _UNANSWERED_SECONDS
-            and time.monotonic() - pulse.at < self.settings.timers["max_timeout"]
+            and time.monotonic() - tick.at < self.settings.timers["max_timeout"]
             and store.raftLastApplied >= min(self._contact.leader_commit, store.raftCommitIndex)
         )
 

@@ -52,8 +52,8 @@ class Journal:
     def __len__(self) -> int:
         return len(self._disk.log)
 
-    def __getitem__(self, place: Any) -> Any:
-        return self._disk.log[place]
+    def __getitem__(self, position: Any) -> Any:
+        return self._disk.log[position]
 
     def add(self, command: bytes, index: int, term: int) -> None:
         self._disk.add((bytes(command), index, term))
@@ -61,13 +61,13 @@ class Journal:
     def clear(self) -> None:
         self._disk.cut([], 0)
 
-    def deleteEntriesFrom(self, place: int) -> None:
+    def deleteEntriesFrom(self, position: int) -> None:
         log = self._disk.log
-        if place < len(log):
-            self._disk.cut(log[:place], log[place][1] - 1)
+        if position < len(log):
+            self._disk.cut(log[:position], log[position][1] - 1)
 
-    def deleteEntriesTo(self, place: int) -> None:
-        self._disk.shorten(self._disk.log[place:])
+    def deleteEntriesTo(self, position: int) -> None:
+        self._disk.shorten(self._disk.log[position:])
 
     def setRaftCommitIndex(self, index: int) -> None:
         self._disk.meta["raftCommitIndex"] = self.limit(index)
@@ -86,8 +86,7 @@ class Journal:
         return self._disk.meta.get("votedForNodeId")
 
     def onOneSecondTimer(self) -> None:
-        """Do nothing. pysyncobj saves the commit index here, but the next vote saves it too, and the raft leader sends
-        it."""
+        """Do not save the commit index as pysyncobj does, because each vote saves it and the raft leader sends it."""
 
     def _destroy(self) -> None:
         self._disk.save_meta(vote=False)

@@ -75,7 +75,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         try:
             super().__init__(own, others, conf, transportClass=transport)
             if disk is not None:
-                self.__take_from(disk)
+                self.__use_disk(disk)
             elif not conf.fullDumpFile:
                 self.__replace({"serializer": Snapshots(conf.logCompactionBatchSize, self.__applied)})
         except BaseException:
@@ -84,7 +84,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
             raise
         self.__data: dict[str, Entry] = {}
 
-    def __take_from(self, disk: Disk) -> None:
+    def __use_disk(self, disk: Disk) -> None:
         """Replace pysyncobj's log and snapshots, which are never flushed, with those that `disk` stores."""
         journal = Journal(disk)
         journal.limit = self.__committed
@@ -97,7 +97,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
             "raftCommitIndex": journal.getRaftCommitIndex(),
         }
         self.__replace(parts)
-        self.__know_voters()
+        self.__apply_membership_changes()
         self.addOnTickCallback(self._SyncObj__transport.send_deferred)
 
     def __replace(self, parts: Mapping[str, Any]) -> None:
@@ -153,8 +153,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
             self._SyncObj__pipeNotifier.notify()
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        """Return the election timeout in seconds. An election needs two writes, so a slow disk lengthens the
-        timeout."""
+        """Return the election timeout in seconds. An election needs two writes, so a slow disk lengthens it."""
         disk, conf = self.__disk, self.conf
         seconds = disk.seconds if disk is not None else 0.0
         extra = 0.0 if seconds < _QUICK_DISK else seconds * random.uniform(2, 8)
@@ -168,13 +167,13 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
         SyncObj._SyncObj__loadDumpFile(self, clearJournal)
-        self.__know_voters()
+        self.__apply_membership_changes()
 
     def _getFuncName(self, funcName: str) -> str:
         """Bypass pysyncobj's table of names, which is empty while a dump is loaded. All commands have version 0."""
         return f"{funcName}_v0"
 
-    def __know_voters(self) -> None:
+    def __apply_membership_changes(self) -> None:
         """Apply the membership changes in the log, including those that are not known to be committed.
 
         Otherwise a majority of the voters might not know each other."""
@@ -240,8 +239,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         return self.__data
 
     def members(self) -> list[dict[str, Any]]:
-        """Return the known voters, each with its address, whether it is the raft leader, and 2 if connected or
-        else 0."""
+        """Return the known voters in the format of the command `members`. The status 2 means connected."""
         leader, nodes = self._getLeader(), [(n, self.isNodeConnected(n)) for n in self.otherNodes]
         if self.selfNode is not None:
             nodes.append((self.selfNode, True))
@@ -250,7 +248,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         ]
 
     @staticmethod
-    def __holds(old: Entry | None, conditions: Mapping[str, Any]) -> bool:
+    def __conditions_hold(old: Entry | None, conditions: Mapping[str, Any]) -> bool:
         expected = conditions.get("prevExist")
         if expected is not None and bool(expected) != (old is not None):
             return False
@@ -264,7 +262,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
     def _set(self, key: str, value: dict[str, Any], **cond: Any) -> Entry | bool:
         """Set the key if the conditions hold. Return the new entry, or False."""
         old = self.__data.get(key)
-        if not isinstance(value, dict) or not self.__holds(old, cond):
+        if not isinstance(value, dict) or not self.__conditions_hold(old, cond):
             return False
         new = dict(value)
         if old is not None and old.get("created") != new.get("created"):
@@ -277,7 +275,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
     @replicated  # type: ignore[untyped-decorator]
     def _delete(self, key: str, recursive: bool = False, **cond: Any) -> bool:
         """Delete the key, or with `recursive` all keys that start with it, if the conditions hold for the key."""
-        if not self.__holds(self.__data.get(key), cond):
+        if not self.__conditions_hold(self.__data.get(key), cond):
             return False
         names = [name for name in self.__data if name.startswith(key)] if recursive else [key]
         for name in names:

@@ -1,7 +1,7 @@
 """pysyncobj's transport, with corrections.
 
-It records when each node was last heard, tolerates a node that disconnects during a send, holds back promises until
-they are on disk, and does not rewrite entries that are already in the log.
+It records when each node was last heard, tolerates a node that disconnects during a send, holds back votes and
+acknowledgements until they are on disk, and does not rewrite entries that are already in the log.
 """
 
 from __future__ import annotations
@@ -102,6 +102,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
         self._appointed_in = -1
         """The term in which the raft leader transferred its leadership to this node."""
         self._agreed: int | None = None
+        """While a message of the raft leader is handled, the index up to which the two logs are known to match."""
         self._leader_behind_since: tuple[int, float] | None = None
         """The term of a raft leader that lacks entries which this node has applied, and when that was first seen."""
         self._dump_at: int | None = None
@@ -137,8 +138,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
         super()._onNewIncomingConnection(connection)
 
     def _listen_again(self) -> None:
-        """Reopen the port. pysyncobj closes it for good if it cannot accept a connection, for example for lack of
-        files."""
+        """Reopen the port, which pysyncobj closes for good if `accept` fails, for example with too many open files."""
         now, server = time.monotonic(), self._server
         closed = server is not None and self.ready and server._TcpServer__fileno is None
         if closed and now - self._lastBindAttemptTime > self._syncObj.conf.bindRetryTime:
@@ -147,8 +147,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
                 server.bind()
 
     def _connectIfNecessarySingle(self, node: Any) -> bool:
-        """Connect to a node if it is this node's turn, as pysyncobj does, but without waiting for DNS or for the
-        kernel.
+        """Connect to a node if it is this node's turn, as pysyncobj does, but wait neither for DNS nor the kernel.
 
         pysyncobj resolves names on this thread, so heartbeats would wait for the resolver. It also waits as long as the
         kernel tries to connect. The kernel doubles its pauses, so after a network outage the next attempt could be as
@@ -280,11 +279,9 @@ class Transport(TCPTransport):  # type: ignore[misc]
         if message["type"] == "append_entries" and self._disk is not None and self._disk.lacks_state:
             self._catch_up(node, message, self._disk)
         if message["type"] == "append_entries" and message["term"] >= term:
-            other = find_conflict(message, self._log(), self._syncObj.raftLastApplied) or self._leader_is_behind(
-                message
-            )
-            if other is not None:
-                self._syncObj.forget(other)
+            conflict = find_conflict(message, self._log(), self._syncObj.raftLastApplied)
+            if (diverged_at := conflict or self._leader_is_behind(message)) is not None:
+                self._syncObj.forget(diverged_at)
             message, self._agreed = strip_known_entries(message, self._log(), self._syncObj.raftCommitIndex)
         try:
             super()._onMessageReceived(node, message)

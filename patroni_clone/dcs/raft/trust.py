@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 Address = IPv4Address | IPv6Address
 PAUSE_SECONDS = 1.0
-"""The minimum time between two lookups of a name, and between two questions to a voter."""
+"""The minimum time between two lookups of a name, and between two requests to a voter."""
 _MEMBER_DAYS = 30
 """How long a member without a vote stays trusted after its key has expired, so that it can return from an outage."""
 
@@ -59,7 +59,7 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 class Trust:
-    """Decides from memory whether an address is trusted. Lookups, questions and writes have threads of their own."""
+    """Decides from memory whether an address is trusted. Lookups, requests and writes have threads of their own."""
 
     def __init__(self, node: Voter) -> None:
         self._node = node

@@ -30,7 +30,7 @@ from ...domain.cluster import Leader, RawKey
 from ...domain.timing import Timing
 from ..backend import Backend, DcsSettings, Grant, OnChange
 from ..budget import Budget, retry_denied
-from ..errors import DcsConfigError, DcsError, DcsRefused, Vacant
+from ..errors import DcsConfigError, DcsError, DcsRefused, Vacant, uncertain_write
 from ..operations import Dcs
 from ..own_writes import OwnWrites
 from .client import Link, Session
@@ -204,8 +204,7 @@ class ZooKeeperBackend(Backend):
         raise DcsError("the leader lock changes faster than it can be renewed")
 
     def _move_to_session(self, link: Link, key: str, value: str, node: Node) -> bool | None:
-        """Move a node from an older session of this member to the current one, atomically. Return None if it has
-        changed.
+        """Move a node from this member's older session to the current one atomically. Return None if it changed.
 
         If the old session expired at that very moment, the node may be a new one of another member that has the same
         version. The transaction ID of its creation reveals this. The node is then deleted, so that no member holds the
@@ -314,11 +313,8 @@ class ZooKeeperBackend(Backend):
 
     @staticmethod
     def _raise_if_uncertain(link: Link, key: str, value: str, node: Node | None) -> None:
-        """Raise DcsError if a condition may have failed only because an unanswered attempt of this call succeeded."""
         if link.budget.unsure and node is not None and node.value == value:
-            raise DcsError(
-                f"a request got no response, so it is unknown whether that request or another client wrote {key}"
-            )
+            raise uncertain_write(key)
 
     def delete(self, key: str, revision: int | None, timeout: float) -> bool:
         def delete(link: Link) -> bool:

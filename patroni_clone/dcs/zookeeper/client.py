@@ -97,8 +97,7 @@ class _Limits:
 
 
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
-    """kazoo's threading handler, except that watches fire on the thread that reads the socket, in order with
-    answers."""
+    """kazoo's threading handler, but watches fire on the thread that reads the socket, in order with the answers."""
 
     limits: _Limits
 
@@ -144,8 +143,7 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
     """Two thirds of the timeout with which the session was created, in milliseconds."""
 
     def _expand_client_hosts(self) -> list[tuple[str, str, int]]:
-        """Return the name, address and port of all servers. kazoo's version blocks on the resolver and caches
-        nothing."""
+        """Return the name, address and port of all servers. kazoo's version waits for DNS, and has no cache."""
         found = []
         for host, port in self.client.hosts:
             with suppress(UnknownAddress):
@@ -171,7 +169,7 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
         self._initial_read_timeout = read
         limits = self.handler.limits
         silence = min(read, limits.read * 1000)
-        self.client.settled(read * 1.5 / 1000, silence / 2000)  # kazoo pings after half of `silence`.
+        self.client.note_login(read * 1.5 / 1000, silence / 2000)  # kazoo pings after half of `silence`.
         return silence, min(connect, limits.connect * 1000)
 
     def _submit(self, request: Any, timeout: float, xid: Any = None) -> None:
@@ -201,7 +199,7 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
 class _Client(KazooClient):  # type: ignore[misc]
     """kazoo's client, changed to refuse requests while it is not connected.
 
-    After each login, `on_settled` is called with the session timeout and the longest interval between pings, in
+    After each login, `on_login` is called with the session timeout and the longest interval between pings, in
     seconds. `loop_hangs` returns True if the session should no longer be kept alive."""
 
     _connection: Any
@@ -210,11 +208,11 @@ class _Client(KazooClient):  # type: ignore[misc]
         self,
         settings: ZooKeeperSettings,
         timing: Timing,
-        on_settled: Callable[[_Client, float, float], None],
+        on_login: Callable[[_Client, float, float], None],
         loop_hangs: Callable[[], bool],
     ) -> None:
         self._gate = threading.RLock()
-        self._on_settled, self._loop_hangs = on_settled, loop_hangs
+        self._on_login, self._loop_hangs = on_login, loop_hangs
         self.begun_at = 0.0
         """When the current connection attempt started (monotonic seconds)."""
         self._lost_at = 0.0
@@ -252,9 +250,9 @@ class _Client(KazooClient):  # type: ignore[misc]
         self.handler.limits = _Limits.of(timing, len(self.hosts))
         self._session_timeout = timing.ttl * 1000
 
-    def settled(self, session_seconds: float, ping_seconds: float) -> None:
+    def note_login(self, session_seconds: float, ping_seconds: float) -> None:
         self.failure, self.ready, self._refused_since = None, True, None
-        self._on_settled(self, session_seconds, ping_seconds)
+        self._on_login(self, session_seconds, ping_seconds)
 
     def keeps_refusing(self) -> bool:
         """Return True if every login has ended with a closed connection for `_REFUSED_SECONDS`."""
@@ -350,14 +348,15 @@ class Session:
         settings: ZooKeeperSettings,
         timing: Timing,
         on_connected: Callable[[bool], None],
-        loop_hangs: Callable[[], bool] = lambda: False,
+        loop_hangs: Callable[[], bool],
     ) -> None:
         require_attributes("zookeeper", "kazoo", KAZOO_ATTRIBUTES)
         self._settings, self._timing, self._on_connected = settings, timing, on_connected
         self._loop_hangs = loop_hangs
         self._changed = threading.Condition()
         self._client: _Client | None = None
-        self._epoch = 0
+        self.epoch = 0
+        """A number that changes at every connect and disconnect."""
         self._last_session: int | None = None
         self._refused = False
         """True if the last login was refused."""
@@ -411,7 +410,7 @@ class Session:
             previous = self._client
             if previous is not None and not previous.dead:
                 return previous
-            self._client = client = _Client(self._settings, self._timing, self._settled, self._loop_hangs)
+            self._client = client = _Client(self._settings, self._timing, self._logged_in, self._loop_hangs)
             client.add_listener(lambda state: self._state_changed(client, state))
             client.start_async()
         if previous is not None:
@@ -423,7 +422,7 @@ class Session:
         if client is not self._client:
             return
         with self._changed:
-            self._epoch += 1
+            self.epoch += 1
             self._changed.notify_all()
             known, self._refused = self._refused, self._refused or client.refused
         if client.refused:
@@ -434,7 +433,7 @@ class Session:
         elif state == KazooState.SUSPENDED:
             logger.warning("Lost the connection to ZooKeeper; looking for a server at %s", self._settings.hosts)
 
-    def _settled(self, client: _Client, seconds: float, ping_seconds: float) -> None:
+    def _logged_in(self, client: _Client, seconds: float, ping_seconds: float) -> None:
         """Handle a successful login. kazoo's connection thread calls this."""
         if client is not self._client:
             return
@@ -442,7 +441,7 @@ class Session:
         self.unheard_seconds = ping_seconds + min(_TICK_SECONDS, seconds / 2) / 2  # The minimum is two ticks.
         with self._changed:
             self._refused = False
-            self._epoch += 1
+            self.epoch += 1
             previous, self._last_session = self._last_session, client.client_id[0]
             self._changed.notify_all()
         logger.info(
@@ -460,11 +459,6 @@ class Session:
         self._on_connected(previous not in (None, self._last_session))
 
     # ---------------------------------------------------------------- use
-
-    @property
-    def epoch(self) -> int:
-        """A number that changes at every connect and disconnect."""
-        return self._epoch
 
     @property
     def connected(self) -> bool:
@@ -485,7 +479,7 @@ class Session:
                 hosts = self._settings.hosts
                 brief = client.failure if client.failure and "," not in hosts else f"no connection to {hosts}{why}"
                 raise DcsError(f"no connection to ZooKeeper at {hosts}{why}", brief=brief)
-            return Link(client, session[0], self._epoch, budget)
+            return Link(client, session[0], self.epoch, budget)
 
     def run(self, operation: Callable[[Link], T], budget: Budget) -> T:
         """Run an operation, and repeat it if the connection breaks. Raises DcsError or KazooException."""

@@ -14,7 +14,7 @@ from ...config.keys.dcs import KNOWN
 from ...config.section import default_of
 from ...domain.values import join_host_port, split_host_port
 from ..errors import DcsConfigError, InvalidSetting
-from ..section import strict_section
+from ..section import strict_section, tls_file
 
 _PORT = KNOWN["zookeeper"].port
 _SCHEMES = ("auth", "digest", "host", "ip", "sasl", "super", "world", "x509")
@@ -63,19 +63,19 @@ class ZooKeeperSettings:
         """Parse the section. Raises DcsConfigError, which names the invalid setting."""
         values = strict_section("zookeeper", section)
         use_ssl = values["use_ssl"]
-        files = {name: str(section[name]) for name in ("cacert", "cert", "key") if use_ssl and section.get(name)}
-        for name, path in files.items():
-            _check_readable(name, path)
-        if "key" in files and "cert" not in files:
+        cacert, cert, key = (
+            tls_file("zookeeper", section, name, needed=True) if use_ssl else None for name in ("cacert", "cert", "key")
+        )
+        if key and not cert:
             raise DcsConfigError("zookeeper.key requires zookeeper.cert")
         password = section.get("key_password")
         return cls(
             _hosts(section.get("hosts")),
             use_ssl,
             values["verify"],
-            files.get("cacert"),
-            files.get("cert"),
-            files.get("key", files.get("cert")),
+            cacert,
+            cert,
+            key or cert,
             None if password is None else str(password),
             _acl(section.get("set_acls")),
             _auth(section.get("auth_data")),
@@ -95,14 +95,6 @@ def _hosts(given: Any) -> str:
     if not parts:
         raise DcsConfigError("zookeeper.hosts is missing. Set it to a list of the ZooKeeper servers as HOST:PORT")
     return ",".join(join_host_port(*part) for part in parts) + slash + chroot.strip()
-
-
-def _check_readable(name: str, path: str) -> None:
-    try:
-        with open(path, "rb"):
-            pass
-    except OSError as error:
-        raise InvalidSetting(f"zookeeper.{name}", f"cannot read {path}: {error.strerror}") from None
 
 
 def _acl(given: Any) -> tuple[ACL, ...] | None:

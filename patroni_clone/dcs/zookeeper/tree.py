@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from ...domain.cluster import MEMBERS, SYNC, RawKey
 from ...system.threads import Thread
-from ..backend import ChangeKind, kind_of
+from ..backend import OnChange
 from ..budget import Budget
 from ..errors import DcsError
 from ..own_writes import OwnWrites
@@ -51,8 +51,7 @@ class Node(Struct, frozen=True):
 
     @classmethod
     def of(cls, answer: tuple[bytes, Any]) -> Node:
-        """Convert kazoo's answer. Bytes that are not UTF-8 become replacement characters, so that the codec reports
-        them."""
+        """Convert kazoo's answer. Invalid UTF-8 becomes replacement characters, so that the codec reports it."""
         data, stat = answer
         value = (data or b"").decode("utf-8", "replace")
         return cls(value, stat.version, stat.czxid, stat.mzxid, stat.ephemeralOwner, stat.numChildren)
@@ -62,12 +61,7 @@ class Tree:
     """The cached keys, which one thread at a time refreshes. Without `notify`, nothing is watched or cached."""
 
     def __init__(
-        self,
-        base: str,
-        session: Session,
-        seconds: Callable[[], float],
-        own: OwnWrites,
-        notify: Callable[[str, ChangeKind], None] | None,
+        self, base: str, session: Session, seconds: Callable[[], float], own: OwnWrites, notify: OnChange | None
     ) -> None:
         self._base, self._session, self._seconds, self._own, self._notify = base, session, seconds, own, notify
         self._lock = threading.Lock()
@@ -113,12 +107,9 @@ class Tree:
         return self._refresh(link)
 
     def _refresh(self, link: Link) -> dict[str, RawKey]:
-        """Read the marked nodes, and report changes."""
-        if not self._lock.acquire(timeout=link.budget.remaining()):
-            raise DcsError("another read is still waiting for ZooKeeper")
-        try:
+        """Read the marked nodes, and report what other clients have changed. The first read reports nothing."""
+        with link.budget.holding(self._lock, "another read is still waiting for ZooKeeper"):
             sent = time.monotonic()
-            complete = False
             try:
                 if self._watch is None or link.epoch != self._epoch:
                     self._start_over(link.epoch)
@@ -129,16 +120,13 @@ class Tree:
                     self._read(link, marked)
                 if link.epoch != self._session.epoch:
                     raise Lost("the connection broke")
-                complete = True
-            finally:
-                if not complete:
-                    self._epoch = None
-            keys = self._visible_keys()
-            changes = self._changes(self._last_keys, keys)
+            except BaseException:
+                self._epoch = None
+                raise
+            keys, before = self._visible_keys(), self._last_keys
+            changes = [] if before is None else list(self._own.changes_by_others(before, keys))
             self._last_keys = keys
             self._own.seen_until(sent)
-        finally:
-            self._lock.release()
         if self._notify is not None:
             for key, kind in changes:
                 self._notify(key, kind)
@@ -211,17 +199,6 @@ class Tree:
                 continue
             keys[key] = RawKey(node.value, node.revision, str(node.owner) if node.owner else "")
         return keys
-
-    def _changes(self, before: Mapping[str, RawKey] | None, now: Mapping[str, RawKey]) -> list[tuple[str, ChangeKind]]:
-        """Return what other clients have changed. The very first read reports nothing."""
-        changes: list[tuple[str, ChangeKind]] = []
-        if before is None:
-            return changes
-        for key in sorted(before.keys() | now.keys()):
-            old, new = before.get(key), now.get(key)
-            if old != new and not self._own.made(key, new.value if new else None):
-                changes.append((key, kind_of(old.value if old else None, new.value if new else None)))
-        return changes
 
     # ---------------------------------------------------------------- watching
 

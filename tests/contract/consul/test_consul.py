@@ -490,7 +490,7 @@ def test_the_answer_of_a_proxy_is_not_that_of_consul(page: tuple[int, str]) -> N
             for call, answer, expected in (
                 (lambda: agent.kv.get("leader"), (404, ""), ("1", None)),
                 (lambda: agent.kv.put("leader", "n1", acquire="s"), (200, "false"), False),
-                (lambda: agent.create_session("n1", 15.0, ()), (200, '{"ID": "s"}'), "s"),
+                (lambda: agent.create_session("n1", 15.0), (200, '{"ID": "s"}'), "s"),
                 (lambda: agent.renew_session("s"), (200, '[{"ID": "s"}]'), True),
                 (lambda: agent.renew_session("s"), (404, "Session id 's' not found"), False),
                 (lambda: agent.transaction({"Verb": "delete", "Key": "leader"}), (200, index), 7),

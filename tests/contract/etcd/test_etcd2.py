@@ -357,7 +357,7 @@ def test_a_server_without_version_two_is_passed_over(tmp_path: Path, link: Calla
         dcs = link({"hosts": cluster.hosts})
         assert dcs.acquire_lock()
         dcs.backend._client.servers.failed(Endpoint("127.0.0.1", on.port), "as after a moment without an answer")  # type: ignore[attr-defined]
-        assert dcs.backend._client.nodes()[0].port == off.port  # type: ignore[attr-defined]
+        assert dcs.backend._client.servers.known()[0].port == off.port  # type: ignore[attr-defined]
         assert dcs.renew_lock(dcs.get_cluster().leader)
         with pytest.raises(DcsConfigError, match="does not serve the v2 API"):
             link({"hosts": [off.address], "use_proxies": True})
@@ -469,11 +469,11 @@ def test_the_other_servers_are_learnt_and_used(tmp_path: Path, link: Callable[..
 
         def learnt() -> bool:
             """A server that is busy may be asked a second time."""
-            known = {node.address for node in dcs.backend._client.nodes()}  # type: ignore[attr-defined]
+            known = {node.address for node in dcs.backend._client.servers.known()}  # type: ignore[attr-defined]
             return bool(dcs.renew_lock(dcs.get_cluster().leader)) and known == set(cluster.hosts)
 
         wait_until(learnt, what="the addresses of all servers")
-        assert [node.address for node in fixed.backend._client.nodes()] == cluster.hosts[:1]  # type: ignore[attr-defined]
+        assert [node.address for node in fixed.backend._client.servers.known()] == cluster.hosts[:1]  # type: ignore[attr-defined]
         cluster.servers[0].kill()
         assert wait_until(lambda: _works(lambda: dcs.renew_lock(dcs.get_cluster().leader)))
 

@@ -490,7 +490,9 @@ def test_the_cluster_survives_one_server_and_stops_with_two(three: EtcdCluster, 
     changes = Changes()
     dcs = _leader(connect, {"host": three.hosts[0]}, changes)  # the others are learnt from the first
     other = connect({"hosts": three.hosts[1:]}, "n2")
-    wait_until(lambda: _renewed(dcs) and len(dcs.backend._client.nodes()) == 3, what="the addresses of all servers")
+    wait_until(
+        lambda: _renewed(dcs) and len(dcs.backend._client.servers.known()) == 3, what="the addresses of all servers"
+    )
     three.servers[0].kill()
     wait_until(lambda: _renewed(dcs), what="renewal through another server")
     assert other.initialize("1", create=True)
@@ -538,12 +540,12 @@ def test_a_frozen_server_is_left_for_another_within_the_budget(three: EtcdCluste
     assert dcs.acquire_lock()
     known = dcs.get_cluster().leader
     assert dcs.renew_lock(known), "together with the read"
-    current = dcs.backend._client.nodes()[0]
+    current = dcs.backend._client.servers.known()[0]
     frozen = next(s for s in three.servers if s.port == current.port)
     frozen.freeze()
     try:
         assert dcs.renew_lock(known)
-        assert dcs.backend._client.nodes()[0] != current
+        assert dcs.backend._client.servers.known()[0] != current
     finally:
         frozen.thaw()
 

@@ -27,7 +27,7 @@ from patroni_clone.dcs.etcd3.wire import (
     WatchResponse,
 )
 from patroni_clone.dcs.etcd_common import servers
-from patroni_clone.dcs.etcd_common.endpoints import Endpoint, EtcdSettings, begun_again, slices
+from patroni_clone.dcs.etcd_common.endpoints import Endpoint, EtcdSettings, divide_timeout, order_for_retry
 from patroni_clone.dcs.etcd_common.servers import EndpointError
 from patroni_clone.domain.timing import Deadline
 from testbed.dcs.etcd import LONG_TIMEOUTS, QUICK, EtcdCluster, EtcdFixture, etcdctl, wait_until, with_passwords
@@ -214,7 +214,7 @@ def test_a_server_that_takes_no_login_by_certificate_is_passed_over(tmp_path: Pa
         dcs.backend._client.servers.failed(
             Endpoint("127.0.0.1", guarded.port, True), "as after a moment without an answer"
         )
-        assert dcs.backend._client.nodes()[0].port == plain.port
+        assert dcs.backend._client.servers.known()[0].port == plain.port
         assert dcs.renew_lock(dcs.get_cluster().leader)
         with pytest.raises(DcsConfigError, match="user name is empty"):
             connect({"hosts": hosts[:1], "use_proxies": True, **section})
@@ -268,11 +268,11 @@ def test_wrong_settings_are_named(section: dict[str, Any], words: str) -> None:
     [(1, (3, 10 / 3)), (2, (2, 2.5)), (3, (1, 10 / 3)), (5, (1, 2.0)), (12, (1, 1.0))],
 )
 def test_ten_seconds_are_shared_among_the_servers(nodes: int, expected: tuple[int, float]) -> None:
-    assert slices(10, nodes) == pytest.approx(expected)
+    assert divide_timeout(10, nodes) == pytest.approx(expected)
 
 
 def test_a_short_budget_reaches_three_servers() -> None:
-    assert slices(2, 3) == pytest.approx((1, 2 / 3))
+    assert divide_timeout(2, 3) == pytest.approx((1, 2 / 3))
 
 
 @pytest.mark.parametrize("fixed", [True, False])
@@ -281,14 +281,14 @@ def test_every_server_gets_its_turn_however_short_the_budget(fixed: bool) -> Non
     nodes, asked = configured, []
     for _ in range(3):
         asked.append(nodes[0])  # gives no answer and goes to the end
-        nodes = begun_again(nodes[1:] + nodes[:1], configured, fixed=fixed)
+        nodes = order_for_retry(nodes[1:] + nodes[:1], configured, fixed=fixed)
     assert set(asked) == set(configured)
 
 
 def test_new_addresses_are_asked_soon_and_fixed_ones_only() -> None:
     a, b, new = (Endpoint("h", port) for port in (1, 2, 3))
-    assert begun_again((a, b), (new,)) == (a, new, b)
-    assert begun_again((a, b), (b, new), fixed=True) == (b, new)
+    assert order_for_retry((a, b), (new,)) == (a, new, b)
+    assert order_for_retry((a, b), (b, new), fixed=True) == (b, new)
 
 
 def test_a_list_of_servers_that_did_not_come_is_asked_for_again_soon(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -457,7 +457,7 @@ def test_new_settings_are_used_at_once_and_bad_ones_never(etcd: EtcdFixture, con
     dcs.reload({"hosts": [etcd.server.address], "use_proxies": True})
     wait_until(lambda: dcs.backend._client.servers.settings.fixed)
     assert dcs.touch_member({"state": "b"})
-    assert dcs.backend._client.nodes() == (Endpoint("127.0.0.1", etcd.server.port),)
+    assert dcs.backend._client.servers.known() == (Endpoint("127.0.0.1", etcd.server.port),)
 
 
 # ------------------------------------------------------------------------------------------------ on the wire

@@ -171,7 +171,7 @@ def test_a_refused_member_list_is_no_expired_token(
         assert dcs.get_cluster().unlocked
         assert handler.calls.count(MEMBER_LIST.path) == lists
         assert handler.calls.count(AUTHENTICATE.path) == 1
-        assert {endpoint.port for endpoint in dcs.backend._client.nodes()} == {port, other}
+        assert {endpoint.port for endpoint in dcs.backend._client.servers.known()} == {port, other}
     finally:
         server.stop(None).wait()
 

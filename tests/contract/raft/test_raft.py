@@ -29,6 +29,7 @@ from patroni_clone.dcs import DcsConfigError, DcsError, raft
 from patroni_clone.dcs.raft.node import RaftNode
 from patroni_clone.dcs.raft.settings import TIMERS, RaftSettings
 from patroni_clone.dcs.raft.store import KVStoreTTL
+from patroni_clone.dcs.raft.survey import send_command
 from patroni_clone.dcs.raft.transport import Contact, strip_known_entries
 from patroni_clone.domain.timing import Timing
 from testbed.dcs.etcd import LONG_TIMEOUTS
@@ -534,7 +535,7 @@ def test_admin_tool_shows_the_status(three: Members) -> None:
 
 def test_members_command_names_the_leader(three: Members) -> None:
     def leaders() -> list[int]:
-        rows = three.running[0].backend._node._admin_command(three.addresses[1], ["members"], 60)
+        rows = send_command(three.running[0].backend._node.settings, three.addresses[1], ["members"], 60)
         assert {row["addr"] for row in rows} == set(three.addresses)
         return [three.addresses.index(row["addr"]) for row in rows if row["leader"]]
 

@@ -54,7 +54,7 @@ def test_a_server_that_is_stopped_during_the_login_refuses_no_password(
     monkeypatch.setattr(ConnectionHandler, "_authenticate_with_sasl", log_in)
     dcs_fixture = ZooKeeperFixture(tmp_path, shared=True)
     settings = ZooKeeperSettings(dcs_fixture.server.address, auth_data=(("sasl", "batman:robin"),))
-    session = Session(settings, LONG_TIMEOUTS, lambda lost: None)
+    session = Session(settings, LONG_TIMEOUTS, lambda lost: None, lambda: False)
     try:
         assert session.link(Budget(LONG_TIMEOUTS.retry_timeout)).session
         assert logins == 2
