@@ -1,1 +1,1 @@
-"""The daemon's log, and the lasting problems that it publishes."""
+"""The daemon's log, and the remarks in which the daemon publishes lasting problems."""

@@ -1,4 +1,4 @@
-"""What the daemon has refused or failed to do, for as long as that lasts.
+"""Remarks, which are messages about what the daemon has refused or failed to do. Each lasts as long as its cause.
 
 Remarks are published in the member key and by `GET /remarks`; `patronictl list` and `patronictl doctor` show them. The
 API serves them without authentication, so a remark must contain neither a secret nor the output of a user's script.

@@ -98,7 +98,7 @@ class _QueueHandler(logging.Handler):
         """The configured level of each logger. The root logger's name is empty."""
 
     def _is_unwanted_error(self, record: logging.LogRecord) -> bool:
-        """Loggers pass errors on at every level, because `Remarks.attempt` needs them, so they are dropped here."""
+        """Return True for an error below the configured level. Loggers pass all errors on, for `Remarks.attempt`."""
         name = record.name
         while name and not self.levels.get(name):
             name = name.rpartition(".")[0]
@@ -169,23 +169,23 @@ class Logs:
         self._stream = stream
         self._target: logging.Handler = _Stream(stream)
         self._target.setFormatter(_Formatter(default_of("log.format"), None, brief=False))
-        self._entry = _QueueHandler()
-        self._entry.direct = self._target
+        self._handler = _QueueHandler()
+        self._handler.direct = self._target
         self._thread: Thread | None = None
         self._reported_lost = 0
         root = logging.getLogger()
-        root.addHandler(self._entry)
+        root.addHandler(self._handler)
         root.setLevel(logging.DEBUG)
 
     @property
     def queue_size(self) -> int:
         """The number of records that have not been written yet."""
-        return self._entry.queue.qsize()
+        return self._handler.queue.qsize()
 
     @property
     def records_lost(self) -> int:
         """The number of records that were dropped because the queue was full."""
-        return self._entry.lost
+        return self._handler.lost
 
     @property
     def in_file(self) -> bool:
@@ -196,42 +196,42 @@ class Logs:
         """Start the writer thread, and send all further records through the queue."""
         if self._thread is None:
             self._thread = start_thread("log", self._write)
-            self._entry.direct = None
+            self._handler.direct = None
 
     def reload(self, section: Mapping[str, Any]) -> list[str]:
         """Apply the `log` section, and return the failures. An invalid value is logged, and its default applies."""
         given = {name: value for name, value in section.items() if value is not False}  # `dir: no` is not a name
         values, level = Section("log", given), self._level(section.get("level"))
         self._set_levels(level, values["loggers"])
-        self._entry.resize(values["max_queue_size"])
-        self._entry.hold_back = level == logging.INFO
-        self._entry.deduplicate = values["deduplicate_heartbeat_logs"]
+        self._handler.resize(values["max_queue_size"])
+        self._handler.hold_back = level == logging.INFO
+        self._handler.deduplicate = values["deduplicate_heartbeat_logs"]
         formatter, failures = _formatter(values, section.get("format"))
         return failures + self._set_output(values, formatter)
 
     def close(self, timeout: float = 5.0) -> bool:
         """Write the queued records and stop the thread. Return False if that times out, so that records are lost."""
-        self._entry.release_held()
+        self._handler.release_held()
         if self._thread is not None:
             try:
-                self._entry.queue.put(_STOP, timeout=timeout)
+                self._handler.queue.put(_STOP, timeout=timeout)
             except queue.Full:
                 return False
             self._thread.join(timeout)
             if self._thread.is_alive():
                 return False
             self._thread = None
-        self._entry.direct = self._target
+        self._handler.direct = self._target
         return True
 
     def detach(self) -> None:
         """Remove the handler from the root logger and close the output."""
-        logging.getLogger().removeHandler(self._entry)
+        logging.getLogger().removeHandler(self._handler)
         self._target.close()
 
     def _write(self) -> None:
         target = self._target
-        while (record := self._entry.queue.get()) is not _STOP:
+        while (record := self._handler.queue.get()) is not _STOP:
             if target is not self._target:
                 with suppress(OSError):  # Closing fails if the handler has data that it could not write.
                     target.close()
@@ -239,7 +239,8 @@ class Logs:
             target.handle(record)
             if self.records_lost > self._reported_lost:
                 lost, self._reported_lost = self.records_lost - self._reported_lost, self.records_lost
-                target.handle(_warning_record(f"QueueHandler has lost {lost} log records"))
+                text = f"QueueHandler has lost {lost} log records"
+                target.handle(logging.LogRecord(__name__, logging.WARNING, __file__, 0, text, (), None))
 
     @staticmethod
     def _level(name: object) -> int:
@@ -251,9 +252,9 @@ class Logs:
 
     def _set_levels(self, root: int, loggers: Mapping[Any, object]) -> None:
         wanted = {name: self._level(level) for name, level in levels_by_logger(loggers).items()} | {"": root}
-        for name, level in (dict.fromkeys(self._entry.levels.keys() - wanted, logging.NOTSET) | wanted).items():
+        for name, level in (dict.fromkeys(self._handler.levels.keys() - wanted, logging.NOTSET) | wanted).items():
             logging.getLogger(name).setLevel(min(level, logging.ERROR))
-        self._entry.levels = wanted
+        self._handler.levels = wanted
 
     def _set_output(self, values: Section, formatter: logging.Formatter) -> list[str]:
         """Switch to another output if the settings require it, and set the formatter. Return the failures."""
@@ -274,16 +275,12 @@ class Logs:
             target = _Stream(self._stream)
         target.setFormatter(formatter)
         old, self._target = self._target, target
-        if self._entry.direct is not None:
-            self._entry.direct = target
+        if self._handler.direct is not None:
+            self._handler.direct = target
         # A running writer thread closes the old output itself, because it may be blocked in the middle of a line.
         if old is not target and self._thread is None:
             old.close()
         return failures
-
-
-def _warning_record(text: str) -> logging.LogRecord:
-    return logging.LogRecord(__name__, logging.WARNING, __file__, 0, text, (), None)
 
 
 def _formatter(values: Section, form: Any) -> tuple[logging.Formatter, list[str]]:

@@ -34,7 +34,7 @@ from .. import __version__
 from ..domain.timing import Deadline
 from ..domain.values import format_error, is_true, mapping_at
 from ..system.addresses import MEMBER_NAMES
-from ..system.file_version import file_version
+from ..system.files import file_version
 from ..system.tls import client_context, load_certificate
 
 MAX_ANSWER_BYTES = 16 << 20

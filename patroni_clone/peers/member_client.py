@@ -23,13 +23,13 @@ from ..domain.member_status import MemberStatus
 from ..domain.timing import Deadline
 from ..domain.values import is_true, mapping_at
 from ..log.log_once import LogOnce
-from ..system.file_version import file_version
+from ..system.files import file_version
 from ..system.threads import try_start_thread
 from .httpclient import ApiClient, ApiUnreachable, Response, among_members, endpoint_url, password_header
 
 logger = logging.getLogger(__name__)
 
-_EXAMINATION_SECONDS = 10.0
+_CHECK_SECONDS = 10.0
 _from_ca: dict[tuple[object, ...], bool] = {}
 """Whether the member at an address has a certificate from one version of the CA file. All clients share this."""
 _warnings = LogOnce(logger)
@@ -44,7 +44,7 @@ class MemberClient:
         self._cafile = ctl.get("cacert") or mapping_at(config, "restapi").get("cafile")
         already_decided = relaxed is config or ctl.get("certfile") or is_true(ctl.get("insecure"))
         self._guards = bool(self._cafile and password_header(config) and not already_decided)
-        self._next_examination = Deadline(0)
+        self._next_check = Deadline(0)
         self._trusting = ApiClient(relaxed, connections=connections)
         self._verifying = ApiClient(relaxed, connections=connections, issuer_only=True)
         self._anonymous = ApiClient(relaxed, connections=connections, authenticated=False)
@@ -53,18 +53,18 @@ class MemberClient:
         for client in (self._trusting, self._verifying, self._anonymous):
             client.close()
 
-    def examine_in_advance(self, urls: Iterable[str]) -> None:
-        """Look at each member's certificate in the background, before another server can get the member's address."""
+    def check_certificates(self, urls: Iterable[str]) -> None:
+        """Check each member's certificate in the background, before another server can get the member's address."""
 
-        def examine(url: str) -> None:
+        def check(url: str) -> None:
             if self._key(url) not in _from_ca:
                 with suppress(ApiUnreachable):
                     self.request("GET", endpoint_url(url, "liveness"))
 
-        if self._next_examination.passed:
-            self._next_examination = Deadline(_EXAMINATION_SECONDS)
+        if self._next_check.passed:
+            self._next_check = Deadline(_CHECK_SECONDS)
             for url in filter(self._is_guarded, urls):
-                try_start_thread("certificate", examine, url)
+                try_start_thread("certificate", check, url)
 
     def request(
         self,

@@ -101,12 +101,12 @@ class Peers:
         self._wal_client.close()
 
     def prepare(self, cluster: Cluster | None, name: str) -> None:
-        """Do in the background what would delay the next requests of the member `name`."""
+        """Resolve names, open connections and check certificates in the background. `name` is this member's name."""
         if cluster is not None:
             self._failsafe = cluster.failsafe or {}
             self.resolve_in_advance(cluster.members)
             self._connect_in_advance(cluster, name)
-            self._client.examine_in_advance(member.api_url or "" for member in cluster.members if member.name != name)
+            self._client.check_certificates(member.api_url or "" for member in cluster.members if member.name != name)
 
     def resolve_in_advance(self, members: Sequence[Member]) -> None:
         """Look up the members' host names in the background, so that failsafe mode and elections work without DNS."""
@@ -158,9 +158,7 @@ class Peers:
                 return PeerAnswer(member.name, error="timed out")
             return self._ask(client, member, left, logging.INFO if enough is None else logging.DEBUG, former_scope)
 
-        return self._in_parallel(
-            members, call, lambda name, why: PeerAnswer(name, error=why), self._ask_seconds, enough
-        )
+        return self._in_parallel(members, call, _no_answer, self._ask_seconds, enough)
 
     def request_votes(self, members: Sequence[Member], candidate: str, needed: int) -> dict[str, PeerAnswer]:
         """See `ports.Peers.request_votes`."""
@@ -183,9 +181,7 @@ class Peers:
         def enough(answers: Mapping[str, PeerAnswer]) -> bool:
             return sum(answer.detached for answer in answers.values()) >= needed
 
-        return self._in_parallel(
-            members, call, lambda name, why: PeerAnswer(name, error=why), self._ask_seconds, enough
-        )
+        return self._in_parallel(members, call, _no_answer, self._ask_seconds, enough)
 
     def send_wal(self, pieces: Sequence[tuple[Member, WalPiece]], awaited: Collection[str]) -> dict[str, WalReceipt]:
         """See `ports.Peers.send_wal`."""
@@ -229,7 +225,7 @@ class Peers:
         not wait.
         """
         client, body = self._upgrade_client, {"action": "check", "to": to // 10000, "bin_dir": bin_dir}
-        found = {member.name: unexamined(member.name, "it has not answered in time") for member in members}
+        found = {member.name: unexamined(member.name, _NO_ANSWER) for member in members}
         deadline = time.monotonic() + EXAMINE_SECONDS
 
         def ask(member: Member) -> None:
@@ -319,6 +315,10 @@ class Peers:
         return answers
 
 
+def _no_answer(name: str, why: str) -> PeerAnswer:
+    return PeerAnswer(name, error=why)
+
+
 def _job(
     call: Call[T], client: MemberClient, member: Member, deadline: float, done: queue.SimpleQueue[tuple[str, T]]
 ) -> Callable[[], None]:
@@ -355,7 +355,7 @@ def _request_consent(
     body: dict[str, Any] = {"name": ping.name, "conn_url": ping.conn_url, "api_url": ping.api_url}
     body["slots"] = dict(ping.slots)
     if scope is not None:
-        body |= {"member": member.name, "scope": scope}  # another one may have its address now, and must not consent
+        body |= {"member": member.name, "scope": scope}  # Another member at this address must not consent.
     if not ping.checkpointed:
         body["checkpoint_after_promote"] = False
     until = time.monotonic() + left
@@ -382,9 +382,9 @@ def verified_answer(name: str, scope: str | None, status: int, document: object)
     A container can get the address of a stopped one within seconds. If the WAL position of another cluster were taken
     for that of a member, the election would choose the wrong primary, or none.
     """
-    own = read_status(document)
-    if scope is not None and own.is_from_other(name, scope):
-        owner = f"member {own.name or name} of cluster {own.scope or scope}"
+    reported = read_status(document)
+    if scope is not None and reported.is_from_other(name, scope):
+        owner = f"member {reported.name or name} of cluster {reported.scope or scope}"
         return PeerAnswer(name, error=f"its address now belongs to {owner}")
     return parse_answer(name, status, document)
 
@@ -393,45 +393,50 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
     """Parse a member's status document. The result has an `error` if the document contains no WAL position."""
     if not isinstance(document, Mapping):
         return PeerAnswer(name, error=f"its answer (status {status}) is not a JSON object")
-    own = read_status(document)
-    if not own.has_wal:
+    reported = read_status(document)
+    if not reported.has_wal:
         return PeerAnswer(
             name,
-            f"it does not report a WAL position, because its PostgreSQL is {own.state or None!r}",
-            uninitialized=own.state in (PgState.STOPPED, PgState.CREATING_REPLICA) and own.role == Role.UNINITIALIZED,
-            starting=own.state in (PgState.STARTING, PgState.RESTARTING),
-            start_failed=own.state in (PgState.START_FAILED, PgState.RESTART_FAILED),
+            f"it does not report a WAL position, because its PostgreSQL is {reported.state or None!r}",
+            uninitialized=reported.state in (PgState.STOPPED, PgState.CREATING_REPLICA)
+            and reported.role == Role.UNINITIALIZED,
+            starting=reported.state in (PgState.STARTING, PgState.RESTARTING),
+            start_failed=reported.state in (PgState.START_FAILED, PgState.RESTART_FAILED),
             server_down=True,
-            unreadable=not own.system_identifier,
-            stored_commit_end=own.stored_commit_end,
+            unreadable=not reported.system_identifier,
+            stored_commit_end=reported.stored_commit_end,
         )
-    primary = own.writes_wal or primary_role(own.role)
+    primary = reported.writes_wal or primary_role(reported.role)
     # Patroni before 3.0 does not report whether a standby streams.
-    reports_streaming = own.replication_state or (parse_int(own.version.partition(".")[0]) or 0) >= 3
+    reports_streaming = reported.replication_state or (parse_int(reported.version.partition(".")[0]) or 0) >= 3
     return PeerAnswer(
         name,
         in_recovery=not primary,
-        position=own.position,
-        timeline=own.timeline,
-        watchdog_failed=own.watchdog_failed,
-        replaying=own.replaying,
-        stored_commit_end=own.stored_commit_end,
-        streaming=own.streaming if reports_streaming and not primary else None,
-        begun=own.timeline_begun,
-        system_identifier=own.system_identifier,
-        replayed=0 if primary else own.replayed,
-        replay_blocked=own.replay_blocked,
-        replay_paused=own.replay_paused,
-        replay_delayed=own.replay_delayed,
-        replay_rate=own.replay_rate,
-        standbys=tuple(standby for standby, state in own.senders if state == "streaming"),
-        site=own.site or None,
-        able=own.able,
-        vetoes=own.vetoes,
-        recovery_seconds=own.crash_recovery_seconds,
-        trouble=own.fault.why if own.fault else "",
-        no_room=own.fault is not None and own.fault.no_room,
-        rooms={at: DiskSpace(own.free[at], own.size.get(at, 0)) for at in PLACES if at in own.free and own.size},
+        position=reported.position,
+        timeline=reported.timeline,
+        watchdog_failed=reported.watchdog_failed,
+        replaying=reported.replaying,
+        stored_commit_end=reported.stored_commit_end,
+        streaming=reported.streaming if reports_streaming and not primary else None,
+        begun=reported.timeline_begun,
+        system_identifier=reported.system_identifier,
+        replayed=0 if primary else reported.replayed,
+        replay_blocked=reported.replay_blocked,
+        replay_paused=reported.replay_paused,
+        replay_delayed=reported.replay_delayed,
+        replay_rate=reported.replay_rate,
+        standbys=tuple(standby for standby, state in reported.senders if state == "streaming"),
+        site=reported.site or None,
+        able=reported.able,
+        vetoes=reported.vetoes,
+        recovery_seconds=reported.crash_recovery_seconds,
+        trouble=reported.fault.why if reported.fault else "",
+        no_room=reported.fault is not None and reported.fault.no_room,
+        rooms={
+            at: DiskSpace(reported.free[at], reported.size.get(at, 0))
+            for at in PLACES
+            if at in reported.free and reported.size
+        },
     )
 
 
@@ -457,8 +462,8 @@ def daemon_answers(url: str, config: Mapping[str, Any]) -> bool:
     except ApiUnreachable as error:
         logger.debug("No daemon responds at %s: %s", url, error)
         return False
-    own = MemberStatus(document)
-    return own.recognized and (own.name, own.scope) == (str(config["name"]), str(config["scope"]))
+    reported = MemberStatus(document)
+    return reported.recognized and (reported.name, reported.scope) == (str(config["name"]), str(config["scope"]))
 
 
 def name_taken(member: Member, config: Mapping[str, Any]) -> bool:

@@ -1,4 +1,4 @@
-"""Asks all members how they are, within a fixed time. The daemon and `patronictl status` both use it.
+"""Collects the status and probe results of all members within a fixed time, for the daemon and `patronictl status`.
 
 It has its own threads and connections, so a member that does not respond delays neither an election nor failsafe mode.
 """
@@ -45,7 +45,7 @@ _TLS_ERRORS = (SSLError, FileNotFoundError, PermissionError)
 
 
 class _Clients:
-    """The client for requests without the password, and the one that may have to verify a member before it sends it."""
+    """Two clients: one that never sends the password, and one that verifies the member first if that is configured."""
 
     def __init__(self, config: Mapping[str, Any], idle_seconds: float | None = None) -> None:
         relaxed, client = among_members(config), partial(ApiClient, connections=1, idle_seconds=idle_seconds)
@@ -104,7 +104,7 @@ class Survey:
     def ask_leader(self, leader: Member, max_age: int) -> object:
         """Return the leader's response to GET /summary, or None. The leader may have to wait for a silent member.
 
-        Its survey tests the password that each member demands. A member that sends another must test that itself."""
+        The leader tests the REST API's own password, so the result is None if `ctl.authentication` has another."""
         if self._has_own_password:
             return None
         found: list[object] = [None]
@@ -174,11 +174,16 @@ class Survey:
         if facts.status is None:
             yield facts
             return
-        ours = bool(facts.reported.release)  # Patroni has no inspection, and cannot test a password.
-        missing = [*[_PROBES] * ours, _STATUS, _REMARKS, *[_ACCESS] * (ours and bool(self._password))]
+        is_patroni_clone = bool(facts.reported.release)  # Patroni has no inspection, and cannot test a password.
+        missing = [
+            *[_PROBES] * is_patroni_clone,
+            _STATUS,
+            _REMARKS,
+            *[_ACCESS] * (is_patroni_clone and bool(self._password)),
+        ]
         document: Any = {}
 
-        def so_far() -> MemberFacts:
+        def partial_facts() -> MemberFacts:
             unchecked = (*facts.inspection.unchecked, *missing)
             return replace(facts, inspection=replace(facts.inspection, unchecked=unchecked))
 
@@ -188,22 +193,22 @@ class Survey:
                 return document[key] if key in document else get(path).json()
             return None
 
-        yield so_far()
+        yield partial_facts()
         with suppress(ApiUnreachable):
-            if ours and isinstance(found := get("inspection", query=wanted).json(), dict):
+            if is_patroni_clone and isinstance(found := get("inspection", query=wanted).json(), dict):
                 document, facts = found, replace(facts, inspection=read_inspection(found))
                 missing.remove(_PROBES)
-                yield so_far()
+                yield partial_facts()
         status = MemberStatus(part("status", "patroni"))  # This has the current WAL position.
         if status.state and status.recognized and not wrong_member_message(member, self._scope, status):
             facts = replace(facts, status=status)
             missing.remove(_STATUS)
-            yield so_far()
+            yield partial_facts()
             # Patroni returns its status for a path that it does not know.
             if status.state != "unknown" and (remarks := part("remarks", "remarks")) is not None:
                 facts = replace(facts, remarks=[str(text) for text in remarks] if isinstance(remarks, list) else ())
                 missing.remove(_REMARKS)
-                yield so_far()
+                yield partial_facts()
         if _ACCESS in missing:
             # The password is sent only now, because the address of a stopped member may belong to another program.
             try:
@@ -213,7 +218,7 @@ class Survey:
                 if not isinstance(error.__cause__, _TLS_ERRORS):
                     return
             missing.remove(_ACCESS)
-            yield so_far()
+            yield partial_facts()
 
     def _read(self, member: Member, answer: Response) -> MemberFacts:
         status = MemberStatus(answer.json())

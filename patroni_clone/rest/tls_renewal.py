@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ..domain.values import is_true, mapping_at
-from ..system.file_version import file_version
+from ..system.files import file_version
 from ..system.threads import try_start_thread
 from .listener import tls_context
 from .settings import RestConfigError, TlsSettings

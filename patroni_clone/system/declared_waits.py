@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 DISK_SECONDS = 15.0
-"""A disk that has not completed one operation in this time hangs."""
+"""A disk counts as hung if it has not completed one operation in this time."""
 LOOKUP_SECONDS = 120.0
 """The resolver gives up sooner, even with several name servers and search domains."""
-_MUTEX_SECONDS = 0.1  # between two looks at the thread that holds a mutex
+_MUTEX_SECONDS = 0.1  # How often a thread that waits for a mutex checks on its holder.
 
 _deadlines: dict[int, float] = {}
 """The monotonic time at which each waiting thread counts as hung. A thread changes only its own entry."""

@@ -1,4 +1,4 @@
-"""Reads optional files, creates files in memory, and replaces files atomically."""
+"""Reads optional files, detects changed files, creates files in memory, and replaces files atomically."""
 
 from __future__ import annotations
 
@@ -70,6 +70,16 @@ def read_start(path: str, size: int) -> bytes:
             os.close(descriptor)
     except OSError:
         return b""
+
+
+def file_version(path: object) -> object:
+    """Return a value that changes when the file is written or replaced, or None if there is no such file."""
+    if not path:
+        return None
+    with suppress(OSError, ValueError):
+        status = os.stat(str(path))
+        return status.st_ino, status.st_size, status.st_ctime_ns
+    return None
 
 
 def memory_file(name: str) -> int:

@@ -1,7 +1,7 @@
 """Calculates how much of a disk the daemon may occupy with files that the server does not need.
 
-Old data directories, rollback data and leftover slots are given up when a disk `needs_space_of` them. Optional work,
-such as the verification of a backup, stops earlier, so that it never causes their deletion.
+Old data directories, rollback data and leftover slots are deleted when the disk runs low (`needs_space_of`). Optional
+work, such as the verification of a backup, stops earlier, so that it never causes their deletion.
 """
 
 from __future__ import annotations
@@ -33,12 +33,13 @@ class DiskSpace(Struct, frozen=True):
         return self.free - size >= self.reserve
 
     def reserve_beside(self, size: int) -> int:
-        """Return the free space below which files of this size are given up.
+        """Return the free space below which files of this size are deleted.
 
         Files that take less than is still free do not fill the disk, so they stay until it is about to be full."""
         return min(self.reserve, max(size, _GIGABYTE))
 
     def needs_space_of(self, size: int) -> bool:
+        """Return True if the disk is so full that files of this size must be deleted."""
         return self.free < self.reserve_beside(size)
 
     def reserve_for_optional_work(self, *, beside_kept_data: bool) -> int:

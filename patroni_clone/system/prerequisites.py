@@ -1,4 +1,4 @@
-"""What the daemon's process needs before it creates any part: the database driver, and its threads' memory."""
+"""Prepares the daemon's process at startup: checks the database driver, and limits the memory that threads use."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Fatal(Exception):
 
 
 def check_driver() -> None:
-    """Raises Fatal when there is no usable PostgreSQL driver."""
+    """Raise Fatal if there is no usable PostgreSQL driver."""
     wanted = "FATAL: Patroni requires psycopg2>=2.5.4 or psycopg2-binary"
     try:
         import psycopg2

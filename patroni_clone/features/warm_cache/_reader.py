@@ -13,7 +13,7 @@ from resource import RUSAGE_SELF, getrusage
 
 from msgspec import json
 
-from ...system.cache_memory import cache_memory
+from ...system.capacity import cache_memory
 from .budget import Budget, choose, is_full, read_by_sessions
 from .files import Descriptor, PageCache, relation_files
 from .messages import IDLE_FACTOR, Progress, ReadRequest

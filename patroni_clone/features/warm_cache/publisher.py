@@ -11,7 +11,7 @@ from psycopg2.extensions import libpq_version
 from ...loop.log import log_and_continue
 from ...postgresql.server.connection import SAFE_OPTIONS, known_keywords
 from ...postgresql.server.runtime import ServerRuntime
-from ...system.cache_memory import bytes_read
+from ...system.capacity import bytes_read
 from ...system.threads import Thread, try_start_thread
 from .child import Child, ChildError
 from .list_messages import ListRequest, ListResult, from_fields

@@ -3,7 +3,7 @@
 import pytest
 
 from patroni_clone.features.warm_cache.budget import Budget, choose
-from patroni_clone.system.cache_memory import cache_memory
+from patroni_clone.system.capacity import cache_memory
 
 MEMORY = 1_000_000
 
