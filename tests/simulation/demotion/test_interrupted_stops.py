@@ -87,6 +87,17 @@ def test_a_lease_by_consent_outlasts_the_expiry_of_the_lock(primary: SimNode) ->
     assert call(primary, lambda: (state.lease.extend(seen), state.lease.by_consent)) == (False, True)
 
 
+def test_the_lease_ends_when_a_renewal_finds_that_another_member_holds_the_lock(primary: SimNode) -> None:
+    state = state_of(primary)
+    seen, successor = state.view.leader, others(primary.world, primary)[0]
+
+    def renew_lost_lock() -> tuple[bool, bool, float]:
+        primary.world.store.put(LEADER, successor.name)
+        return state.lease.left > 0, state.lease.extend(seen), state.lease.until
+
+    assert call(primary, renew_lost_lock) == (True, False, 0.0)
+
+
 def test_a_stopping_daemon_keeps_its_lease_during_a_short_outage_of_the_dcs(primary: SimNode, faults: Any) -> None:
     state = state_of(primary)
     faults.setattr(primary.dcs, "renew_lock", failing(DcsError("unreachable")))
