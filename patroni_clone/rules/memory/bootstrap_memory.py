@@ -1,4 +1,4 @@
-"""The memory of the creation of the cluster, and its transitions."""
+"""What the loop remembers between cycles about the creation of the cluster, and the steps that update it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory of the race for the leader lock, and its transitions."""
+"""What the loop remembers between cycles about the race for the leader lock, and the steps that update it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory of an orderly stop, and its transitions."""
+"""What the loop remembers between cycles about a planned stop, and the steps that update it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .assignment import assigner
 
 
 class HandoverMemory(Struct, frozen=True):
-    """The orderly stop that is in progress: a shutdown, a restart, a switchover or the demotion of the cluster.
+    """The planned stop that is in progress: a shutdown, a restart, a switchover or the demotion of the cluster.
 
     The procedure that sets `leaving_sync` or `switchover_cancelled` also clears it. `handing_over` outlasts its
     procedure."""

@@ -1,4 +1,4 @@
-"""The memory of the server's health, and its transitions."""
+"""What the loop remembers between cycles about the server's health, and the steps that update it."""
 
 from __future__ import annotations
 

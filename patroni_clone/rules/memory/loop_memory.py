@@ -1,4 +1,4 @@
-"""The groups of the loop's memory, combined in one value."""
+"""`LoopMemory`, the immutable value that combines all that the loop remembers between cycles."""
 
 from __future__ import annotations
 

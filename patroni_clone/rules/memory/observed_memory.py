@@ -1,4 +1,4 @@
-"""The memory of earlier observations, and its transitions."""
+"""What the loop remembers between cycles about earlier observations, and the steps that update it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory of a promotion, and its transitions."""
+"""What the loop remembers between cycles about a promotion, and the steps that update it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory of starts of the server, and its transitions."""
+"""What the loop remembers between cycles about starts of the server, and the steps that update it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory of standbys and slots, and its transitions."""
+"""What the loop remembers between cycles about standbys and slots, and the steps that update it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The memory of point-in-time restores, and its transitions. Only the rules in `features.backup.restore` read it."""
+"""What the loop remembers between cycles about point-in-time restores, and the steps that update it.
+
+Only the rules in `features.backup.restore` read it.
+"""
 
 from __future__ import annotations
 

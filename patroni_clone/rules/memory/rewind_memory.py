@@ -1,4 +1,4 @@
-"""The memory of divergence and pg_rewind, and its transitions."""
+"""What the loop remembers between cycles about divergence and pg_rewind, and the steps that update it."""
 
 from __future__ import annotations
 

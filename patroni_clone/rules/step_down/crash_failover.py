@@ -65,8 +65,8 @@ def _describe_primary(obs: Observation) -> LastPrimary:
     return LastPrimary(
         server.timeline,
         commits_wait=False,
-        local_slots=obstacles.foreign(obs, server.slots),
-        foreign_receivers=obstacles.foreign(obs, (sender.application_name for sender in server.walsenders)),
+        local_slots=obstacles.without_members(obs, server.slots),
+        foreign_receivers=obstacles.without_members(obs, (sender.application_name for sender in server.walsenders)),
     )
 
 

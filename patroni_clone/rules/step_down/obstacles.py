@@ -30,7 +30,7 @@ def find(obs: Observation, method: str, fault: Fault | None = None) -> str:
     return ""
 
 
-def foreign(obs: Observation, names: Iterable[str]) -> tuple[str, ...]:
+def without_members(obs: Observation, names: Iterable[str]) -> tuple[str, ...]:
     """Return the names of slots or WAL receivers that belong to no current member."""
     members = {slot_name(member.name) for member in obs.cluster.members}
     return tuple(sorted(name for name in names if slot_name(name) not in members))
@@ -59,7 +59,7 @@ def _consumers_ahead(obs: Observation) -> Sequence[str]:
     last = obs.memory.recovery.last_primary
     if last is None or obs.dynamic.crash_failover_send_wal:
         return ()
-    return last.local_slots or foreign(obs, obs.server.stored_slots or ()) or last.foreign_receivers
+    return last.local_slots or without_members(obs, obs.server.stored_slots or ()) or last.foreign_receivers
 
 
 def _others_crash(obs: Observation) -> bool:

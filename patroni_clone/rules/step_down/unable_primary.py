@@ -74,6 +74,7 @@ WAYS = {
     RELEASE: "the standby leader releases the leader lock",
     UNREACHABLE: "the server is shut down cleanly, and its WAL is sent through the REST API",
 }
+"""The description of each method in messages. `LOSSES` states which commits it may lose."""
 LOSSES = {
     CLEAN: "no commit is lost, because a standby is promoted only if it has all WAL",
     READ_ONLY: "no commit is lost, because a standby is promoted only if it has all WAL",
