@@ -21,7 +21,7 @@ from ..config import Config, ConfigError
 from ..domain.dynamic import Dynamic
 from ..domain.peer_messages import FailsafePing
 from ..domain.server import Role, StopMode
-from ..features.upgrade.postgresql import unsettled
+from ..features.upgrade.postgresql import stop_interrupted_upgrade
 from ..loop.failsafe import FailsafeState
 from ..loop.known_peers import KnownPeers
 from ..peers.requests import daemon_answers
@@ -105,7 +105,7 @@ class StartupGuard:
                 return
             if self._another_daemon_runs():
                 return
-            unsettled(settings.data_dir)  # otherwise pg_upgrade's server would be mistaken for this member's
+            stop_interrupted_upgrade(settings.data_dir)  # Its server would be mistaken for this member's.
             if Dynamic(self._config.dynamic).pause:
                 logger.info("The DCS is still unreachable. PostgreSQL is left alone, because the cluster was paused")
                 return

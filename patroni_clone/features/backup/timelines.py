@@ -46,7 +46,7 @@ class _Bounds(NamedTuple):
 
 
 class Knowledge(Struct, frozen=True):
-    """What the DCS knows about the cluster's timelines. After a loss of the DCS, only `now` is set."""
+    """What the DCS records about the cluster's timelines. After a loss of the DCS, only `now` is set."""
 
     now: float
     system_id: str = ""

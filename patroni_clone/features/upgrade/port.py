@@ -31,7 +31,7 @@ class Upgrader(Protocol):
     # ---- The steps that convert the primary's data.
 
     def prepare(self, to: int, bin_dir: str | None) -> Examination:
-        """Run the checks, and create an empty cluster of the new version that matches the running one, next to it."""
+        """Run the checks, and create an empty cluster of the new version with the settings of the running one."""
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
         """Run the user's script for `moment`, which is `before` or `after` the write outage, or `archive`.
@@ -67,8 +67,9 @@ class Upgrader(Protocol):
         `max_standby_streaming_delay`."""
 
     def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
-        """Fetch the leader's seed while this standby is still running. Return '' on success, or the reason why it needs
-        a new base backup."""
+        """Fetch the files that pg_upgrade has created on the leader (the seed), while this standby is still running.
+
+        Return '' on success, or the reason why it needs a new base backup."""
 
     def read_upgrade_of(self, source: Upstream) -> Upgrade:
         """Return the upgrade that produced the data of `source`, a server of another cluster."""
@@ -117,7 +118,7 @@ class Upgrader(Protocol):
         directory is renamed instead of removed."""
 
     def logical_slots(self, system_identifier: str) -> list[str]:
-        """Return the logical slots in this member's data of that cluster, whether they are in use or kept. Quick."""
+        """Return the logical slots in the current or the kept data with this identifier. This returns quickly."""
 
     def drop_logical_slots(self) -> None:
         """Drop all logical slots of the stopped server."""

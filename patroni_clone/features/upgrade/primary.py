@@ -315,8 +315,9 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
 
 
 def settle_key(dcs: Dcs, name: str) -> Upgrade | None:
-    """Return the final state of an unfinished upgrade for a new daemon, after making sure that no request of the
-    previous daemon can change it any more. Raises DcsError."""
+    """Cancel the upgrade that this member's previous daemon has left pending, and return the key. Raises DcsError.
+
+    Afterwards no request of that daemon can change the key any more."""
     while True:
         found = dcs.get_cluster().upgrade
         if found is None or not found.pending or found.leader != name:

@@ -1,4 +1,4 @@
-"""Decide what each member does about a major-version upgrade, which the key `/upgrade` describes.
+"""Decides what each member does about a major-version upgrade, which the key `/upgrade` describes.
 
 Until the upgrade is committed (phase `follow`), the cluster has the old version. A member that holds the lock and is
 not upgrading cancels the upgrade before it does anything else, even before its promotion, so that the former leader can
@@ -81,8 +81,7 @@ def decide(obs: Observation) -> Decision | None:
 
 
 def _superseded(obs: Observation, upgrade: Upgrade) -> bool:
-    """Return True if the cluster's data were since replaced by hand or under Patroni, which `/upgrade` does
-    not show."""
+    """Return True if the data have been replaced since the upgrade, by hand or under Patroni."""
     now = obs.cluster.initialize
     return obs.cluster.initialized and now != upgrade.new and not upgrade.outdated(now or "")
 
@@ -170,9 +169,10 @@ def _cancel_abandoned(obs: Observation, upgrade: Upgrade) -> Decision | None:
 
 
 def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
-    """Start the old server as the primary after a restarted daemon has undone the upgrade. The usual start as a standby
-    would empty its unlogged tables. A member whose server is down never acquires the lock, so it has held it since the
-    clean stop, and no other member was promoted."""
+    """Start the old server as the primary after a restarted daemon has undone the upgrade.
+
+    The usual start as a standby would empty its unlogged tables. No other member can have been promoted, because a
+    member whose server is down never acquires the lock, so this one has held it since the clean stop."""
     server, answers = obs.server, obs.answers
     mine = upgrade.leader == obs.name and upgrade.why == DAEMON_RESTARTED and obs.owner
     clean = server.control is not None and server.control.state == "shut down"
@@ -212,8 +212,7 @@ def _outdated_data(obs: Observation, upgrade: Upgrade) -> Decision:
 
 
 def _rollback_data_missing(obs: Observation, upgrade: Upgrade) -> Decision:
-    """Wait if the data kept for a rollback are missing, because their disk may be unmounted or they may have been
-    renamed.
+    """Wait if the data kept for a rollback are missing. Their disk may be unmounted, or they may have been renamed.
 
     They are given up only by the operator, or after the retention time."""
     if _retention_expired(obs, upgrade) and obs.answers.upgrade_settled is None:
@@ -244,8 +243,7 @@ def _retention_expired(obs: Observation, upgrade: Upgrade) -> bool:
 
 
 def _without_leader(obs: Observation, to: str) -> Decision:
-    """Let the old server serve readers until there is a leader. If that is lost for good, the operator can
-    roll back."""
+    """Let the old server serve readers until there is a leader. If none returns, the operator can roll back."""
     since, control = obs.memory.outdated_since, obs.server.control
     if obs.server.postmaster_alive and since is not None and obs.now < since:
         return ask(memory.WAIT_ENDED)
@@ -257,6 +255,7 @@ def _without_leader(obs: Observation, to: str) -> Decision:
 
 
 def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
+    """Upgrade this standby when no other one is being upgraded, and those that rank before it have had their turn."""
     to, leader = f"PostgreSQL {upgrade.version}", obs.cluster.leader_member
     if leader is None:
         return _without_leader(obs, to)
@@ -269,12 +268,12 @@ def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
         return done(f"waiting to see which other members need {to}")  # Members publish that at the end of this cycle.
     if busy := _being_upgraded(obs):
         seen = tuple(f"{m.name} {m.data.get('progress')}" for m in busy)
-        shown, moved = obs.memory.at_work or ((), obs.now)
-        moved = moved if shown == seen else obs.now
-        if obs.now < moved + STUCK_SECONDS:
+        last_progress, changed_at = obs.memory.at_work or ((), obs.now)
+        changed_at = changed_at if last_progress == seen else obs.now
+        if obs.now < changed_at + STUCK_SECONDS:
             names = ", ".join(m.name for m in busy)
             # The turns of the waiting members begin only after that.
-            return done(f"waiting until {names} has {to}", memory.progress_seen(seen, moved, obs.now))
+            return done(f"waiting until {names} has {to}", memory.progress_seen(seen, changed_at, obs.now))
     before = [m.name for m in _other_standbys(obs) if _is_awaited(obs, upgrade, m)]
     if before and obs.now < since + TURN_SECONDS * len(before):
         return done(f"waiting for {', '.join(before)} to upgrade to {to} first")
@@ -341,8 +340,7 @@ def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
 
 
 def _finalize(obs: Observation) -> Decision | None:
-    """Let the leader finish the upgrade once clients can write again, for example by resuming the connection
-    poolers."""
+    """Let the leader do the tasks in `finalizing` once clients can write again."""
     leads = obs.owner and (obs.server.primary or remote.configured(obs))
     return ask(FinalizeUpgrade()) if leads and obs.answers.upgrade_settled is None else None
 

@@ -182,16 +182,16 @@ def _wait_for_replay(state: LoopState, key: Upgrade, task: CriticalTask) -> bool
         # A start completes its task, after which the wait could no longer be cancelled.
         server.follow(_NO_UPSTREAM, Role.REPLICA, task=CriticalTask(lambda: not task.cancelled))
         seen = server.observe()
-    moved = runtime.monotonic()
+    advanced_at = runtime.monotonic()
     while seen.postmaster_alive and not task.cancelled:
         if seen.replay_lsn > key.mark:
             return True
-        idle = runtime.monotonic() - moved
+        idle = runtime.monotonic() - advanced_at
         if idle > _BLOCKED_SECONDS or (idle > _IDLE_SECONDS and upgrader_of(state.parts).awaits_wal()):
             return False
         runtime.sleep(0.2 if idle <= _IDLE_SECONDS else _POLL_SECONDS)
         before, seen = seen, server.observe()
-        moved = runtime.monotonic() if seen.replay_lsn != before.replay_lsn else moved
+        advanced_at = runtime.monotonic() if seen.replay_lsn != before.replay_lsn else advanced_at
     return False
 
 

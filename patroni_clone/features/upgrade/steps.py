@@ -13,8 +13,7 @@ DAEMON_RESTARTED = "the daemon of the leader was restarted"
 
 
 class GiveUpUpgrade(Step, frozen=True):
-    """Mark the upgrade in `/upgrade` as abandoned, unless the key has changed since it was read. Sets
-    `upgrade_settled`."""
+    """Cancel the upgrade in `/upgrade`, unless the key has changed since it was read. Sets `upgrade_settled`."""
 
     why: str
 
@@ -34,8 +33,7 @@ class RestoreUpgrade(Step, frozen=True):
 
 
 class FinalizeUpgrade(Step, frozen=True):
-    """Begin the part of an upgrade that can wait until clients are served again, unless it is already running. Sets
-    `upgrade_settled`."""
+    """Begin the tasks in `finalizing`, unless they are already running. Sets `upgrade_settled`."""
 
 
 class UpgradeServer(Procedure, frozen=True):

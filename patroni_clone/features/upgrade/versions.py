@@ -17,7 +17,7 @@ from ...postgresql import PgSettings, Postgresql
 from ...postgresql.server.controldata import read_head
 from ...reports.inspector.schedule import no_checks
 from . import attachments, rest
-from .postgresql import Upgrader, settle, unsettled
+from .postgresql import Upgrader, complete_or_undo, stop_interrupted_upgrade
 from .primary import settle_key
 
 logger = logging.getLogger(__name__)
@@ -85,8 +85,9 @@ class VersionSwitch:
         """Complete or undo an interrupted upgrade, and return the server's settings for the resulting version."""
         config = self._config
         settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-        key = _settled_upgrade(dcs, config.effective["name"]) if unsettled(settings.data_dir) else view.upgrade
-        if version := settle(settings.data_dir, key):
+        interrupted = stop_interrupted_upgrade(settings.data_dir)
+        key = _settled_upgrade(dcs, config.effective["name"]) if interrupted else view.upgrade
+        if version := complete_or_undo(settings.data_dir, key):
             config.use_version(version)
             settings = PgSettings.read(config.effective, config.dynamic, config.timing)
         if key is not None and config.hold_wal(key.wal_waits(read_head(settings.data_dir).system_identifier)):

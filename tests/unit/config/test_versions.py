@@ -10,7 +10,7 @@ from patroni_clone.config import Config, ConfigError
 from patroni_clone.config import version_placeholder as versions
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
-from patroni_clone.features.upgrade.postgresql import settle
+from patroni_clone.features.upgrade.postgresql import complete_or_undo
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
 from tests.support.config_files import load, postgresql, write
 
@@ -93,7 +93,7 @@ def test_only_a_note_of_the_daemon_decides_between_them(tmp_path: Path) -> None:
     conversion = Conversion(str(taken)[:-8], f"{tmp_path}/19/data.new", f"{tmp_path}/19/data.new.work")
     with pytest.raises(ConversionError, match=r"data\.upgrade was not created by this daemon"):
         conversion.begin()
-    assert (settle(conversion.data_dir, None), taken.read_text()) == ("", "remember the milk\n")
+    assert (complete_or_undo(conversion.data_dir, None), taken.read_text()) == ("", "remember the milk\n")
     taken.unlink()
     conversion.begin()
     assert versions.present(section) == "18"

@@ -22,7 +22,7 @@ OTHERS = {
     # Temporary files, and the temporary servers that a marker file identifies
     "features/backup/restore/private_server.py": "shut_down stop _remove",
     "features/backup/verify/scratch_directory.py": "remove _empty",
-    "features/upgrade/postgresql/checks.py": "_not_linkable",
+    "features/upgrade/postgresql/checks.py": "_link_problem",
     "features/upgrade/postgresql/scratch_server.py": "__exit__ _remove",
     "postgresql/configuration/guc.py": "_fill_scratch",
     "postgresql/directory/ballast.py": "_remove",

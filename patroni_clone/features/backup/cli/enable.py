@@ -178,9 +178,9 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
         shown = ", ".join(f"{name} {check.stanza}" for name, check in checks.items())
         return f"The members use different stanzas: {shown}. Remove backup.stanza from their configuration files"
     seen = {name: (check.marked, check.fingerprint) for name, check in checks.items()}
-    if apart := [name for name in checks if seen[name] != seen[leader]]:
+    if different := [name for name in checks if seen[name] != seen[leader]]:
         return (
-            f"The repository of {', '.join(apart)} is not that of {leader}. Configure the same repository in "
+            f"The repository of {', '.join(different)} is not that of {leader}. Configure the same repository in "
             "pgBackRest's file on every member. A directory must be on a file system that all of them mount"
         )
     for name, check in checks.items():

@@ -79,7 +79,7 @@ def _parse_lifetime(text: str) -> int:
     return seconds
 
 
-def _other_way(target: object) -> str:
+def _alternative(target: object) -> str:
     """Return the advice for a cluster in which no copy can be opened."""
     return (
         "Alternatively, restore over a standby's own data, which takes that standby out of the cluster until you "
@@ -100,7 +100,7 @@ def _begin(dcs: ClusterConnection, standbys: Sequence[Member], body: Mapping[str
         raise click.ClickException("A copy for inspection needs a streaming standby, and the cluster has none")
     raise click.ClickException(
         "A copy for inspection needs patroni_clone 2.0 or later on the standby. Upgrade "
-        f"{' or '.join(standby.name for standby in standbys)}. {_other_way(body['to'])}"
+        f"{' or '.join(standby.name for standby in standbys)}. {_alternative(body['to'])}"
     )
 
 
@@ -125,7 +125,7 @@ def _follow(dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy
     with notice_on_interrupt(f"The restore continues. To follow it, repeat the command. To stop it, run: {_CLOSE}"):
         copy = _await(dcs, cluster, holder, copy, lambda now: now.until)
     if copy.closed:
-        remedy = f"\nAnother standby can be chosen with --member. {_other_way(copy.target)}" if copy.refused else ""
+        remedy = f"\nAnother standby can be chosen with --member. {_alternative(copy.target)}" if copy.refused else ""
         raise click.ClickException(escaped(f"No copy was opened on {holder.name}: {copy.closed}.{remedy}", keep="\n"))
     say(f"{holder.name} has a read-only copy, restored to {copy.target} from the backup {copy.backup}.")
     if copy.last_commit:

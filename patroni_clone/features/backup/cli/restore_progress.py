@@ -42,7 +42,7 @@ def follow_preparation(dcs: ClusterConnection, key: Restore) -> Restore:
 
 def follow_commit(dcs: ClusterConnection, key: Restore) -> None:
     """Wait until a primary runs on the restored data. Raises ClickException if the commit fails."""
-    said: set[str] = set()
+    printed: set[str] = set()
     promotion = None
     with notice_on_interrupt(_CONTINUES):
         for cluster, current in _states(dcs, key):
@@ -59,8 +59,8 @@ def follow_commit(dcs: ClusterConnection, key: Restore) -> None:
                     )
             elif current.phase in COMMITTING:
                 step = texts.commit_step(current, cluster.member(current.member))
-                if step not in said:  # Two steps alternate while the server fails to start.
-                    said.add(step)
+                if step not in printed:  # Two steps alternate while the server fails to start.
+                    printed.add(step)
                     texts.say(step)
 
 

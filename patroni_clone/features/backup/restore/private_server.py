@@ -198,8 +198,8 @@ class PrivateServer:
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
         env = child_environment({"PG_OOM_ADJUST_VALUE": _OOM_FIRST} if self._scratch else {}, for_server=True)
-        if stranger := postmaster.foreign_pid(settings.data_dir):
-            env["PG_GRANDPARENT_PID"] = str(stranger)
+        if foreign_pid := postmaster.foreign_pid(settings.data_dir):
+            env["PG_GRANDPARENT_PID"] = str(foreign_pid)
         self._process = ScratchProcess(
             [*argv, *arguments], overrides, data_dir=settings.data_dir, log=self._path(_LOG), env=env
         )

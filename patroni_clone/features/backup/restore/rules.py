@@ -1,4 +1,4 @@
-"""Decide what each member does about a point-in-time restore, which the key `/restore` describes.
+"""Decides what each member does about a point-in-time restore, which the key `/restore` describes.
 
 One member prepares the data out of the loop's sight, so no ordinary rule can elect or follow it. Before the commit, it
 ends recovery on a timeline whose number is higher than every other. Afterwards, data on a lower timeline may contain

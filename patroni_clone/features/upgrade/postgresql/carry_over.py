@@ -29,7 +29,7 @@ from .target import Target
 
 logger = logging.getLogger(__name__)
 
-_REPLACING = ("pg_hba.conf", "pg_ident.conf", "pg_hosts.conf")
+_ACCESS_FILES = ("pg_hba.conf", "pg_ident.conf", "pg_hosts.conf")
 _NOT_CARRIED_OVER = (
     *("PG_VERSION", "postmaster.", "postgresql.auto.conf", "recovery.", "standby.signal", "backup_label"),
     *("backup_manifest", "tablespace_map", "current_logfiles", "patroni.guardian", "pg_hba.conf.refused"),
@@ -71,12 +71,12 @@ def base_settings(query: Query, settings: PgSettings) -> dict[str, str]:
     """
     if settings.custom_conf:
         return {}
-    ours = {settings.postgresql_conf, os.path.join(settings.data_dir, _AUTO)}
-    ours |= {os.path.realpath(path) for path in ours}
+    own = {settings.postgresql_conf, os.path.join(settings.data_dir, _AUTO)}
+    own |= {os.path.realpath(path) for path in own}
     return {
         str(name): str(value or "")
         for name, value, file in query(_IN_FILES)
-        if file not in ours and name not in _LOCATION_PARAMETERS
+        if file not in own and name not in _LOCATION_PARAMETERS
     }
 
 
@@ -145,8 +145,8 @@ class Directories(Struct, frozen=True):
 
     @classmethod
     def of(cls, settings: PgSettings) -> Directories:
-        apart = settings.config_dir if settings.config_dir != settings.data_dir else ""
-        return cls(settings.data_dir, apart, settings.config_base_name)
+        separate_config = settings.config_dir if settings.config_dir != settings.data_dir else ""
+        return cls(settings.data_dir, separate_config, settings.config_base_name)
 
     @property
     def configuration(self) -> str:
@@ -199,7 +199,7 @@ def carry_over(
     text = default.read_text("utf-8", "surrogateescape")
     default.unlink()
     if made.config_dir:
-        for name in set(_REPLACING).intersection(os.listdir(made.data_dir)):  # pg_hosts.conf is new in 19
+        for name in set(_ACCESS_FILES).intersection(os.listdir(made.data_dir)):  # pg_hosts.conf is new in 19
             os.unlink(os.path.join(made.data_dir, name))  # initdb's file trusts every client
         configure(old, new, postgres, base, text)
     else:
@@ -222,7 +222,7 @@ def _carry_files(
     backups = tuple(f"{name}.backup" for name in (*own, f"{old.base_name}.custom.conf"))
     for entry in list(os.scandir(source)):
         destination = os.path.join(directory, entry.name)
-        if entry.name in _REPLACING:
+        if entry.name in _ACCESS_FILES:
             shutil.copy2(entry.path, destination)  # this follows a link, and replaces initdb's trusting file
         elif not (
             entry.name in own or entry.name.startswith((*_NOT_CARRIED_OVER, *backups)) or os.path.lexists(destination)

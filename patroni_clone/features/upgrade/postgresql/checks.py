@@ -37,7 +37,7 @@ from .conversion import Conversion
 from .empty_server import EmptyServer
 from .facts import Facts, gather
 from .failure import explain
-from .first_start import Trial
+from .first_start import TrialServer
 from .kept import can_clone, can_copy
 from .scratch_server import ScratchServerError
 from .target import Target
@@ -156,9 +156,9 @@ class Checker:
         data_dir, new = self._settings.data_dir, self._target.data_dir
         programs = os.path.expanduser(str(self._section.get("bin_dir") or ""))
         if os.path.realpath(programs) != os.path.realpath(self._target.bin_dir):
-            yield self._no_version("bin_dir", self._settings.bin_dir)
+            yield self._missing_placeholder("bin_dir", self._settings.bin_dir)
         if not self._target.renamed and (self._has_version(data_dir) or not _can_be_renamed(data_dir)):
-            yield self._no_version("data_dir", data_dir)
+            yield self._missing_placeholder("data_dir", data_dir)
             return
         yield from self._check_configuration()
         yield from self._check_wal_directory()
@@ -167,7 +167,7 @@ class Checker:
             yield _error("place", text, "Remove it if it is not needed")
         if taken := Conversion.name_taken(data_dir, new):
             yield _error("place", taken, "Rename it")
-        if reason := self._not_linkable(os.path.dirname(new)):
+        if reason := self._link_problem(os.path.dirname(new)):
             yield _error("place", reason, "The new data directory must be on the same file system as the old one")
         pattern = os.path.join(data_dir, "pg_tblspc", "*")
         for link in glob.glob(pattern):
@@ -179,7 +179,7 @@ class Checker:
                 text = f"the tablespace {directory} is inside the data directory"
                 yield _error("place", text, "Move it out of the data directory")
 
-    def _no_version(self, name: str, path: str) -> UpgradeFinding:
+    def _missing_placeholder(self, name: str, path: str) -> UpgradeFinding:
         fix = (
             f"Write {{version}} instead of {format_major(self._major)}, and reload the member. Its directories do not "
             "change"
@@ -214,7 +214,7 @@ class Checker:
         elif new and has_foreign_files(new):
             text = f"{new} is not empty. Packages of some distributions create a cluster there"
             yield _error("place", text, "Remove it if it is not needed")
-        elif new and not os.access(_existing(new), os.W_OK):
+        elif new and not os.access(_nearest_directory(new), os.W_OK):
             text = f"{new} cannot be created by the daemon's OS user"
             yield _error("place", text, f"As root, run install -d -o OS_USER {new}")
         later = Directories(self._target.data_dir, new)
@@ -249,7 +249,7 @@ class Checker:
             fix = "Stop the member, move the WAL into a subdirectory of that directory, and point the pg_wal link to it"
             yield _error("place", text, fix)
 
-    def _not_linkable(self, parent: str) -> str:
+    def _link_problem(self, parent: str) -> str:
         """Return why no hard link can be made from the data directory into `parent`, or ''."""
         source = os.path.join(self._settings.data_dir, "PG_VERSION")
         probe = ""
@@ -430,7 +430,7 @@ class Checker:
     def _check_real_configuration(self, server: EmptyServer) -> Iterator[UpgradeFinding]:
         server.shut_down()
         try:
-            with Trial(self._runtime, self._target, self._section) as trial:
+            with TrialServer(self._runtime, self._target, self._section) as trial:
                 trial.run(server.data_dir, self._facts.base, converted=False)
         except ScratchServerError as error:
             text = f"the new version does not start with this member's configuration files: {error}"
@@ -442,7 +442,7 @@ class Checker:
         address = postmaster.read_pid_file(settings.data_dir)
         port = address.port if address and address.port else settings.port
         user = self._facts.initdb[0].partition("=")[2]
-        if reason := self._no_socket(port, user):
+        if reason := self._socket_problem(port, user):
             text = f"pg_upgrade --check cannot connect to the running server: {reason}"
             fix = (
                 "Set unix_socket_directories and add the line `local all all scram-sha-256` to pg_hba, at least for "
@@ -489,7 +489,7 @@ class Checker:
         Path(directory, "postmaster.pid").write_text("\n".join(lines), "utf-8")
         return directory
 
-    def _no_socket(self, port: int, user: str) -> str:
+    def _socket_problem(self, port: int, user: str) -> str:
         """Return why the running server cannot be reached through its socket, or ''."""
         directory = self._socket_directory()
         if not directory:
@@ -512,7 +512,7 @@ def _can_be_renamed(path: str) -> bool:
     return not os.path.islink(path) and not os.path.ismount(path)
 
 
-def _existing(path: str) -> str:
+def _nearest_directory(path: str) -> str:
     """Return the path itself or its nearest ancestor that exists."""
     while not os.path.isdir(path):
         path = os.path.dirname(path)

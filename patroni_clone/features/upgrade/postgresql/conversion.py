@@ -53,7 +53,7 @@ KEPT = note_names.BEFORE
 """The note beside the new data that names the old data directory if it is kept; see `kept`."""
 FORMER = note_names.FORMER
 """The note that names the old data directory if it is to be removed."""
-_ALL = 2**31 - 1  # the largest value of an integer parameter
+_MAX_INTEGER = 2**31 - 1  # the largest value of an integer parameter
 _POLL_SECONDS = 0.02
 _RETRY_SECONDS = 0.5
 _SERVER = "postgres"  # pg_upgrade does not support another name
@@ -337,8 +337,9 @@ class Conversion(Struct, frozen=True):
 
 
 def _kill_unless_server(pid: int) -> psutil.Process | None:
-    """Kill a process, but return it if it belongs to a server. It is suspended while its name is read, because a child
-    of pg_ctl turns into the postmaster."""
+    """Kill a process, unless it belongs to a server. In that case return it.
+
+    It is suspended while its name is read, because a child of pg_ctl turns into the postmaster."""
     with contextlib.suppress(psutil.Error):
         process = psutil.Process(pid)
         if process.name() != _SERVER:
@@ -375,7 +376,7 @@ def _for_old_server(major: int, connections: int) -> dict[str, str]:
         "huge_pages": "try",
         "archive_mode": "off",  # what pg_upgrade writes into the old data belongs to no cluster
         # Without the archiver, the server would remove WAL that has not been archived yet.
-        "wal_keep_size" if major >= pg.WAL_KEEP_SIZE else "wal_keep_segments": str(_ALL),
+        "wal_keep_size" if major >= pg.WAL_KEEP_SIZE else "wal_keep_segments": str(_MAX_INTEGER),
         **({"wal_recycle": "off"} if major >= pg.WAL_RECYCLE else {}),  # it would write into segments that are kept
     }
 

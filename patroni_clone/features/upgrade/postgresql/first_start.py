@@ -43,7 +43,7 @@ _ISOLATED = {
 }
 
 
-class Trial(ScratchServer):
+class TrialServer(ScratchServer):
     """A context manager for one trial start. `section` is the configuration `postgresql` with the new version."""
 
     def __init__(self, runtime: ServerRuntime, target: Target, section: Mapping[str, Any]) -> None:

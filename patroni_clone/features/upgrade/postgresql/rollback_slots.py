@@ -36,9 +36,9 @@ def drop(data_dir: str) -> None:
     """Drop all logical slots of a stopped server. Raises OSError."""
     directory = os.path.join(data_dir, "pg_replslot")
     for name in names(data_dir):
-        doomed = os.path.join(directory, f"{name}.tmp")  # PostgreSQL removes a directory of this name when it starts
-        shutil.rmtree(doomed, ignore_errors=True)
-        os.rename(os.path.join(directory, name), doomed)
+        removed = os.path.join(directory, f"{name}.tmp")  # PostgreSQL removes a directory of this name when it starts
+        shutil.rmtree(removed, ignore_errors=True)
+        os.rename(os.path.join(directory, name), removed)
         fsync_directory(directory)
-        shutil.rmtree(doomed, ignore_errors=True)
+        shutil.rmtree(removed, ignore_errors=True)
         logger.warning("Dropped logical slot %s, because its consumer would skip commits after the rollback", name)

@@ -1,4 +1,6 @@
-"""The seed: the files that pg_upgrade has newly created, from which a standby upgrades itself.
+"""Lets a standby upgrade itself from its own table files and a small archive, the seed, instead of a base backup.
+
+The seed has the files that pg_upgrade has newly created on the primary, which are mainly the system catalogs.
 
 All other files of the new data are hard links to old files. Every standby has those once it has replayed the old
 primary's shutdown checkpoint. A standby therefore links its own files, fetches the seed from the upgraded primary, and

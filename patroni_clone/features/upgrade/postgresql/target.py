@@ -46,8 +46,8 @@ class Target(Struct, frozen=True):
         if not configured or os.path.realpath(configured) == os.path.realpath(present):
             configured = sibling(present, format_major(major))
         config_dir = os.path.abspath(os.path.expanduser(str(section.get("config_dir") or data_dir)))
-        apart = config_dir if settings.config_dir != settings.data_dir else ""
-        return cls(major, bin_dir or configured, data_dir, data_dir != settings.data_dir, apart)
+        separate_config = config_dir if settings.config_dir != settings.data_dir else ""
+        return cls(major, bin_dir or configured, data_dir, data_dir != settings.data_dir, separate_config)
 
     def program(self, name: str) -> str:
         return os.path.join(self.bin_dir, name)

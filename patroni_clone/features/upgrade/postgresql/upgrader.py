@@ -36,15 +36,15 @@ from .checks import QUERY_SECONDS, Checker
 from .cleanup import remove_former
 from .conversion import FORMER, KEPT, Conversion, ConversionError
 from .facts import initdb_options
-from .first_start import Trial
+from .first_start import TrialServer
 from .scratch_server import ScratchServerError
 from .target import SERVER_PROGRAMS, Target, version_in
 
 logger = logging.getLogger(__name__)
 
 HOOK_SECONDS = 600.0
-_DENIED = "42501"
-_FULL = (errno.ENOSPC, errno.EDQUOT)
+_INSUFFICIENT_PRIVILEGE = "42501"
+_DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 _REDO_FILE = "Latest checkpoint's REDO WAL file"
 _LOCKS = "max_locks_per_xact setting"
 _LEAST_FREE = 128 << 20
@@ -80,6 +80,7 @@ class Upgrader(port.Upgrader):
         """True if there is no disk space to keep the old data for a rollback."""
         self._one_at_a_time = threading.Lock()
         self._begun: tuple[Conversion, Target, Examination, Sequence[str]] | None = None
+        """The conversion that has begun, with its target, the results of its checks and its initdb options."""
         self._base: Mapping[str, str] = {}
         """The old server's settings that are not in the daemon's configuration."""
         self._files: Sequence[str] = ()
@@ -205,7 +206,7 @@ class Upgrader(port.Upgrader):
         """Start a copy of the new cluster with its final configuration. Raises ConversionError, OSError."""
         began = time.monotonic()
         try:
-            with Trial(self._runtime, target, self._section_for(conversion.version)) as trial:
+            with TrialServer(self._runtime, target, self._section_for(conversion.version)) as trial:
                 trial.run(conversion.new_dir, self._base, converted=True, linked=frozenset(linked))
         except ScratchServerError as error:
             raise ConversionError(f"the trial start of PostgreSQL {conversion.version} has failed: {error}") from None
@@ -345,7 +346,7 @@ class Upgrader(port.Upgrader):
         except seed.SeedError as error:
             return str(error)
         except (ConversionError, QueryError, OSError) as error:
-            if isinstance(error, QueryError) and error.sqlstate == _DENIED:
+            if isinstance(error, QueryError) and error.sqlstate == _INSUFFICIENT_PRIVILEGE:
                 return f"{settings.rewind.username} may not read the files of {leader.name}: {error}"
             raise UpgradeError(f"the files of {leader.name} could not be fetched: {_error_message(error)}") from None
         return ""
@@ -389,7 +390,7 @@ class Upgrader(port.Upgrader):
             raise UpgradeError(str(error)) from None
         except OSError as error:
             self.undo()
-            if keep and error.errno in _FULL:
+            if keep and error.errno in _DISK_FULL:
                 logger.error(
                     "This member cannot keep the data of PostgreSQL %s, because it has too little disk space",
                     upgrade.from_version,
@@ -404,8 +405,9 @@ class Upgrader(port.Upgrader):
         self._runtime.remarks.put("upgrade", text)
 
     def _expect_same_format(self, conversion: Conversion, target: Target) -> None:
-        """Raise SeedError if this member's table files do not match the primary's new pg_control. The check finds that,
-        too, but this member may have been down then. Raises OSError."""
+        """Raise SeedError if this member's table files do not match the primary's new pg_control. Raises OSError.
+
+        The checks before the upgrade also find that, but this member may have been down then."""
         old = layout.read(self._runtime.settings.program("pg_controldata"), conversion.data_dir)
         if difference := layout.mismatch(old, layout.read(target.program("pg_controldata"), conversion.new_dir)):
             raise seed.SeedError(f"its table files have a different format from the primary's: {difference}")
@@ -458,7 +460,7 @@ def _as_upgrade_error(*kinds: type[Exception], what: str = "") -> Iterator[None]
 
 def _error_message(error: Exception) -> str:
     """Format an error for the operator."""
-    if isinstance(error, OSError) and error.errno in _FULL:
+    if isinstance(error, OSError) and error.errno in _DISK_FULL:
         return "the disk is full" + (f", at {error.filename}" if error.filename else "")
     return str(error)
 
@@ -473,10 +475,10 @@ def _require_space(conversion: Conversion) -> None:
             )
 
 
-def unsettled(data_dir: str) -> bool:
-    """Return True if an earlier daemon has left an upgrade that is neither complete nor undone.
+def stop_interrupted_upgrade(data_dir: str) -> bool:
+    """Stop the processes of an upgrade that an earlier daemon has left unfinished. Return False if there is none.
 
-    This also stops that upgrade's processes, because pg_upgrade may be running a server on the old data.
+    pg_upgrade may still be running a server on the old data.
     """
     conversion = Conversion.noted(data_dir)
     if conversion is not None:
@@ -484,8 +486,8 @@ def unsettled(data_dir: str) -> bool:
     return conversion is not None
 
 
-def settle(data_dir: str, upgrade: Upgrade | None) -> str:
-    """Complete or undo that upgrade. Return the version to use from now on, or '' to keep the current one.
+def complete_or_undo(data_dir: str, upgrade: Upgrade | None) -> str:
+    """Complete or undo an interrupted upgrade. Return the version to use from now on, or '' to keep the current one.
 
     `upgrade` is the value from the DCS. If it is not committed, the caller must ensure that it no longer can be. Raises
     OSError.
@@ -497,11 +499,11 @@ def settle(data_dir: str, upgrade: Upgrade | None) -> str:
     named = format_major(controldata.major_version(conversion.target_dir)) == conversion.version
     directories = [conversion.new_dir, *([conversion.target_dir] if named else [])] if conversion.whole else []
     identifiers = {controldata.read_head(directory).system_identifier for directory in directories}
-    ours = {upgrade.new, upgrade.old, *upgrade.earlier} - {""} if upgrade is not None else set()
+    own = {upgrade.new, upgrade.old, *upgrade.earlier} - {""} if upgrade is not None else set()
     # After the commit the new data have their final name, and the old ones can no longer be started.
     # If the DCS has lost the key, only the notes distinguish them from an unrelated cluster at that path.
     noted = conversion.back or any(noted_place(conversion.target_dir, note) for note in (KEPT, FORMER))
-    in_place = any(identifiers) and not os.path.isdir(conversion.new_dir) and (noted or bool(ours & identifiers))
+    in_place = any(identifiers) and not os.path.isdir(conversion.new_dir) and (noted or bool(own & identifiers))
     if in_place or (upgrade is not None and upgrade.committed and upgrade.new in identifiers):
         logger.warning("Completing the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
         if conversion.back:

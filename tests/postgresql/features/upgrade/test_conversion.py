@@ -17,7 +17,7 @@ from patroni_clone.domain.server import Role, ShutdownLsns, StartResult
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.features.upgrade.port import UpgradeError
-from patroni_clone.features.upgrade.postgresql import Upgrader, kept, seed, settle
+from patroni_clone.features.upgrade.postgresql import Upgrader, complete_or_undo, kept, seed
 from patroni_clone.features.upgrade.postgresql.carry_over import Directories, carry_over
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
 from patroni_clone.features.upgrade.postgresql.facts import initdb_options
@@ -115,7 +115,9 @@ def test_a_conversion_that_fails_is_undone_and_the_next_one_succeeds(where: Path
         # a daemon that was killed before it had removed the note; the cluster has gone back meanwhile
         replace(conversion, whole=True).write_note()
         identifier = read_head(conversion.target_dir).system_identifier
-        assert settle(leader.settings.data_dir, Upgrade("a", "18", "15", "n2", "back", old=identifier)) == "18"
+        assert (
+            complete_or_undo(leader.settings.data_dir, Upgrade("a", "18", "15", "n2", "back", old=identifier)) == "18"
+        )
         assert not Path(leader.settings.data_dir, "global", "pg_control").exists(), "both could be started"
     with in_new_version(config) as new:
         assert new.server.runtime.unfinished is None, "its data would count as an incomplete copy"
@@ -179,8 +181,8 @@ def test_a_replica_that_was_down_replays_what_it_missed_and_comes_along_by_links
             os.rename(name, planned.replaced_dir)  # and here the daemon was killed
             identifier = read_head(new.settings.data_dir).system_identifier
             committed = Upgrade("a", "15", "18", "n2", "follow", new=identifier)
-            assert settle(name, committed) == "18"
-            assert settle(name, committed) == "", "that is all"
+            assert complete_or_undo(name, committed) == "18"
+            assert complete_or_undo(name, committed) == "", "that is all"
             with in_new_version(two, "") as along:
                 assert along.server.follow(new.upstream, Role.REPLICA) is StartResult.UP
                 assert Path(planned.replaced_dir, "PG_VERSION").exists()
@@ -352,14 +354,16 @@ def test_the_data_from_before_stay_whole_beside_the_new_ones(where: Path, monkey
     for _ in range(2):
         with pytest.raises(ZeroDivisionError):
             kept.restore_old_data(directory, "15", keep=True)
-        assert settle(directory, replace(key, phase="done")) == "", "somebody has cancelled the way back meanwhile"
+        assert complete_or_undo(directory, replace(key, phase="done")) == "", (
+            "somebody has cancelled the way back meanwhile"
+        )
         assert kept.identifier(directory) == old
         assert Path(noted_place(directory, "before")).is_dir(), "they are still there"
     with pytest.raises(ZeroDivisionError):
         kept.restore_old_data(directory, "15", keep=True)
     monkeypatch.undo()
     back = Upgrade("a", "18", "15", "n6", "back", old=new, new=old, holders=("n6",))
-    assert settle(directory, back) == "15"
+    assert complete_or_undo(directory, back) == "15"
     again = Member.of(two, NO_SLOTS)
     try:
         assert again.server.follow(None, Role.REPLICA) is StartResult.UP

@@ -23,7 +23,7 @@ from patroni_clone.config.version_placeholder import present
 from patroni_clone.domain.cluster import UPGRADE, encode_upgrade
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
-from patroni_clone.features.upgrade.postgresql import kept, scratch_server, settle
+from patroni_clone.features.upgrade.postgresql import complete_or_undo, kept, scratch_server
 from patroni_clone.features.upgrade.postgresql.conversion import (
     FORMER,
     KEPT,
@@ -88,7 +88,7 @@ def interrupted_rollbacks(root: Path, paths: tuple[str, str], *, keep: bool) -> 
 @LAYOUTS
 def test_a_resumed_rollback_keeps_the_data_written_since_the_upgrade(tmp_path: Path, paths: tuple[str, str]) -> None:
     for new, old in interrupted_rollbacks(tmp_path, paths, keep=True):
-        assert settle(new, ROLLBACK) == "15"
+        assert complete_or_undo(new, ROLLBACK) == "15"
         assert not list(tmp_path.rglob("*.upgrade"))
         replaced_version.release(old)
         replaced_version.remove(old, FORMER)
@@ -102,7 +102,7 @@ def test_a_cancelled_rollback_keeps_the_old_data(tmp_path: Path, paths: tuple[st
         (tables := current.parent / "space" / "PG_15_202209061").mkdir(parents=True)
         (current / "pg_tblspc").mkdir()
         (current / "pg_tblspc" / "16384").symlink_to(tables.parent)
-        assert settle(new, UPGRADED) == ""
+        assert complete_or_undo(new, UPGRADED) == ""
         assert tables.is_dir()
         replaced_version.remove(new, FORMER)
         assert (read_head(new).system_identifier, kept.identifier(new)) == ("18", "15")
@@ -115,7 +115,7 @@ def test_new_data_at_their_final_path_keep_their_wal_if_the_dcs_has_lost_the_key
     conversion = Conversion(old, new, f"{new}.work", str(wal), version="18", whole=True)
     conversion.complete()
     conversion.write_note()  # The daemon was killed before it removed the note.
-    assert (settle(old, None), wal.is_dir()) == ("18", True)
+    assert (complete_or_undo(old, None), wal.is_dir()) == ("18", True)
 
 
 def test_a_rollback_without_the_old_data_leaves_the_new_data_usable(tmp_path: Path) -> None:
@@ -136,7 +136,7 @@ def test_an_upgrade_refuses_to_remove_a_directory_of_the_operator(tmp_path: Path
     conversion, foreign = conversion_in(tmp_path), cluster(tmp_path / name, 14)
     with pytest.raises(ConversionError, match=name):
         conversion.begin()
-    assert settle(conversion.data_dir, None) == ""
+    assert complete_or_undo(conversion.data_dir, None) == ""
     assert read_head(foreign).system_identifier == "14"
 
 
@@ -374,7 +374,7 @@ def test_a_resumed_rollback_keeps_the_newer_data_on_another_file_system(tmp_path
         with pytest.raises(Killed):
             kept.restore_old_data(new, "15", keep=True)
     version = present({"data_dir": f"{tmp_path}/{{version}}/data"})
-    assert settle(f"{tmp_path}/{version}/data", ROLLBACK) == "15"
+    assert complete_or_undo(f"{tmp_path}/{version}/data", ROLLBACK) == "15"
     assert [read_head(path).system_identifier for path in (old, *kept_directories(old))] == ["15", "18"]
     assert not list(tmp_path.rglob("*.upgrade"))
 

@@ -26,7 +26,7 @@ from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore.copying import copy_backup
 from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
-from patroni_clone.features.upgrade.postgresql import kept, settle
+from patroni_clone.features.upgrade.postgresql import complete_or_undo, kept
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion
 from patroni_clone.postgresql import PgSettings, Postgresql
 from patroni_clone.postgresql.directory import links, removal, replaced_version, unfinished
@@ -117,7 +117,7 @@ def cancel_restore(machine: Machine) -> None:
 
 
 def upgrade(machine: Machine, *, keep: bool = False) -> None:
-    settle(machine.path(), Upgrade("a", "15", "18", "n1", "done", old="15", new="18"))
+    complete_or_undo(machine.path(), Upgrade("a", "15", "18", "n1", "done", old="15", new="18"))
     if rows_of(machine.path()) == "old":
         new, wal = f"{machine.path('18')}.new", machine.wal and Path(f"{machine.wal}-18")
         conversion = Conversion(machine.data, new, f"{new}.work", str(wal or ""), version="18", keep=keep)
@@ -129,7 +129,7 @@ def upgrade(machine: Machine, *, keep: bool = False) -> None:
 
 
 def roll_back(machine: Machine, *, keep: bool = False) -> None:
-    settle(machine.path(), Upgrade("a", "18", "15", "n1", "back", old="18", new="15"))
+    complete_or_undo(machine.path(), Upgrade("a", "18", "15", "n1", "back", old="18", new="15"))
     if rows_of(machine.path()) == "new":
         kept.restore_old_data(machine.path(), "15", keep=keep)
     replaced_version.remove(machine.path(), FORMER)
