@@ -433,7 +433,7 @@ def test_a_failing_command_does_not_truncate_what_the_successor_has_archived(
     (data / "postgresql.conf").write_text("archive_mode = on\narchive_command = ': > ../archive/%f; false'\n")
     archive_ready_segments(settings, Commands())
     assert [(archived / name).read_text() for name in names] == ["", names[1]]
-    assert archive._ready_segments(settings.wal_dir) == names[:1]
+    assert archive.ready_segments(settings.wal_dir) == names[:1]
 
 
 @pytest.mark.ci

@@ -98,9 +98,9 @@ def test_a_try_that_is_running_is_no_news_for_the_loop(shared: Probed) -> None:
     assert eventually(lambda: shared.tried(Probe.DATA).row)
     prober, now = shared.checker._prober, time.monotonic()
     with prober._lock:
-        before = prober._picture(now)
+        before = prober._urgent_results(now)
         prober._histories[Probe.DATA].begin(now)
-        assert prober._picture(now) == before
+        assert prober._urgent_results(now) == before
         prober._histories[Probe.DATA].succeeded(now)
 
 
