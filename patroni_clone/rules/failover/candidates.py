@@ -247,7 +247,8 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
     """Return why the member's tags, watchdog, position or timeline exclude it, or None."""
     problem = limitation(obs, member)
     if problem:
-        return _exclude(Code.MEMBER, member, f"{member.name} is {problem}")
+        text = f"Member {member.name} is {problem}"
+        return Reason(Code.MEMBER, text, member.name, warning=True), f"{member.name} is {problem}"
     answer = obs.answers.peers[member.name]
     # The WAL of a diverged member hides its lag, so nothing else would limit the loss.
     if left_behind(obs, answer) and (member.diverged or member.name != _forced_candidate(obs)):

@@ -234,7 +234,8 @@ def _reason_to_ignore(obs: Observation, member: Member, answer: PeerAnswer) -> R
     synchronous, leader = obs.sync_active or obs.quorum_active, obs.cluster.sync.leader
     if synchronous and leader and member.name.lower() == leader.lower() and not foreign_timeline.branch_point(obs):
         # Every commit that the former leader acknowledged has also reached a member of /sync.
-        text = f"Ignoring the former leader being ahead of {wording.either(obs, 'us', obs.name)}"
+        by_name = f"Ignoring the former leader being ahead of {obs.name}"
+        text = wording.either(obs, "Ignoring the former leader being ahead of us", by_name)
         return Reason(Code.POSITION, text, member.name)
     if left_behind(obs, answer):
         text = f"Ignoring that {member.name} is ahead, because its timeline {answer.timeline} has ended"

@@ -151,9 +151,10 @@ def _priority(obs: Observation, rival: _Rival) -> Preference | None:
         return None
     if rival.held_lock or name == former_leader(obs):  # In the synchronous modes, /sync names the last primary.
         return Preference((Reason(Code.PRIORITY, f"Ignoring former leader {name} having priority {theirs}"),))
-    whose = wording.either(obs, "this node", obs.name)
-    text = f"{name} has equally tolerable WAL position and priority {theirs}, while {whose} has priority {ours}"
-    return Preference((Reason(Code.PRIORITY, text, name, theirs, ours),), other_first=True)
+    text = f"{name} has equally tolerable WAL position and priority {theirs}, while this node has priority {ours}"
+    by_name = f"{name} has equally tolerable WAL position and priority {theirs}, while {obs.name} has priority {ours}"
+    reason = Reason(Code.PRIORITY, wording.either(obs, text, by_name), name, theirs, ours)
+    return Preference((reason,), other_first=True)
 
 
 def _logical_slots(obs: Observation, rival: _Rival) -> Preference | None:

@@ -193,7 +193,8 @@ def test_the_note_of_unfinished_work_counts(files: Path, name: str, kind: Unfini
 
 def test_the_note_of_the_other_members_is_read(tmp_path: Path) -> None:
     shutil.copy(RELEASED / "1.0.0" / "etcd" / "notes" / "n1.members", tmp_path / "data.members")
-    assert KnownPeers("n1", Note(str(tmp_path / "data"), "members"), lambda members: {}).names == {"n2", "n3"}
+    peers = KnownPeers("n1", Note(str(tmp_path / "data"), "members"), lambda members: {})
+    assert peers.addresses.keys() == {"n2", "n3"}
 
 
 def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None:
