@@ -121,4 +121,4 @@ def test_the_known_members_are_saved_only_for_a_new_address(primary: SimNode, fa
     known = KnownPeers(primary.name, note, lambda _: {})
     for members in (view.members, view.members, view.members[:1]):
         known.update(replace(view, members=members))
-    assert (len(written), len(known.names)) == (1, 2)
+    assert (len(written), len(known.addresses)) == (1, 2)
