@@ -1,6 +1,6 @@
 """Finds the cluster if Patroni and earlier releases of patroni_clone interpret its DCS settings differently.
 
-Each interpretation is a *reading* (see `config/dcs_readings.py`), and this module reads the keys with both.
+Each interpretation is a *reading* (see `config/dcs_readings.py`): `PATRONI` or `EARLIER`. Both are tried.
 A wrong choice would split the cluster, so the keys decide, which all members and `patronictl` see alike. On Kubernetes,
 the member's pod decides first, because another namespace may have an unrelated cluster of the same name.
 """
@@ -28,9 +28,9 @@ _GRACE_SECONDS = 1.0
 class _Keys(Struct, frozen=True):
     """The keys that one reading leads to."""
 
-    exist: bool
-    in_use: bool
-    lsn: int
+    exist: bool  # The cluster has `/initialize` or `/config`, or is in use.
+    in_use: bool  # The cluster has a member key or a leader key.
+    lsn: int  # This is the primary's last published WAL position.
     identity: tuple[object, ...]
     """It is equal for two addresses of the same DCS."""
     has_own_pod: bool
@@ -51,19 +51,20 @@ def find_reading(
     ambiguous = ambiguities(local)
     if not ambiguous:
         return None if as_patroni_reads(local) == local else PATRONI
-    same_servers = all(each.key.endswith("namespace") for each in ambiguous)
+    same_servers = all(each.key.endswith("namespace") for each in ambiguous)  # Only the namespace differs.
     answers = _read_both(local, timing, last, ctl=ctl, wait_for_both=same_servers)
-    found = {reading: keys for reading, keys in answers.items() if isinstance(keys, _Keys)}
+    answered = {reading: keys for reading, keys in answers.items() if isinstance(keys, _Keys)}
     for error in answers.values():
-        if isinstance(error, DcsError) and (same_servers or not found):
+        if isinstance(error, DcsError) and (same_servers or not answered):
             raise error
     errors = [error for error in answers.values() if isinstance(error, Exception)]
-    if not found:
+    if not answered:
         raise errors[0]
-    if not (last or ctl or any(keys.exist for keys in found.values())) and isinstance(answers[PATRONI], DcsError):
+    # A daemon that has never run finds no cluster, and the DCS of Patroni's reading does not answer.
+    if not (last or ctl or any(keys.exist for keys in answered.values())) and isinstance(answers[PATRONI], DcsError):
         last = PATRONI  # A new member would otherwise create a second cluster while its DCS is down.
-    by_pod = _choose_by_pod(found, ctl=ctl) if same_servers else None
-    if reading := by_pod or _choose(found, last):
+    by_pod = _choose_by_pod(answered, ctl=ctl) if same_servers else None
+    if reading := by_pod or _choose(answered, last):
         return reading
     problem = f"the reading of {last} fails ({errors[0]})" if errors else "both readings lead to keys of this scope"
     remedies = "".join(f" {each.key}: {each.remedy}." for each in ambiguous)
@@ -89,10 +90,11 @@ def _choose(found: Mapping[Reading, _Keys], last: Reading | None) -> Reading | N
     if len(found) == 1:  # The cluster may be in the DCS that is down.
         return best if found[best].in_use or last in (None, best) else None
     one, other = found.values()
-    if one.exist != other.exist:
+    if one.exist != other.exist:  # Only one reading leads to a cluster.
         return best
-    if not one.exist or one.identity == other.identity:
+    if not one.exist or one.identity == other.identity:  # The cluster is new, or both readings lead to it.
         return last or PATRONI
+    # There are two different clusters. The better one is safe unless both are in use or this member ran in the other.
     return best if last in (None, best) and not (one.in_use and other.in_use) else None
 
 

@@ -70,14 +70,14 @@ class Dcs(ABC):
         self.settings = settings
         self.name = settings.name
         self.timing = settings.timing
-        self._deadline = inf
+        self._deadline = inf  # See `limit_calls`.
         self._last_renewal = RenewalTiming()
         self._loop_seen_at = inf
         """When the HA loop last asked for the lock or wrote its member key. It is `inf` until the loop has started."""
         self._touched_at = -inf
         """When the member key was last sent to the DCS."""
         self._view = ViewBuilder()
-        self._last_status: Status | None = None
+        self._last_status: Status | None = None  # This and the next are the values that were last read or written.
         self._last_failsafe: Mapping[str, str] | None = None
         self._unreachable = False
         """True from a best-effort write that got no answer until the next successful read or renewal."""
@@ -236,17 +236,18 @@ class Dcs(ABC):
 
         `status` and `failsafe` are the values that the caller passes to `publish_leader_state` next. They are written
         now only if the DCS can do that in the same request."""
-        asked = self._monotonic()
-        seen_before, self._loop_seen_at = self._loop_seen_at, asked
+        asked_at = self._monotonic()
+        seen_before, self._loop_seen_at = self._loop_seen_at, asked_at
         try:
             grant = self._request_renewal(known, status, failsafe)
         except DcsError:
-            self._loop_seen_at = min(seen_before, asked)  # Failed renewals must not keep the session and lock alive.
+            self._loop_seen_at = min(seen_before, asked_at)  # Failed renewals must not keep the session and lock alive.
             raise
         if grant is None:
             return None
         now = self._monotonic()
-        seconds = now - asked if grant.counts_from > asked else grant.renewal_seconds
+        # If an earlier request has extended the lease, the duration of this call says nothing about the DCS's speed.
+        seconds = now - asked_at if grant.counts_from > asked_at else grant.renewal_seconds
         timing = RenewalTiming(grant.counts_from, now, self._last_renewal.seconds if seconds is None else seconds)
         self._last_renewal, self._unreachable = timing, False
         return timing
@@ -264,18 +265,18 @@ class Dcs(ABC):
 
         If `status` records a clean shutdown, the lock is kept until that record is written. Otherwise a standby that
         lacks WAL could be promoted."""
-        changed = None if status is None else self._changed_status(status)
+        unwritten = None if status is None else self._changed_status(status)
 
         def publish_and_release() -> bool:
-            if changed is not None:
-                if not self._put(keys.STATUS, changed.encode()):
+            if unwritten is not None:
+                if not self._put(keys.STATUS, unwritten.encode()):
                     return False
-                self._last_status = changed
+                self._last_status = unwritten
             return self.backend.release(self.timeout)
 
-        if changed is not None and changed.clean_stop is None:
-            self.write_status(changed)
-            changed = None
+        if unwritten is not None and unwritten.clean_stop is None:  # The release does not depend on this write.
+            self.write_status(unwritten)
+            unwritten = None
         return self._best_effort(keys.LEADER, publish_and_release, always=True)
 
     # ---------------------------------------------------------------- /initialize
@@ -349,18 +350,18 @@ class Dcs(ABC):
 
         def write() -> bool:
             raw = self.backend.load(self.timeout).get(keys.STATUS)
-            found = parse_status(raw)[0] if raw else Status()
-            if found.announced != known:
+            current = parse_status(raw)[0] if raw else Status()
+            if current.announced != known:
                 return False
             # Lower the positions, so that this member can be promoted again if it crashes before it publishes its own.
-            last = found.followed
+            followed = current.followed
             status = replace(
-                found,
-                optime=min(position, found.optime or position),
+                current,
+                optime=min(position, current.optime or position),
                 announced=timeline,
                 announced_by=self.name,
                 lossless_since=lossless_since,
-                followed=last and replace(last, position=min(replayed, last.position)),
+                followed=followed and replace(followed, position=min(replayed, followed.position)),
             )
             if self._write_if(keys.STATUS, status.encode(), None if raw is None else raw.revision) is None:
                 return False
@@ -396,8 +397,8 @@ class Dcs(ABC):
             return written
 
         # If the DCS is slow, `/status` can time out in every cycle. The member key must not expire because of that.
-        due = self.backend.member_key_has_own_ttl and now - self._touched_at > self.timing.ttl / 4
-        return self._best_effort("member", touch, always=due)
+        may_expire = self.backend.member_key_has_own_ttl and now - self._touched_at > self.timing.ttl / 4
+        return self._best_effort("member", touch, always=may_expire)
 
     def overwrite_member(self, data: Mapping[str, Any]) -> bool:
         """Write only the member key, without the other effects of `touch_member`. Raises DcsError."""

@@ -30,7 +30,7 @@ class ReloadProbe:
     def __init__(self, dcs_name: str) -> None:
         self._dcs_name = dcs_name
         self._lock = threading.Lock()
-        self._wanted: Attempt | None = None
+        self._wanted: Attempt | None = None  # This is the test in progress. A thread with another one exits.
         self._closed = threading.Event()
         self._failure = ""
 
@@ -41,11 +41,11 @@ class ReloadProbe:
 
     def begin(self, attempt: Attempt) -> None:
         """Repeat the attempt until it succeeds, and then apply the settings."""
-        first = threading.Event()
+        first_attempt_done = threading.Event()
         with self._lock:
             self._failure, self._wanted = self.failure, attempt
-        start_thread("new settings", self._run, attempt, first)
-        first.wait(_FIRST_SECONDS)
+        start_thread("new settings", self._run, attempt, first_attempt_done)
+        first_attempt_done.wait(_FIRST_SECONDS)
 
     def cancel(self) -> None:
         """Stop testing, and keep the current settings."""
@@ -56,14 +56,14 @@ class ReloadProbe:
         self.cancel()
         self._closed.set()
 
-    def _run(self, attempt: Attempt, first: threading.Event) -> None:
+    def _run(self, attempt: Attempt, first_attempt_done: threading.Event) -> None:
         last_reason = ""
         while self._wanted is attempt:
             try:
-                use = attempt()
+                apply_settings = attempt()
                 with self._lock:
                     if self._wanted is attempt:
-                        use()
+                        apply_settings()
                         self._wanted = None
                         logger.info("The new settings of %s are in use", self._dcs_name)
             except Exception as error:
@@ -75,6 +75,6 @@ class ReloadProbe:
                     logger.error(text, self._dcs_name, last_reason, exc_info=unexpected)
                     self._failure = text % (self._dcs_name, "see the daemon's log" if unexpected else reason)
             finally:
-                first.set()
+                first_attempt_done.set()
             if self._wanted is attempt:
                 self._closed.wait(PAUSE_SECONDS)

@@ -3,6 +3,7 @@
 One session locks both the member key and the leader key, and they are deleted when it expires. Consul expires a session
 only after twice its TTL, so the session gets half of `ttl`. Conditional writes are transactions, because these return
 the new index in their answer.
+The write of a key passes through `own_writes.OwnWrites`, so that the watch does not wake the HA loop for it.
 """
 
 from __future__ import annotations
@@ -64,13 +65,13 @@ class ConsulBackend(Backend):
         """True from acquiring the lock, or finding it vacant, until the next read. That read must not be stale."""
         self._keys_at_loss: Mapping[str, RawKey] | None = None
         """The keys as the watch saw them when this member lost the lock. The next read returns them if it fails."""
-        self._held = False
+        self._holds_lock = False
         """True if the last attempt to acquire or renew the lock succeeded."""
         self._service = Service(settings.scope, self.name)
         self._session_lock = threading.RLock()
-        self._session = ""
+        self._session = ""  # This is the session's ID. Clearing it makes the next renewal create a new session.
         self._warned_of_node = False
-        self._shortest_ttl = 0.0
+        self._shortest_ttl = 0.0  # The servers' minimum TTL is known only after they have refused a shorter one.
         self._renewed_at = float("-inf")
         """When the request that last renewed the session was sent (monotonic seconds)."""
 
@@ -93,7 +94,7 @@ class ConsulBackend(Backend):
                 logger.info("waiting on consul: %s", error)
                 self._connections.closed.wait(_RETRY_SECONDS)
         else:
-            return
+            return  # The back end was closed while it waited.
         if on_change is not None and not self.settings.ctl:
             self._on_change = on_change
             self._watch = Watch(self._wait_for_change, index, found, self._own, self._on_watch_event)
@@ -160,10 +161,10 @@ class ConsulBackend(Backend):
             return log_failure(logger, f"The new Consul settings are not used: {error}")
         current, failures = self._settings, []
         if wanted.dc != current.dc:
-            kept = current.dc or "the agent's datacenter"
+            old_dc = current.dc or "the agent's datacenter"
             failures = log_failure(
                 logger,
-                f"consul.dc stays {kept} until the daemon is restarted, because each datacenter has its own keys, so "
+                f"consul.dc stays {old_dc} until the daemon is restarted, because each datacenter has its own keys, so "
                 "members in two datacenters would elect two leaders. To change it, stop the daemons of all members "
                 "first",
             )
@@ -256,18 +257,18 @@ class ConsulBackend(Backend):
             agent.kv.get(self._path(keys.LEADER), consistency=consistency)
         found = {item["Key"].removeprefix(self._prefix): raw_key(item) for item in items or ()}
         found.pop("", None)
-        return max(1, int(new_index)), found
+        return max(1, int(new_index)), found  # With index 0, the next query would not block.
 
     def _on_watch_event(self, key: str, kind: ChangeKind) -> None:
         """Pass on a change, and remember the keys if this member has lost the lock.
 
         An agent that leaves Consul releases the lock and then stops answering. Its last report is all that the former
         lock holder will learn."""
-        if key == keys.LEADER and self._held and self._watch is not None:
+        if key == keys.LEADER and self._holds_lock and self._watch is not None:
             found = self._watch.keys
             holder = found.get(keys.LEADER)
             if holder is None or holder.value != self.name:
-                self._keys_at_loss, self._held = found, False
+                self._keys_at_loss, self._holds_lock = found, False
         self._notify(key, kind)
 
     def _wait_for_change(self, index: int) -> tuple[int, Mapping[str, RawKey]]:
@@ -359,8 +360,8 @@ class ConsulBackend(Backend):
         self._read_consistently = self._own.writing(
             keys.LEADER, self.name, lambda: self._run_write(acquire, False, Budget(timeout))
         )
-        self._held = self._read_consistently
-        return Grant(self._renewed_at) if self._held else None  # The session may be a second old.
+        self._holds_lock = self._read_consistently  # Both are the result of the write.
+        return Grant(self._renewed_at) if self._holds_lock else None  # The session may be a second old.
 
     def _try_lock(self, agent: Agent, session: str) -> bool:
         """Acquire the leader key unless another session holds it."""
@@ -377,7 +378,7 @@ class ConsulBackend(Backend):
                     raise Vacant
                 if found.value != self.name:
                     return False
-                if found.session == session:
+                if found.session == session:  # Otherwise the key has this member's name, but an older session.
                     return True
                 logger.warning("Recreating the leader key due to session mismatch")
                 delete = {"Verb": "delete-cas", "Key": self._path(keys.LEADER), "Index": found.revision}
@@ -393,10 +394,10 @@ class ConsulBackend(Backend):
             except Rejected as error:
                 raise DcsError(f"Consul denies the renewal of {self._path(keys.LEADER)}: {error}") from None
 
-        self._held = self._own.writing(
+        self._holds_lock = self._own.writing(
             keys.LEADER, self.name, lambda: self._run_write(renew_with_retries, False, Budget(timeout))
         )
-        return Grant() if self._held else None
+        return Grant() if self._holds_lock else None
 
     def release(self, timeout: float) -> bool:
         def release(agent: Agent, budget: Budget) -> bool:
@@ -427,14 +428,15 @@ class ConsulBackend(Backend):
         def touch(agent: Agent, budget: Budget) -> bool:
             with self._session_mutex(budget):
                 session = self._keep_session(agent, self.timing.loop_wait * EARLY_FACTOR)
-            known = self._member
-            if known is not None and (known.value, known.session) == (value, session):
+            last_seen = self._member
+            if last_seen is not None and (last_seen.value, last_seen.session) == (value, session):
                 return True
-            done = (known is None or known.session in ("", session)) and agent.kv.put(
+            # A plain lock works only if the key is free or has this session. Otherwise the transaction replaces the key.
+            locked = (last_seen is None or last_seen.session in ("", session)) and agent.kv.put(
                 self._path(key), value, acquire=session
             )
             delete = {"Verb": "delete", "Key": self._path(key)}  # This takes the key from whichever session holds it.
-            if done or agent.transaction(delete, self._lock_operation(key, value, session)) is not None:
+            if locked or agent.transaction(delete, self._lock_operation(key, value, session)) is not None:
                 self._member = RawKey(value, 0, session)
                 return True
             return False
@@ -444,7 +446,7 @@ class ConsulBackend(Backend):
     # ---------------------------------------------------------------- other keys
 
     def create(self, key: str, value: str, timeout: float) -> int | None:
-        return self.compare_and_set(key, value, 0, timeout)
+        return self.compare_and_set(key, value, 0, timeout)  # To Consul, index 0 means that the key must not exist.
 
     def put(self, key: str, value: str, timeout: float) -> bool:
         def put(agent: Agent, _: Budget) -> bool:
@@ -458,12 +460,12 @@ class ConsulBackend(Backend):
         operation = {"Verb": "cas", "Key": self._path(key), "Value": value, "Flags": revision, "Index": revision}
 
         def swap(agent: Agent, budget: Budget) -> int | None:
-            new = agent.transaction(operation)
-            if new is None and budget.unsure:
+            new_revision = agent.transaction(operation)
+            if new_revision is None and budget.unsure:  # An earlier attempt without an answer may have succeeded.
                 found = self._read(agent, key)
                 if found is not None and found.value == value:
                     raise uncertain_write(key)
-            return new
+            return new_revision
 
         return self._own.writing(key, value, lambda: self._run_write(swap, None, Budget(timeout)))
 

@@ -62,7 +62,7 @@ class Connections:
 
     def __init__(self, settings: ConsulSettings) -> None:
         self._lock = threading.Lock()
-        self._live: WeakSet[Any] = WeakSet()
+        self._open_connections: WeakSet[Any] = WeakSet()
         self._names = Names(30.0)
         self._pools: dict[str, urllib3.HTTPConnectionPool] = {}
         self.closed = threading.Event()
@@ -114,7 +114,7 @@ class Connections:
 
     def _track(self, connection: Any) -> None:
         with self._lock:
-            self._live.add(connection)
+            self._open_connections.add(connection)
             closed = self.closed.is_set()
         if closed:
             connection.close()
@@ -123,16 +123,16 @@ class Connections:
     def send(self, method: str, url: str, body: Any, headers: Mapping[str, str], timeout: urllib3.Timeout) -> Response:
         """Send one request. Raises urllib3's HTTPError or UnknownAddress."""
         settings, seconds = self.settings, timeout.connect_timeout
-        limit = seconds if isinstance(seconds, float) else _CONNECT_SECONDS
-        addresses = self._names.lookup(settings.host, limit)
+        connect_seconds = seconds if isinstance(seconds, float) else _CONNECT_SECONDS
+        addresses = self._names.lookup(settings.host, connect_seconds)
         if addresses != (settings.host,):
             headers = {**headers, "Host": f"{settings.host}:{settings.port}"}
-        each = urllib3.Timeout(connect=limit / len(addresses), read=timeout.read_timeout)
+        each_try = urllib3.Timeout(connect=connect_seconds / len(addresses), read=timeout.read_timeout)
         failure: HTTPError | None = None
         for address in addresses:
             try:
                 answer = self._pool(address).request(
-                    method, url, body=body, headers=dict(headers), timeout=each, retries=False, redirect=False
+                    method, url, body=body, headers=dict(headers), timeout=each_try, retries=False, redirect=False
                 )
             except (NewConnectionError, ConnectTimeoutError) as error:
                 failure = error
@@ -143,7 +143,7 @@ class Connections:
     def close(self) -> None:
         with self._lock:
             self.closed.set()
-            live, pools = list(self._live), list(self._pools.values())
+            live, pools = list(self._open_connections), list(self._pools.values())
         for pool in pools:
             pool.close()
         for connection in live:
@@ -173,22 +173,23 @@ class _Transport(HTTPClient):  # type: ignore[misc]
         """Do nothing, because the connections outlive the operation."""
 
     def _call(self, method: str, callback: Any, path: str, params: Any, data: Any, headers: Any) -> Any:
+        """Repeat the request within the budget until Consul answers, and return what `callback` makes of the answer."""
         url = quote(path, safe="/:") + (f"?{urlencode(params)}" if params else "")
         body = data.encode() if isinstance(data, str) else data
         budget, backoff = self._budget, Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
-            failure = self._try(method, url, body, headers or {})
-            if isinstance(failure, Response):
+            outcome = self._try(method, url, body, headers or {})
+            if isinstance(outcome, Response):
                 try:
-                    return callback(failure)
+                    return callback(outcome)
                 except (Rejected, InvalidSession):
                     raise
                 except Exception:  # Parsing the error page of a proxy can raise anything.
-                    budget.unsure, failure = True, _describe_foreign(failure)
+                    budget.unsure, outcome = True, _describe_foreign(outcome)
             if self._connections.closed.is_set():
-                failure = "the connections are closed"
+                outcome = "the connections are closed"
             if budget.quick or self._connections.closed.is_set() or budget.remaining() <= backoff.pause:
-                brief = f"{self._connections.settings.address}: {failure}{certificate_advice(failure)}"
+                brief = f"{self._connections.settings.address}: {outcome}{certificate_advice(outcome)}"
                 raise DcsError(f"Consul at {brief}", brief=brief)
             self._connections.closed.wait(backoff.next_pause())
 
@@ -199,7 +200,7 @@ class _Transport(HTTPClient):  # type: ignore[misc]
             answer = self._connections.send(
                 method, url, body, headers, urllib3.Timeout(connect=seconds, read=seconds + self._wait)
             )
-        except (NewConnectionError, ConnectTimeoutError, UnknownAddress) as error:
+        except (NewConnectionError, ConnectTimeoutError, UnknownAddress) as error:  # Nothing was sent.
             return _reason(error)
         except (HTTPError, OSError) as error:
             self._budget.unsure = True
@@ -208,6 +209,7 @@ class _Transport(HTTPClient):  # type: ignore[misc]
         if answer.code >= 500 and "invalid session" in text.lower() and "ttl" not in text.lower():
             raise InvalidSession(text)
         denied = any(words in text.lower() for words in _DENIALS)
+        # 404 (missing key or session) and 409 (failed transaction) are results, and 429 (rate limit) is retried.
         if (400 <= answer.code < 500 and answer.code not in (404, 409, 429)) or (answer.code >= 500 and denied):
             raise Rejected(text[:200], answer.code)
         if answer.code >= 500 or answer.code == 429:
@@ -287,14 +289,14 @@ class Agent(ConsulApi):  # type: ignore[misc]
 
         The servers state their setting when they refuse a session. The agent's setting is only a fallback, because it
         may differ."""
-        named = re.search(r"between \[([\d.hms]+)=", refusal)
-        if named is not None:
-            return parse_duration(named[1])
+        minimum = re.search(r"between \[([\d.hms]+)=", refusal)
+        if minimum is not None:
+            return parse_duration(minimum[1])
         content = self._agent_config()
         given = next(
             (content[part]["SessionTTLMin"] for part in _CONFIG_SECTIONS if "SessionTTLMin" in content.get(part, {})), 0
         )
-        return given / 1e9 if isinstance(given, int) else parse_duration(str(given))
+        return given / 1e9 if isinstance(given, int) else parse_duration(str(given))  # A number is in nanoseconds.
 
     def is_server(self) -> bool:
         """Return True if the agent is a Consul server, or if the token does not allow the question."""

@@ -53,9 +53,9 @@ class Service:
         self._id = f"{scope}/{name}"
         self._scope, self._name = scope, service_name(scope)
         self._once = LogOnce(logger, debug_repeats=False)
-        self._current: _Registration | None = None
+        self._registered: _Registration | None = None
         """The last successful registration."""
-        self._check_at = 0.0
+        self._verify_at = 0.0
         """When to check next that the agent still has the registration (monotonic seconds)."""
         self._result_at = 0.0
         """From when the result of the agent's check is that of the current registration (monotonic seconds)."""
@@ -67,12 +67,12 @@ class Service:
         wanted = self._registration_for(Member("", member), settings, session_ttl)
         try:
             if not settings.register_service or member.get("state") == "stopped":
-                if self._current is not None:
+                if self._registered is not None:
                     agent().agent.service.deregister(self._id)
-                    self._current = None
-            elif wanted is not None and (wanted != self._current or self._was_dropped(agent)):
+                    self._registered = None
+            elif wanted is not None and (wanted != self._registered or self._was_dropped(agent)):
                 self._register(wanted, agent())
-                self._current = wanted
+                self._registered = wanted
         except (DcsError, Rejected, InvalidSession) as error:
             self._once.log(logging.WARNING, "Could not register service %s in Consul: %s", self._id, error, key=True)
         else:
@@ -92,7 +92,7 @@ class Service:
         output = " ".join(str(check.get("Output") or "").partition(" Output:")[0].split())
         if check.get("Status") != "critical" or re.match(r"HTTP GET \S+ 503 ", output):
             return result.conclude()
-        if not output or self._current is None or time.monotonic() < self._result_at:
+        if not output or self._registered is None or time.monotonic() < self._result_at:
             return result.skip("Consul has yet to run its check", permanent=True)
         return result.conclude(output[:_LONGEST_OUTPUT])
 
@@ -100,15 +100,15 @@ class Service:
         """Return True if the agent no longer has the service. The agent is asked only now and then.
 
         It drops a service that has been critical for too long, and all services when it loses its files."""
-        if time.monotonic() < self._check_at:
+        if time.monotonic() < self._verify_at:
             return False
-        self._check_at = time.monotonic() + _CHECK_SECONDS
+        self._verify_at = time.monotonic() + _CHECK_SECONDS
         return self._id not in agent().agent.services()
 
     def _registration_for(self, member: Member, settings: ConsulSettings, session_ttl: float) -> _Registration | None:
         """Return the member's registration. Return None if it cannot have one now, so that the previous one stays."""
-        role, where, api_url = member.role, member.conn_kwargs, member.api_url
-        if role not in _ROLES or not member.running or not where or not api_url:
+        role, postgres, api_url = member.role, member.conn_kwargs, member.api_url
+        if role not in _ROLES or not member.running or not postgres or not api_url:
             return None
         parts = urlsplit(api_url)
         check = {
@@ -119,7 +119,7 @@ class Service:
         if settings.service_check_tls_server_name:
             check["TLSServerName"] = settings.service_check_tls_server_name
         tags = (*settings.service_tags, role.replace("_", "-"), *(("master",) if role == "primary" else ()))
-        return _Registration(where["host"], where["port"], tags, check, member.state, settings.token)
+        return _Registration(postgres["host"], postgres["port"], tags, check, member.state, settings.token)
 
     def _register(self, wanted: _Registration, agent: Agent) -> None:
         if self._name != self._scope:
@@ -128,7 +128,7 @@ class Service:
         if len(self._name) > _LONGEST_LABEL:
             message = "DNS cannot find the service %s, because its name is longer than 63 characters"
             self._once.log(logging.WARNING, message, self._name, topic="length")
-        self._check_at = time.monotonic() + _CHECK_SECONDS
+        self._verify_at = time.monotonic() + _CHECK_SECONDS
         self._result_at = time.monotonic() + parse_duration(wanted.check["interval"]) + _RESULT_SECONDS
         agent.agent.service.register(
             self._name,

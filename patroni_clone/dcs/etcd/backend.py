@@ -3,6 +3,7 @@
 This API has no leases. The member key and the leader key each have a TTL and are written in every cycle. These writes
 also appear in the event stream of every member. When a member sees its own write there, it knows that its watch cache
 is current. In a quiet cycle, a standby therefore sends one request and the primary sends two.
+A statement after `with self._translate_errors()` is reached if etcd has rejected the request.
 """
 
 from __future__ import annotations
@@ -103,9 +104,9 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
             if snapshot is not None:
                 return snapshot
             self._must_reread = False
-            before = cache.position()
+            position_before_read = cache.position()
             tree = read_tree(self._client, self.base, budget)
-            cache.absorb(tree, before)
+            cache.absorb(tree, position_before_read)
             return tree[0]
 
     def _verified_snapshot(self, cache: V2WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
@@ -113,9 +114,9 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
         The lock holder may use an older cache, because it renews the lock in the same cycle before it acts."""
         leader = cache.get(keys.LEADER)
-        cycle = self.timing.loop_wait * EARLY_FACTOR
-        mine = leader is not None and leader.value == self.name
-        snapshot = cache.snapshot(self.timing.loop_wait + self.timing.retry_timeout if mine else cycle)
+        cycle_seconds = self.timing.loop_wait * EARLY_FACTOR
+        holds_lock = leader is not None and leader.value == self.name
+        snapshot = cache.snapshot(self.timing.loop_wait + self.timing.retry_timeout if holds_lock else cycle_seconds)
         if snapshot is not None or cache.get(self._member_key) is None:
             return snapshot
         with self._exclusive(budget):
@@ -125,7 +126,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         if not cache.wait_for_echo(revision, min(_ECHO_SECONDS, budget.remaining())):
             cache.restart("the watch did not report this daemon's own write")
             return None
-        return cache.snapshot(cycle)
+        return cache.snapshot(cycle_seconds)
 
     # ---------------------------------------------------------------- the member key
 
@@ -139,9 +140,9 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
     def touch(self, value: str, timeout: float) -> bool:
         budget = Budget.for_quick_write(timeout)
         with self._translate_errors(), self._exclusive(budget):
-            known = self._cache.get(self._member_key) if self._cache is not None else None
+            cached = self._cache.get(self._member_key) if self._cache is not None else None
             fresh = time.monotonic() - self._member_written_at < self.timing.loop_wait * EARLY_FACTOR
-            if not (fresh and known is not None and known.value == value):
+            if not (fresh and cached is not None and cached.value == value):
                 self._write_member(value, budget)
             return True
         return False

@@ -72,7 +72,7 @@ class Stream:
     """The events of a watch that stays open. It fails when the server has been silent for `silence` seconds."""
 
     def __init__(self, response: urllib3.BaseHTTPResponse, silence: float) -> None:
-        self.head = Answer({}, *_position(response))
+        self.head = Answer({}, *_index_cluster_term(response))  # It has only the headers' values.
         self._response = response
         self._socket: Any = getattr(response.connection, "sock", None)
         if self._socket is not None:
@@ -165,6 +165,7 @@ class Http:
     def _send(
         self, endpoint: Endpoint, method: str, path: str, parameters: Mapping[str, Any], seconds: float
     ) -> urllib3.BaseHTTPResponse:
+        """Try each address of the host until one takes the request. Return the response with its body unread."""
         until = Deadline(seconds)
         body, headers = None, self._headers | {"Host": _host_header(endpoint)}
         if method == "PUT":
@@ -175,8 +176,8 @@ class Http:
         failure = EndpointError("its host name cannot be resolved", sent=False)
         try:
             for address in self._names.lookup(endpoint.host, until.remaining()):
-                left = max(0.001, until.remaining())
-                limit = urllib3.Timeout(total=left, connect=min(left, max(1.0, left / 2)))
+                seconds_left = max(0.001, until.remaining())
+                limit = urllib3.Timeout(total=seconds_left, connect=min(seconds_left, max(1.0, seconds_left / 2)))
                 try:
                     response = self._pool(endpoint, address).urlopen(
                         method, path, body, headers, retries=False, redirect=False, timeout=limit,
@@ -184,7 +185,7 @@ class Http:
                     )  # fmt: skip
                 except _NETWORK_ERRORS as error:
                     self._names.postpone(address)
-                    if not isinstance(error, _UNSENT):
+                    if not isinstance(error, _UNSENT):  # The request may have been carried out.
                         raise
                     failure = EndpointError(_reason(error), sent=False)
                 else:
@@ -241,7 +242,7 @@ def _parse_response(response: urllib3.BaseHTTPResponse, body: bytes) -> Answer:
     """Return the result in a response, or raise the exception that the response stands for."""
     data = _parse_object(body) if body.lstrip().startswith(b"{") else {}
     if response.status in (200, 201) and "action" in data:  # A proxy may answer with a page of its own.
-        return Answer(data, *_position(response))
+        return Answer(data, *_index_cluster_term(response))
     code = _number(data.get("errorCode"))
     text = f"{data.get('message') or f'HTTP status {response.status}'}"
     if data.get("cause"):
@@ -252,7 +253,7 @@ def _parse_response(response: urllib3.BaseHTTPResponse, body: bytes) -> Answer:
         raise AuthenticationFailed(text)
     if not code or code in (_RAFT_INTERNAL, _LEADER_ELECTION) or response.status >= 500:
         raise EndpointError(text)
-    raise Rejected(code, text, _number(data.get("index")), _position(response)[1])
+    raise Rejected(code, text, _number(data.get("index")), _index_cluster_term(response)[1])
 
 
 def _parse_object(text: bytes) -> Mapping[str, Any]:
@@ -265,7 +266,7 @@ def _parse_object(text: bytes) -> Mapping[str, Any]:
     return data
 
 
-def _position(response: urllib3.BaseHTTPResponse) -> tuple[int, str, int]:
+def _index_cluster_term(response: urllib3.BaseHTTPResponse) -> tuple[int, str, int]:
     """Return etcd's index, the cluster ID and the raft term from the headers."""
     headers = response.headers
     return (

@@ -42,14 +42,14 @@ def read_tree(client: Client, base: str, budget: Budget) -> Tree:
     return keys, answer.index
 
 
-def _collect(node: Any, skip: int, keys: dict[str, RawKey]) -> None:
+def _collect(node: Any, prefix_length: int, keys: dict[str, RawKey]) -> None:
     if not isinstance(node, Mapping):
         return
     if node.get("dir"):
         for child in node.get("nodes") or ():
-            _collect(child, skip, keys)
+            _collect(child, prefix_length, keys)
     else:
-        keys[str(node.get("key"))[skip:]] = raw_key(node)
+        keys[str(node.get("key"))[prefix_length:]] = raw_key(node)
 
 
 def raw_key(node: Mapping[str, Any]) -> RawKey:
@@ -69,13 +69,13 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         """The stream counts as broken after `silence()` seconds without an event. Each cycle causes an event."""
         super().__init__(base, seconds, notify)
         self._client, self._silence = client, silence
-        self._floor = 0
+        self._read_index = 0
         """The index of the last complete read. Older events are ignored."""
-        self._seen = 0
+        self._event_index = 0
         """The index of the last event of the current stream."""
-        self._live = False
-        self._current_at = float("-inf")
-        self._expected: list[tuple[int, float]] = []
+        self._live = False  # It is True while the stream is open and the cache is filled.
+        self._proven_at = float("-inf")  # The cache has all changes before this monotonic time.
+        self._awaited_echoes: list[tuple[int, float]] = []
         """The revisions of this daemon's writes that have yet to appear in the stream, and when each was sent."""
         self._stream: Stream | None = None
 
@@ -95,7 +95,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
     def snapshot(self, younger_than: float) -> Mapping[str, RawKey] | None:
         """Return the keys, or None if they were not proven to be current within the last `younger_than` seconds."""
         with self._condition:
-            if not self._live or time.monotonic() - self._current_at >= younger_than:
+            if not self._live or time.monotonic() - self._proven_at >= younger_than:
                 return None
             return dict(self._keys)
 
@@ -104,32 +104,32 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         with self._condition:
             self._store(key, raw, revision)
             if self._live:
-                self._expected.append((revision, sent_at))
+                self._awaited_echoes.append((revision, sent_at))
                 self._note_echoes()
 
     def wait_for_echo(self, revision: int, seconds: float) -> bool:
         """Wait until this daemon's write with this revision appears in the stream. Return False if it does not."""
         with self._condition:
-            self._condition.wait_for(lambda: not self._live or self._seen >= revision, seconds)
-            return self._live and self._seen >= revision
+            self._condition.wait_for(lambda: not self._live or self._event_index >= revision, seconds)
+            return self._live and self._event_index >= revision
 
     def _note_echoes(self) -> None:
         """Note that the cache is at least as new as each write of this daemon that has appeared in the stream."""
-        while self._expected and self._expected[0][0] <= self._seen:
-            self._current_at = max(self._current_at, self._expected.pop(0)[1])
+        while self._awaited_echoes and self._awaited_echoes[0][0] <= self._event_index:
+            self._proven_at = max(self._proven_at, self._awaited_echoes.pop(0)[1])
 
     def position(self) -> int:
         """Return the newest index that is known to have existed."""
         with self._condition:
-            return max(self._seen, self._floor, *self._revisions.values())
+            return max(self._event_index, self._read_index, *self._revisions.values())
 
     def absorb(self, tree: Tree, before: int) -> None:
         """Apply a complete read. `before` is the result of `position` from before the read was sent."""
         keys, index = tree
         with self._condition:
             if index < before:  # etcd was rebuilt, so the known revisions mean nothing.
-                self._keys, self._revisions, self._seen, self._floor = {}, {}, 0, 0
-            if index < self._floor:
+                self._keys, self._revisions, self._event_index, self._read_index = {}, {}, 0, 0
+            if index < self._read_index:
                 return  # A newer read has already been applied.
             changes = self._replace(keys, index)
         self._report(changes)
@@ -146,7 +146,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
     # ---------------------------------------------------------------- the cached keys
 
     def _store(self, key: str, raw: RawKey | None, revision: int) -> bool:
-        return revision > self._floor and super()._store(key, raw, revision)
+        return revision > self._read_index and super()._store(key, raw, revision)
 
     def _should_report(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
         """Ignore writes that only extend the TTL of a key."""
@@ -158,7 +158,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         before = self._keys
         fresh = {key: raw for key, raw in keys.items() if key not in newer}
         fresh |= {key: raw for key, raw in before.items() if key in newer}
-        self._keys, self._floor = fresh, index
+        self._keys, self._read_index = fresh, index
         self._revisions = {key: self._revisions[key] for key in newer}
         return self._changes_since(before, self._should_report)
 
@@ -178,12 +178,12 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         stream = self._client.watch(self._base, self._seconds(), self._silence())
         try:
             with self._condition:
-                self._stream, self._seen = stream, 0
-            before, asked = self.position(), time.monotonic()
+                self._stream, self._event_index = stream, 0
+            before, asked_at = self.position(), time.monotonic()
             tree = read_tree(self._client, self._base, Budget(self._seconds()))
             self.absorb(tree, before)
             with self._condition:
-                self._live, self._current_at, self._expected = not self._closed.is_set(), asked, []
+                self._live, self._proven_at, self._awaited_echoes = not self._closed.is_set(), asked_at, []
                 self._condition.notify_all()
             yield from stream.events()
         finally:
@@ -194,14 +194,14 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         if not isinstance(node, Mapping):
             return []
         path, revision = str(node.get("key")), int(node.get("modifiedIndex") or 0)
-        if message.get("action") in _DELETIONS:
+        if message.get("action") in _DELETIONS:  # The path may be a directory, which takes all its keys along.
             keys, raw = [key for key in self._keys if f"{self._base}{key}/".startswith(f"{path}/")], None
         elif node.get("dir") or not path.startswith(self._base):
             keys, raw = [], None
         else:
             keys, raw = [path[len(self._base) :]], raw_key(node)
         changes = [change for key in keys for change in self._store_event(key, raw, revision)]
-        self._seen = max(self._seen, revision)
+        self._event_index = max(self._event_index, revision)
         self._note_echoes()
         self._condition.notify_all()
         return changes

@@ -3,6 +3,9 @@
 Each daemon has one lease (`lease`), to which its member key and the leader key are bound. Keys are read from the watch
 cache, so a quiet cycle of a standby costs a single request: the renewal of the lease. The renewal uses the same
 connection as the watch, so its answer also shows that the watch is alive.
+
+A statement after `with self._translate_errors()` is reached if etcd has rejected the request. `Budget.unsure` is True
+if an earlier attempt of the same call got no answer, and so may have been carried out.
 """
 
 from __future__ import annotations
@@ -107,11 +110,11 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         found = self._load_keys(Budget(timeout))
         member = found.get(self._member_key)
         if not self._lease.id and member is not None:
-            self._lease.inherited = int(member.session or 0)
+            self._lease.inherited = int(member.session or 0)  # A previous daemon may have left this key behind.
         return found
 
     def _load_keys(self, budget: Budget) -> Mapping[str, RawKey]:
-        if not self._outside_the_loop:
+        if not self._is_outside_loop:
             self._early_renewal = None
         with self._translate_errors(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
             if self._loop_hangs():
@@ -126,7 +129,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             return found
 
     @property
-    def _outside_the_loop(self) -> bool:
+    def _is_outside_loop(self) -> bool:
         """True if this member holds the lock and the caller is not the HA loop, but for example the REST API.
 
         Such reads do not renew the lease. The loop would have to wait for them, and with a slow etcd it would then have
@@ -140,7 +143,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             return None
         cache.verify(budget, self.timing.ttl, self._read_and_renew)
         if self._needs_confirmation(snapshot):
-            if self._outside_the_loop:
+            if self._is_outside_loop:
                 return None
             with self._exclusive(budget):
                 self._lease.renew(budget)
@@ -154,8 +157,8 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             return self._client.call(RANGE, request, budget)
         with self._exclusive(budget):
             sent = time.monotonic()
-            answer, held = self._lease.renew_and_read(budget, request)
-            if held is not None and self._is_mine(held):
+            answer, leader_key = self._lease.renew_and_read(budget, request)
+            if leader_key is not None and self._is_mine(leader_key):
                 self._early_renewal = sent, time.monotonic()
         return answer
 
@@ -218,8 +221,8 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
                 if self._cache is not None and found is not None:
                     self._cache.absorb(found.kvs, answer.header.revision)
                 return True
-        held = self._found_instead(keys.LEADER, answer)
-        if held is None or not budget.unsure or not self._is_mine(raw_key(held)):
+        leader_key = self._key_after_refusal(keys.LEADER, answer)
+        if leader_key is None or not budget.unsure or not self._is_mine(raw_key(leader_key)):
             return False
         # The key exists with this daemon's lease, so an earlier attempt of this call has succeeded.
         if self._cache is not None:
@@ -237,31 +240,32 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
 
     def _renew_once(self, known: Leader | None, budget: Budget) -> Grant | None:
         with self._exclusive(budget):
-            renewed, self._early_renewal = self._early_renewal, None
-            if renewed is not None and time.monotonic() - renewed[0] < self.timing.retry_timeout:
-                return Grant(min(renewed[0], self._lease.renewed_at), renewed[1] - renewed[0])
-            held = self._lease.renew_and_read_leader(budget)
-            if held is not None and self._is_mine(held):
+            early, self._early_renewal = self._early_renewal, None
+            if early is not None and time.monotonic() - early[0] < self.timing.retry_timeout:
+                sent_at, answered_at = early  # The read of this cycle has already renewed the lock.
+                return Grant(min(sent_at, self._lease.renewed_at), answered_at - sent_at)
+            leader_key = self._lease.renew_and_read_leader(budget)
+            if leader_key is not None and self._is_mine(leader_key):
                 return Grant(self._lease.renewed_at)
         if known is not None and known.name == self.name and self._lease.renewable:
             logger.info("I am the leader but not owner of the lease")
-        bound = self._with_lease(budget, self.timing.loop_wait, lambda lease: self._rebind(lease, budget, held))
+        bound = self._with_lease(budget, self.timing.loop_wait, lambda lease: self._rebind(lease, budget, leader_key))
         return Grant(self._lease.renewed_at) if bound else None
 
-    def _rebind(self, lease: int, budget: Budget, held: RawKey | None) -> bool:
-        """Bind the leader key, last read as `held`, to the lease if it names this member. Raises Vacant.
+    def _rebind(self, lease: int, budget: Budget, leader_key: RawKey | None) -> bool:
+        """Bind the leader key, last read as `leader_key`, to the lease if it names this member. Raises Vacant.
 
         The write is conditional on the key's revision. Otherwise a request that arrives late could bind the key to an
         older lease, which expires sooner than the daemon expects."""
         for _ in range(_TRIES):
-            if held is None:
+            if leader_key is None:
                 if self._cache is not None:
                     self._cache.invalidate("the leader lock no longer exists")
                 raise Vacant
-            if held.value != self.name or self._is_mine(held):
-                return held.value == self.name
-            condition = Compare.unchanged(self._path(keys.LEADER), held.revision)
-            held, revision = self._write_if(condition, keys.LEADER, self.name, lease, budget)
+            if leader_key.value != self.name or self._is_mine(leader_key):  # It is another member's, or already bound.
+                return leader_key.value == self.name
+            condition = Compare.unchanged(self._path(keys.LEADER), leader_key.revision)
+            leader_key, revision = self._write_if(condition, keys.LEADER, self.name, lease, budget)
             if revision is not None:
                 return True
         raise DcsError("the leader lock changes faster than it can be renewed")
@@ -275,11 +279,11 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         Return the result of `release`, and whether the transaction was carried out."""
         budget, self._early_renewal, self._leader_thread = Budget(timeout), None, None
         path = self._path(keys.LEADER)
-        held = self._cache.get(keys.LEADER) if self._cache is not None else None
+        leader_key = self._cache.get(keys.LEADER) if self._cache is not None else None
         condition = Compare.equals(path, self.name.encode())
-        if held is not None and held.value == self.name:
+        if leader_key is not None and leader_key.value == self.name:
             # If a hanging server runs this request late, it must not delete a lock that was acquired since.
-            condition = Compare.unchanged(path, held.revision)
+            condition = Compare.unchanged(path, leader_key.revision)
         with self._translate_errors():
             return self._delete_if(condition, keys.LEADER, budget, status)
         with self._exclusive(budget):
@@ -290,8 +294,8 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
 
     def touch(self, value: str, timeout: float) -> bool:
         def put(lease: int) -> bool:
-            known = self._cache.get(self._member_key) if self._cache is not None else None
-            if known is not None and known.value == value and known.session == str(lease):
+            cached = self._cache.get(self._member_key) if self._cache is not None else None
+            if cached is not None and cached.value == value and cached.session == str(lease):
                 return True
             return self._set(self._member_key, value, lease, budget)
 
@@ -393,7 +397,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             if answer.succeeded:
                 self._cache_write(key, value, lease, answer.header.revision)
                 return None, answer.header.revision
-        found = self._found_instead(key, answer)
+        found = self._key_after_refusal(key, answer)
         return (raw_key(found) if found else None), None
 
     def _delete_if(self, condition: Compare, key: str, budget: Budget, status: str | None = None) -> tuple[bool, bool]:
@@ -412,7 +416,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
                 if status:
                     self._cache_write(keys.STATUS, status, 0, answer.header.revision)
                 return True, True
-        return self._found_instead(key, answer) is None, False
+        return self._key_after_refusal(key, answer) is None, False
 
     # ---------------------------------------------------------------- the watch cache
 
@@ -424,7 +428,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         if self._cache is not None:
             self._cache.wrote(key, None, revision)
 
-    def _found_instead(self, key: str, answer: TxnResponse) -> KeyValue | None:
+    def _key_after_refusal(self, key: str, answer: TxnResponse) -> KeyValue | None:
         """Return the key as a refused transaction has read it. Rebuild the cache if it has another revision."""
         read = answer.responses[0].range if answer.responses else None
         found = read.kvs[0] if read is not None and read.kvs else None

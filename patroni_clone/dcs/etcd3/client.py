@@ -6,6 +6,7 @@ therefore be carried out twice, as it can after any lost answer. `Budget.unsure`
 A failure raises `Rejected` if etcd refused the request, `DcsError` if there was no answer in time, and
 `AuthenticationFailed` if the credentials are wrong. `CallFailed` never leaves this module.
 
+`etcd_common.servers` chooses the server, and `budget.Budget` is the time limit of one operation with all its retries.
 The client logs in again when etcd refuses its token, and also when a request with a token gets no answer in time.
 """
 
@@ -113,7 +114,7 @@ class Sent:
 
     def __init__(self, connection: Connection, streams: Sequence[Stream], token: str | None, at: float) -> None:
         self.connection, self.token, self._streams = connection, token, streams
-        self.at = at
+        self.at = at  # This is when the requests were sent (monotonic seconds).
 
     def settled(self, seconds: float = 0.0) -> bool:
         """Wait up to `seconds`, and return True if each request has been answered or has failed."""
@@ -220,11 +221,11 @@ class Client:
         self.agreed_at = float("-inf")
         """When the last request was sent whose answer needed the majority of the servers (monotonic seconds)."""
         self._token: str | None = None
-        self._login = threading.Lock()
+        self._login_lock = threading.Lock()
         self._next_background_login = 0.0
         """Earliest time for the next login in the background (monotonic seconds)."""
         self._list_refusal = LogOnce(logger)
-        self._revision, self._revision_at = 0, 0.0
+        self._revision, self._revision_at = 0, 0.0  # These are the last answer's revision and when it first appeared.
 
     # ---------------------------------------------------------------- requests
 
@@ -253,14 +254,14 @@ class Client:
                 self._log_in_in_background(connection, budget.seconds)
                 raise
             except EndpointError:
-                self._drop(connection)
+                self._stop_using(connection)
                 raise
 
         try:
             answers, answered = self.servers.ask(attempt, budget)
         except DcsError:
-            for sent in () if budget.quick else waiting:
-                self._drop(sent.connection)
+            for sent in () if budget.quick else waiting:  # A quick call also times out if etcd is merely slow.
+                self._stop_using(sent.connection)
             raise
         finally:
             for sent in waiting:
@@ -278,7 +279,7 @@ class Client:
 
         Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_accept_answers`. Afterwards,
         `waiting` contains the requests that may still be answered."""
-        for last in (False, False, True):
+        for is_last_try in (False, False, True):  # After a refused token, the client logs in again, at most twice.
             waiting.append(self._send(connection, encoded, budget.remaining()))
             answered = self._first_settled(waiting, until)
             waiting.remove(answered)
@@ -286,17 +287,17 @@ class Client:
                 return self._accept_answers(answered, encoded), answered
             except Rejected as error:
                 if error.user_unknown and self._settings.username is None:
-                    raise EndpointRefused(error) from None
+                    raise EndpointRefused(error) from None  # Another server may accept the client certificate.
                 if not error.needs_login or self._settings.username is None:
                     raise
-                if last and error.token_invalid:  # This affects a replaced server before etcd 3.4.19 and 3.5.5.
-                    self._drop(answered.connection)
+                if is_last_try and error.token_invalid:  # This affects a replaced server before etcd 3.4.19 and 3.5.5.
+                    self._stop_using(answered.connection)
                     raise EndpointError("the server refuses the token that it has just issued") from None
-                if last:
+                if is_last_try:
                     raise
                 self._authenticate(connection, until, answered.token)
             except EndpointError:
-                self._drop(answered.connection)
+                self._stop_using(answered.connection)
                 raise
             finally:
                 self._finish(answered)
@@ -311,10 +312,10 @@ class Client:
             for sent in earlier:
                 if sent.settled() and sent.answered:
                     return sent
-            left = until.remaining()
-            if newest.settled(min(left, _POLL_SECONDS) if earlier else left):
+            seconds_left = until.remaining()
+            if newest.settled(min(seconds_left, _POLL_SECONDS) if earlier else seconds_left):
                 return newest
-            if not left or self.servers.closed.is_set():
+            if not seconds_left or self.servers.closed.is_set():
                 raise EndpointTimeout("no answer in time")
 
     def _send(self, connection: Connection, encoded: Sequence[EncodedRequest], seconds: float) -> Sent:
@@ -343,9 +344,9 @@ class Client:
             restored |= self._note_revision(answer.header.revision, sent)
             answers.append(answer)
         if restored:  # A proxy would keep the watch open, waiting for a revision of the old data.
-            self._drop(connection)
+            self._stop_using(connection)
         else:
-            self._keep(connection)
+            self._make_current(connection)
         self.servers.answered(connection.endpoint)
         if any(method not in _BY_ONE_SERVER for method, _ in encoded):
             self.agreed_at = max(sent.at, self.agreed_at)
@@ -383,8 +384,8 @@ class Client:
         token, but holds each request until its own log has reached that index. Requests continue during the login,
         because etcd may only be slow."""
         with self._lock:
-            old, settings, now = self._token, self._settings, time.monotonic()
-            if old is None or now < self._next_background_login:
+            old_token, settings, now = self._token, self._settings, time.monotonic()
+            if old_token is None or now < self._next_background_login:
                 return
             self._next_background_login = now + seconds
             connection.waiting += 1
@@ -394,7 +395,7 @@ class Client:
                 with suppress(EndpointError, AuthenticationFailed):
                     token = _new_token(connection, settings, seconds)
                     with self._lock:
-                        if self._token == old:
+                        if self._token == old_token:
                             self._token = token
             finally:
                 self._release(connection)
@@ -404,13 +405,13 @@ class Client:
 
     def _authenticate(self, connection: Connection, until: Deadline, old: str | None) -> None:
         """Replace the token `old`, unless another thread has just done so."""
-        if not self._login.acquire(timeout=max(0.001, until.remaining())):
+        if not self._login_lock.acquire(timeout=max(0.001, until.remaining())):
             raise EndpointError("the login is taking too long")
         try:
             if self._token == old:
                 self._token = _new_token(connection, self._settings, until.remaining())
         finally:
-            self._login.release()
+            self._login_lock.release()
 
     def log_in(self, budget: Budget) -> None:
         """Get a token at start, if there are credentials. Raises AuthenticationFailed, DcsError."""
@@ -422,7 +423,7 @@ class Client:
             try:
                 self._authenticate(connection, until, self._token)
             except EndpointError:
-                self._drop(connection)
+                self._stop_using(connection)
                 raise
 
         try:
@@ -499,15 +500,13 @@ class Client:
         start_thread("etcd handshake", connection.channel.connect, seconds)
         return connection
 
-    def _keep(self, connection: Connection) -> None:
-        """Use this connection from now on."""
+    def _make_current(self, connection: Connection) -> None:
         with self._lock:
-            before, self._connection = self._connection, connection
-        if before is not None:
-            self._close_if_unused(before)
+            previous, self._connection = self._connection, connection
+        if previous is not None:
+            self._close_if_unused(previous)
 
-    def _drop(self, connection: Connection) -> None:
-        """Stop using a connection."""
+    def _stop_using(self, connection: Connection) -> None:
         connection.channel.postpone_address()
         with self._lock:
             if self._connection is connection:
@@ -523,14 +522,14 @@ class Client:
 
     def _leave(self, connection: Connection, failure: str) -> None:
         """Close a connection and prefer the next server."""
-        self._drop(connection)
+        self._stop_using(connection)
         self.servers.failed(connection.endpoint, failure)
 
     def _note_revision(self, revision: int, sent: Sent) -> bool:
         """Record the revision of an answer. Return True if it has gone back, as it does after a restore of etcd."""
         sent.connection.answered_at = now = time.monotonic()
         with self._lock:
-            went_back = 0 < revision < self._revision and sent.at > self._revision_at
+            went_back = 0 < revision < self._revision and sent.at > self._revision_at  # A late answer does not count.
             if revision != self._revision:
                 self._revision, self._revision_at = revision, now
         return went_back

@@ -173,12 +173,12 @@ class Channel:
         """The status code and message of the error that broke the connection."""
         self._reading = False
         """True while a thread reads the socket for all waiting threads."""
-        self._waiting: list[Callable[[], bool]] = []
+        self._awaited_conditions: list[Callable[[], bool]] = []
         """The conditions of the threads that wait for the reader."""
         self._waker, self._wakeup_end = socket.socketpair()
         self._socket, self._address = socket.socket(), ""
-        self._connected = self._pinged = self._greeted = False
-        self._due = 0.0
+        self._connected = self._pinged = self._has_received = False
+        self._silence_deadline = 0.0
         """When continued silence of the server causes a PING or, after the PING, a failure (monotonic seconds)."""
         self._http2 = Connection(_WINDOW)
 
@@ -200,7 +200,7 @@ class Channel:
         """Start several calls that each expect one answer within `seconds`. Raises CallFailed.
 
         They leave in one packet, so the server sends only one PING to measure the connection."""
-        timeout = ("grpc-timeout", f"{min(int(seconds * 10) + 1, 999_999)}00m")
+        timeout = ("grpc-timeout", f"{min(int(seconds * 10) + 1, 999_999)}00m")  # The unit "m" is milliseconds.
         with self._locked:
             streams = [self._begin(*call, (timeout, *metadata), Deadline(seconds)) for call in calls]
             self._send()
@@ -217,7 +217,7 @@ class Channel:
 
     def answer(self, stream: Stream) -> bytes:
         """Return the answer of a settled call. Raises CallFailed."""
-        if stream.outcome is None:
+        if stream.outcome is None:  # The stream has its answer but has stayed open, so the client ends it.
             with self._locked:
                 self._http2.send(stream.number, b"", last=True)
                 self._end(stream.number, "OK", "")
@@ -309,9 +309,9 @@ class Channel:
                 if not left:
                     raise CallFailed("DEADLINE_EXCEEDED", "no answer in time")
                 if self._reading:
-                    self._waiting.append(done)
+                    self._awaited_conditions.append(done)
                     self._changed.wait(left)
-                    self._waiting.remove(done)
+                    self._awaited_conditions.remove(done)
                 else:
                     self._read_for_all(left)
         finally:
@@ -346,38 +346,38 @@ class Channel:
         self._changed.release()
         try:
             if self._connected:
-                self._poll(min(seconds, self._due - time.monotonic()))
+                self._poll(min(seconds, self._silence_deadline - time.monotonic()))
             else:
                 self._connect(Deadline(min(seconds, _QUIET_SECONDS)))
         finally:
             self._changed.acquire()
             self._reading = False
         if self._broken is not None:
-            raise ConnectionError
+            raise ConnectionError  # `_Lock` then closes the socket, and raises the channel's first error.
         self._receive()
-        if time.monotonic() >= self._due:
-            calls = [stream.deadline.remaining() for stream in self._streams.values()]
-            awaited = max((left for left in calls if left < _NO_DEADLINE / 2), default=0.0)
+        if time.monotonic() >= self._silence_deadline:
+            times_left = [stream.deadline.remaining() for stream in self._streams.values()]
+            longest_call = max((left for left in times_left if left < _NO_DEADLINE / 2), default=0.0)
             if not self._pinged:
-                self._pinged, self._due = True, time.monotonic() + _PONG_SECONDS
+                self._pinged, self._silence_deadline = True, time.monotonic() + _PONG_SECONDS
                 self._http2.ping()
                 self._send()
-            elif awaited:
-                self._due = time.monotonic() + awaited
+            elif longest_call:  # The PING has no answer, but a call other than the watch still has time.
+                self._silence_deadline = time.monotonic() + longest_call
             else:
                 raise TimeoutError("the server does not respond")
 
     def _connect(self, deadline: Deadline) -> None:
         """Connect to the first address of the host that answers."""
         addresses = _names.lookup(self._host, deadline.remaining())
-        for left in range(len(addresses), 0, -1):
+        for untried in range(len(addresses), 0, -1):
             try:
-                self._dial(addresses[-left], Deadline(deadline.remaining() / left))
+                self._dial(addresses[-untried], Deadline(deadline.remaining() / untried))
                 break
             except OSError:
-                if left == 1:
+                if untried == 1:
                     raise
-        self._due = time.monotonic() + _QUIET_SECONDS
+        self._silence_deadline = time.monotonic() + _QUIET_SECONDS
         self._connected = True
 
     def _dial(self, address: str, deadline: Deadline) -> None:
@@ -433,21 +433,21 @@ class Channel:
             except ConnectionResetError:
                 data = b""
             if not data:
-                raise ConnectionError("the server has closed the connection" if self._greeted else NOT_GREETED)
-            self._greeted = True
-            self._pinged, self._due = False, time.monotonic() + _QUIET_SECONDS
+                raise ConnectionError("the server has closed the connection" if self._has_received else NOT_GREETED)
+            self._has_received = True
+            self._pinged, self._silence_deadline = False, time.monotonic() + _QUIET_SECONDS
             for event in self._http2.receive(data):
                 self._dispatch(event)
         self._send()
         if self._http2.goaway is not None:
             self._handle_goaway(*self._http2.goaway)
-        if any(done() for done in self._waiting):
+        if any(done() for done in self._awaited_conditions):
             self._changed.notify_all()  # This comes last, because the woken threads need the lock.
 
-    def _handle_goaway(self, last: int, text: str) -> None:
+    def _handle_goaway(self, last_answered: int, text: str) -> None:
         """Fail the watch and the calls that the server will not answer. The other calls continue."""
         for number, stream in list(self._streams.items()):
-            if number > last or stream.deadline.remaining() > _NO_DEADLINE / 2:
+            if number > last_answered or stream.deadline.remaining() > _NO_DEADLINE / 2:  # The latter is a watch.
                 self._end(number, "UNAVAILABLE", text)
         if not self._streams:
             self.broken("UNAVAILABLE", text)

@@ -100,8 +100,8 @@ def header_block(headers: tuple[tuple[str, str], ...]) -> bytes:
 
     No header enters the server's dynamic table. The result is therefore always the same, and no secret is stored there.
     """
-    one = Encoder()
-    return b"".join(one.encode([NeverIndexedHeaderTuple(name.encode(), value.encode())]) for name, value in headers)
+    encoder = Encoder()
+    return b"".join(encoder.encode([NeverIndexedHeaderTuple(name.encode(), value.encode())]) for name, value in headers)
 
 
 class Connection:
@@ -141,7 +141,7 @@ class Connection:
             block = _TABLE_SIZE_ZERO + block
         elif self._last_stream == _MAX_31_BITS:
             raise ProtocolError("the connection has run out of stream IDs")
-        self._last_stream = number = self._last_stream + 2
+        self._last_stream = number = self._last_stream + 2  # A client's streams have odd identifiers.
         self.streams[number] = _FlowControl(self._initial_window)
         kind = _HEADERS
         while len(block) > self._max_frame_size:
@@ -197,13 +197,13 @@ class Connection:
     def _handle_frame(self, kind: int, flags: int, stream: int, content: bytes) -> Event | None:
         if self._partial_headers is not None and (kind, stream) != (_CONTINUATION, self._partial_headers[0]):
             raise ProtocolError("the server sent another frame in the middle of a header block")
-        if kind == _HEADERS:
+        if kind == _HEADERS:  # With the flag PRIORITY, 5 bytes precede the header block.
             return self._handle_headers(
                 stream, flags, _without_padding(flags, content)[5 if flags & _PRIORITY else 0 :]
             )
         if kind == _CONTINUATION and self._partial_headers is not None:
-            _, before, begin = self._partial_headers
-            return self._handle_headers(stream, before | flags & _END_HEADERS, begin + content)
+            _, first_flags, partial_block = self._partial_headers
+            return self._handle_headers(stream, first_flags | flags & _END_HEADERS, partial_block + content)
         if kind == _DATA:
             return self._handle_data(stream, flags, content)
         if kind == _WINDOW_UPDATE:
@@ -219,7 +219,7 @@ class Connection:
         elif kind == _RST_STREAM:
             if self.streams.pop(stream, None) is not None:
                 return Reset(stream, _error_name(content))
-        elif kind == _GOAWAY:
+        elif kind == _GOAWAY:  # Its content is the last stream (4 bytes), an error code (4 bytes) and a debug text.
             text = f"the server closed the connection with GOAWAY {content[8:]!r}"
             if int.from_bytes(content[4:8], "big") != _NO_ERROR:
                 raise ProtocolError(f"{text} ({_error_name(content[4:8])})")
@@ -257,7 +257,7 @@ class Connection:
         return fields
 
     def _handle_data(self, stream: int, flags: int, content: bytes) -> Data | None:
-        self._replenish_window(0, self._connection_window, len(content))
+        self._replenish_window(0, self._connection_window, len(content))  # Stream 0 is the connection.
         windows, last = self.streams.get(stream), bool(flags & _END_STREAM)
         if not self._check_stream(stream, last) or windows is None:
             return None
@@ -279,10 +279,10 @@ class Connection:
         sent, because the server might otherwise count the stream as open indefinitely."""
         if stream > self._last_stream or not stream & 1:
             raise ProtocolError("the server responded on an unknown stream")
-        known = stream in self.streams
-        if last and known and not self.streams.pop(stream).end_stream_sent:
+        is_open = stream in self.streams
+        if last and is_open and not self.streams.pop(stream).end_stream_sent:
             self.outgoing += _frame(_RST_STREAM, 0, stream, _NO_ERROR.to_bytes(4, "big"))
-        return known
+        return is_open
 
     def _apply_settings(self, content: bytes) -> None:
         """Apply and acknowledge the server's SETTINGS."""

@@ -74,9 +74,9 @@ class Lease:
 
     def renew(self, budget: Budget) -> int:
         """Renew the lease, or replace it if etcd does not renew it. Return a lease that has all of ttl ahead."""
-        sent = time.monotonic()
-        if self.id and (self._unconfirmed or sent - self._client.agreed_at >= self._ttl()):
-            self.renew_and_read_leader(budget)
+        sent_at = time.monotonic()
+        if self.id and (self._unconfirmed or sent_at - self._client.agreed_at >= self._ttl()):
+            self.renew_and_read_leader(budget)  # A linearizable read is due; see the module's docstring.
             return self.id
         if self.id and not self.renewable:
             self._probe_renewal(budget)
@@ -84,9 +84,9 @@ class Lease:
             self._unconfirmed = not budget.quick  # A quick request also fails when etcd is merely slow.
             answer = self._client.call(LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(self.id), budget)
             self._unconfirmed = False
-            if self._accept_renewal(answer, sent):
+            if self._accept_renewal(answer, sent_at):
                 return self.id
-        sent = time.monotonic()
+        sent_at = time.monotonic()  # There is no lease, or etcd has not renewed it, so a new one is requested.
         try:
             answer = self._client.call(LEASE_GRANT, LeaseGrantRequest(self._ttl()), budget)
         except Rejected as error:
@@ -95,7 +95,7 @@ class Lease:
             raise
         if answer.ttl != self._ttl():
             logger.warning("etcd granted a lease of %d seconds instead of %d", answer.ttl, self._ttl())
-        self.id, self.renewed_at = answer.id, sent - max(0, self._ttl() - answer.ttl)
+        self.id, self.renewed_at = answer.id, sent_at - max(0, self._ttl() - answer.ttl)  # It may be shorter than ttl.
         return self.id
 
     def renew_and_read_leader(self, budget: Budget) -> RawKey | None:
@@ -104,30 +104,30 @@ class Lease:
 
     def renew_and_read(self, budget: Budget, request: RangeRequest) -> tuple[RangeResponse, RawKey | None]:
         """Renew the lease. Return the answer to `request`, and the leader key from a linearizable read."""
-        reads = [(RANGE, read) for read in dict.fromkeys((request, self._read_leader))]
-        sent = time.monotonic()
+        reads = [(RANGE, read) for read in dict.fromkeys((request, self._read_leader))]  # Equal reads are sent once.
+        sent_at = time.monotonic()
         if self.id and self.renewable and not self._unconfirmed:
             self._unconfirmed = True
             keep_alive = (LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(self.id))
-            kept, *answers = self._client.call_together([keep_alive, *reads], budget)
+            renewal, *answers = self._client.call_together([keep_alive, *reads], budget)
             self._unconfirmed = False
-            outdated = kept.header.raft_term < answers[-1].header.raft_term
-            if outdated or not self._accept_renewal(kept, sent):
+            term_outdated = renewal.header.raft_term < answers[-1].header.raft_term
+            if term_outdated or not self._accept_renewal(renewal, sent_at):
                 self.renew(budget)
-        else:
+        else:  # The renewal must wait for a successful read, or a new lease is needed.
             answers = self._client.call_together(reads, budget)
             self._unconfirmed, read_at = False, time.monotonic()
             try:
                 self.renew(budget)
             except DcsError:
                 # grpc-proxy needs 6 s to report that it cannot renew a lease, which may be more than retry_timeout.
-                only_renewal_hangs = self._unconfirmed and time.monotonic() - read_at > 10 * (read_at - sent)
+                only_renewal_hangs = self._unconfirmed and time.monotonic() - read_at > 10 * (read_at - sent_at)
                 if only_renewal_hangs and self._client.servers.settings.username:
                     self._stop_renewing("etcd answered a read but not the renewal of the lease")
                 self._unconfirmed = False  # A slow etcd may never answer both in turn within one budget.
                 raise
-        held = answers[-1].kvs
-        return answers[0], raw_key(held[0]) if held else None
+        leader_keys = answers[-1].kvs
+        return answers[0], raw_key(leader_keys[0]) if leader_keys else None
 
     def _adopt_inherited(self, budget: Budget) -> bool:
         """Continue with the previous daemon's lease if it is alive and has the right TTL.

@@ -64,7 +64,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
     def __init__(self, client: Client, base: str, seconds: Callable[[], float], notify: OnChange) -> None:
         super().__init__(base, seconds, notify)
         self._client = client
-        self._own: dict[str, tuple[RawKey | None, int]] = {}
+        self._own_writes: dict[str, tuple[RawKey | None, int]] = {}
         """This member's last write of each key, with its revision. None stands for a deletion."""
         self._revision = 0
         """The cache contains all changes up to this revision."""
@@ -73,7 +73,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
         """The connection of the watch, or None while the cache must not be used."""
         self._read_outdated = False
         """True if the read from which a new cache is being built is already known to be outdated."""
-        self._unanswered = False
+        self._watch_unconfirmed = False
         """True if the last attempt to watch got no answer."""
         self._stream: Stream | None = None
 
@@ -93,7 +93,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
     def wrote(self, key: str, raw: RawKey | None, revision: int) -> None:
         """Record a successful write of this daemon, so that readers see it at once."""
         with self._condition:
-            self._own[key] = (raw, revision)
+            self._own_writes[key] = (raw, revision)
             self._store(key, raw, revision)
 
     def absorb(self, kvs: Iterable[KeyValue], revision: int) -> None:
@@ -121,7 +121,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
         request = RangeRequest(prefix, prefix_end(prefix), keys_only=True, min_mod_revision=cached_revision + 1)
         answer = (read or partial(self._client.call, RANGE))(request, budget)
         with self._condition:
-            agrees = not answer.kvs and answer.count == len(self._keys)
+            agrees = not answer.kvs and answer.count == len(self._keys)  # A deletion shows only in the count.
             if self._revision > cached_revision or self._connection is not connection:
                 return  # The watch has reported a change in the meantime.
             if agrees:
@@ -151,7 +151,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
 
     def _watch(self) -> Iterator[WatchResponse]:
         with self._condition:
-            known = max(self._revision, *(written_at for _, written_at in self._own.values()), 0)
+            newest_known = max(self._revision, *(written_at for _, written_at in self._own_writes.values()), 0)
             self._read_outdated = False
         keys, revision = read_tree(self._client, self._base, Budget(self._seconds()))
         prefix = self._base.encode()
@@ -159,11 +159,11 @@ class V3WatchCache(WatchCache[WatchResponse]):
         connection, stream = self._client.stream(WATCH, request)
         try:
             with self._condition:
-                if self._read_outdated:
+                if self._read_outdated:  # The base class calls this method again, for a new read.
                     return
                 self._stream = stream
-                if revision < known:  # etcd was rebuilt.
-                    self._own.clear()
+                if revision < newest_known:  # etcd was rebuilt.
+                    self._own_writes.clear()
                 changes = self._replace(keys, revision)
             self._report(changes)
             if not self._wait_for_confirmation(connection, stream):
@@ -172,7 +172,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
                 if response.canceled:
                     logger.warning("Watch request canceled: %s", response.cancel_reason or "compacted")
                     return
-                if response.created:
+                if response.created:  # etcd has confirmed the watch, so readers may use the cache.
                     with self._condition:
                         self._connection = connection
                 yield response
@@ -182,36 +182,36 @@ class V3WatchCache(WatchCache[WatchResponse]):
     def _wait_for_confirmation(self, connection: Connection, stream: Stream) -> bool:
         """Wait for the first answer to a watch. grpc-proxy gives none while it uses a token that etcd does not know."""
         answered = connection.channel.wait_for_all([stream], self._seconds())
-        if not answered and not self._unanswered:
+        if not answered and not self._watch_unconfirmed:
             logger.warning(
                 "%s does not confirm the watch of %s, so changes are noticed later. The daemon keeps trying. "
                 "If this address is a grpc-proxy and the watch does not return, restart the proxy",
                 connection.endpoint,
                 self._base,
             )
-        elif answered and self._unanswered:
+        elif answered and self._watch_unconfirmed:
             logger.info("%s answers the watch of %s again", connection.endpoint, self._base)
-        self._unanswered = not answered
+        self._watch_unconfirmed = not answered
         return answered
 
     def _replace(self, keys: dict[str, RawKey], revision: int) -> Changes:
         """Replace the cache with a complete read, and return what other clients have changed."""
         before, self._keys, self._revision = self._keys, keys, revision
         self._revisions = {key: raw.revision for key, raw in keys.items()}
-        for key, (raw, written_at) in self._own.items():
+        for key, (raw, written_at) in self._own_writes.items():
             if written_at > revision:
                 self._store(key, raw, written_at)
         return self._changes_since(before, self._was_changed_by_others)
 
     def _was_changed_by_others(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
-        return old != new and not (key in self._own and self._own[key][0] == new)
+        return old != new and not (key in self._own_writes and self._own_writes[key][0] == new)
 
     def _apply(self, message: WatchResponse) -> Changes:
         changes: Changes = []
-        skip = len(self._base.encode())
+        prefix_length = len(self._base.encode())
         for event in message.events:
             self._revision = max(self._revision, event.kv.mod_revision)
-            key = event.kv.key[skip:].decode("utf-8", "replace")
+            key = event.kv.key[prefix_length:].decode("utf-8", "replace")
             raw = None if event.type == Event.DELETE else raw_key(event.kv)
             changes += self._store_event(key, raw, event.kv.mod_revision)
         return changes

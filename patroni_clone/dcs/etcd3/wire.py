@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _MASK = (1 << 64) - 1
-_SHORT = 128  # bytes
+_SHORT = 128  # Messages of up to this many bytes are cached.
 
 M = TypeVar("M", bound="Message")
 
@@ -113,17 +113,17 @@ class Message(Struct, frozen=True):
         """Decode the message. Raises ValueError if the bytes are not a message of this class."""
         values: dict[str, Any] = {}
         position = 0
-        known = _by_number(cls)
+        fields = _by_number(cls)
         try:
             while position < len(data):
-                key, position = _read_varint(data, position)
-                value, position = _read_value(data, position, key & 7)
-                item = known.get(key >> 3)
-                if item is None:
+                tag, position = _read_varint(data, position)
+                value, position = _read_value(data, position, tag & 7)  # The tag's low 3 bits are the wire type.
+                field = fields.get(tag >> 3)
+                if field is None:
                     continue
-                one = _decode_field(item.kind, value)
-                repeated = isinstance(item.default, tuple)
-                values[item.name] = (*values.get(item.name, ()), one) if repeated else one
+                field_value = _decode_field(field.kind, value)
+                repeated = isinstance(field.default, tuple)
+                values[field.name] = (*values.get(field.name, ()), field_value) if repeated else field_value
         except (IndexError, AttributeError, TypeError) as error:
             raise ValueError(f"not a {cls.__name__}: {error}") from error
         return cls(**values)

@@ -59,8 +59,8 @@ class Endpoint:
 class EtcdSettings:
     """The settings of the section `etcd3` or `etcd`. Certificates and keys are paths of PEM files."""
 
-    static: tuple[Endpoint, ...]
-    fixed: bool = False
+    static: tuple[Endpoint, ...]  # These are the addresses from `proxy`, `url`, `hosts` or `host`.
+    fixed: bool = False  # With `proxy` or `use_proxies`, the addresses that etcd advertises are not used.
     srv: str | None = None
     srv_suffix: str | None = None
     username: str | None = None
@@ -156,10 +156,10 @@ def divide_timeout(remaining: float, nodes: int) -> tuple[int, float]:
 
     An attempt gets at least one second, or 0.6 seconds if the budget is short. A short budget therefore reaches all
     servers only if some of them fail at once."""
-    shortest = max(0.6, min(1.0, remaining / 3))
-    fitting = max(1, min(nodes, int(remaining / shortest + 1e-6)))
-    tries = max(1, min({1: 3, 2: 2}.get(fitting, 1), int(remaining / fitting)))
-    return tries, remaining / fitting / tries
+    shortest_attempt = max(0.6, min(1.0, remaining / 3))
+    server_count = max(1, min(nodes, int(remaining / shortest_attempt + 1e-6)))
+    tries = max(1, min({1: 3, 2: 2}.get(server_count, 1), int(remaining / server_count)))  # Few servers get more tries.
+    return tries, remaining / server_count / tries
 
 
 def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None = None) -> tuple[Endpoint, ...]:
@@ -172,7 +172,7 @@ def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None 
         import dns.resolver
     except ImportError:
         raise DcsConfigError(_NO_DNSPYTHON) from None
-    unanswered = ""
+    dns_failure = ""
     for service in _SRV_SERVICES:
         name = f"_etcd{service}{f'-{suffix}' if suffix else ''}._tcp.{domain}"
         try:
@@ -180,20 +180,20 @@ def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None 
         except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
             continue
         except dns.exception.DNSException as error:
-            unanswered = f"Can not resolve SRV for {domain}: {name}: {error}"
+            dns_failure = f"Can not resolve SRV for {domain}: {name}: {error}"
             if settings is None or settings.username or settings.cert or settings.cacert:
                 break
             continue
         tls = service.endswith("-ssl")
         found = [Endpoint(str(r.target).rstrip("."), r.port, tls) for r in records]
-        if service.startswith("-server"):
+        if service.startswith("-server"):  # These records name the peer ports, which serve no keys.
             found = [endpoint for peer in found for endpoint in _fetch_client_endpoints(peer, settings)]
             if not found:
                 raise OSError(f"Can not resolve SRV for {domain}: no server of {name} lists the others")
         if found:
             return unique(found)
-    if unanswered:
-        raise OSError(unanswered)
+    if dns_failure:
+        raise OSError(dns_failure)
     logger.warning("Can not resolve SRV for %s", domain)
     return ()
 

@@ -21,7 +21,7 @@ from ...system.worker_pool import map_in_parallel
 from .endpoints import Endpoint, EtcdSettings
 from .servers import Servers
 
-_LONGEST = 4 << 20
+_MAX_BODY_BYTES = 4 << 20
 _GZIP_FORMAT = 16 + zlib.MAX_WBITS
 
 
@@ -36,37 +36,37 @@ class _Answer(NamedTuple):
 def probe_servers(servers: Servers, seconds: float) -> list[DcsServer]:
     """Test the configured addresses, or the advertised ones if they are more and this machine can reach any."""
     configured, advertised = set(servers.configured), servers.advertised
-    more = advertised if len(advertised) > len(configured) else frozenset()
-    endpoints = sorted(configured | more, key=str)
+    extra = advertised if len(advertised) > len(configured) else frozenset()
+    endpoints = sorted(configured | extra, key=str)
     results = map_in_parallel(lambda endpoint: _probe(endpoint, servers.settings, seconds), endpoints)
-    found = dict(zip(endpoints, results, strict=True))
-    chosen = more if any(not found[endpoint].server.error for endpoint in more) else configured
-    distinct = {found[endpoint].identity: endpoint for endpoint in endpoints if endpoint in chosen}.values()
-    running = [endpoint for endpoint in distinct if not found[endpoint].server.error]
-    identified = [found[endpoint] for endpoint in running if found[endpoint].peers is not None]
+    answers = dict(zip(endpoints, results, strict=True))
+    chosen = extra if any(not answers[endpoint].server.error for endpoint in extra) else configured
+    per_server = {answers[endpoint].identity: endpoint for endpoint in endpoints if endpoint in chosen}.values()
+    running = [endpoint for endpoint in per_server if not answers[endpoint].server.error]
+    identified = [answers[endpoint] for endpoint in running if answers[endpoint].peers is not None]
 
-    def complete(endpoint: Endpoint) -> DcsServer:
-        identity, server, peers = found[endpoint]
+    def complete(endpoint: Endpoint) -> DcsServer:  # This adds what the server's own metrics do not show.
+        identity, server, peers = answers[endpoint]
         if identity in servers.learners:  # After a restart, the metrics of etcd 3.4 no longer show that.
             server = replace(server, learner=True)
         if endpoint in running[:1]:  # An alarm applies to all servers.
             server = replace(server, alarm=_alarm(endpoint, servers.settings, seconds))
         if peers is None:
             return server
-        others = (other.server.address for other in identified if other.identity not in (identity, *peers))
-        return replace(server, disconnected=tuple(others))
+        disconnected = (other.server.address for other in identified if other.identity not in (identity, *peers))
+        return replace(server, disconnected=tuple(disconnected))
 
-    return [*map(complete, distinct), *_unstarted(servers, [found[endpoint] for endpoint in distinct])]
+    return [*map(complete, per_server), *_unstarted(servers, [answers[endpoint] for endpoint in per_server])]
 
 
 def _unstarted(servers: Servers, answers: list[_Answer]) -> Iterator[DcsServer]:
     """Yield the voters that count for the majority, but have no client address because they have never run."""
-    known = {name for each in answers for name in (each.identity, *(each.peers or ()))}
-    down = {host for each in answers if each.server.error for host in each.server.hosts}
+    seen_ids = {name for each in answers for name in (each.identity, *(each.peers or ()))}
+    down_hosts = {host for each in answers if each.server.error for host in each.server.hosts}
     for identity, url in servers.unstarted.items():
         with suppress(ValueError):
             peer = Endpoint.parse(url)
-            if identity not in known and peer.host not in down:
+            if identity not in seen_ids and peer.host not in down_hosts:
                 yield DcsServer(peer.address, f"the etcd member {identity} was added, but never started", (peer.host,))
 
 
@@ -75,7 +75,7 @@ def _alarm(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> str | 
     with suppress(OSError, ValueError, HTTPException), closing(_connection(endpoint, settings, seconds)) as connection:
         quorum_read = Deadline(1.0)  # Before 3.5, a read that takes this long has the same answer as an alarm.
         connection.request("GET", "/health?serializable=true")
-        match json.loads(connection.getresponse().read(_LONGEST)):
+        match json.loads(connection.getresponse().read(_MAX_BODY_BYTES)):
             case {"health": "true"}:
                 return ""
             case {"reason": str(reason)}:
@@ -97,17 +97,17 @@ def _probe(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> _Answe
                     metrics = _read_metrics(connection)
                 except TimeoutError:
                     _request_version(endpoint, settings, 2 * seconds)
-                    late = True
+                    late = True  # The server is alive, and only its metrics have timed out.
     except (OSError, ValueError) as problem:
         error = getattr(problem, "strerror", None) or str(problem)
     server = DcsServer(endpoint.address, error, certificate_expires=expires, certificate_lifetime=lifetime)
-    if settings.fixed:
+    if settings.fixed:  # The address may be a proxy's, so its metrics are not used.
         return _Answer(endpoint.address, server)
     identity = re.search(r'\netcd_server_id\S+?"(\w+)"} 1', metrics)
     if identity and "\netcd_server_has_leader 0" in metrics:
         error = "it has no leader"
-    size, quota = _value(metrics, "mvcc_db_total_size_in_bytes"), _value(metrics, "server_quota_backend_bytes")
-    learner = bool(_value(metrics, "server_is_learner"))
+    size, quota = (_metric(metrics, "mvcc_db_total_size_in_bytes"), _metric(metrics, "server_quota_backend_bytes"))
+    learner = bool(_metric(metrics, "server_is_learner"))
     server = replace(server, error=error, hosts=tuple(sorted(hosts)), size=size, quota=quota, learner=learner)
     server = replace(server, late=late, never_compacted="\netcd_debugging_mvcc_compact_revision -1\n" in metrics)
     peers = frozenset(re.findall(r'\netcd_network_active_peers\S+Remote="(\w+)"} [1-9]', metrics))
@@ -128,9 +128,9 @@ def _read_metrics(connection: HTTPConnection) -> str:
     """Return the metrics. Without compression, etcd sends 150 kB in dozens of chunks."""
     connection.request("GET", "/metrics", headers={"Accept-Encoding": "gzip"})
     response = connection.getresponse()
-    body = response.read(_LONGEST)
+    body = response.read(_MAX_BODY_BYTES)
     if response.getheader("Content-Encoding") == "gzip":
-        body = zlib.decompressobj(_GZIP_FORMAT).decompress(body, _LONGEST)
+        body = zlib.decompressobj(_GZIP_FORMAT).decompress(body, _MAX_BODY_BYTES)
     return body.decode(errors="replace")
 
 
@@ -150,6 +150,6 @@ def _validity(connection: socket.socket) -> tuple[int, int]:
     return end, end - begin
 
 
-def _value(metrics: str, name: str) -> int:
+def _metric(metrics: str, name: str) -> int:
     found = re.search(rf"\netcd_{name} (\d{{1,20}}(\.\d+)?(e\+\d\d)?)\n", metrics)
     return int(float(found[1])) if found else 0

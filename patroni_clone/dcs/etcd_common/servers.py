@@ -94,11 +94,11 @@ class Servers:
         """How often the member list is requested. It is also requested after each failure."""
         self.closed = threading.Event()
         self._lock = threading.Lock()
-        self._known: tuple[Endpoint, ...] = ()
+        self._known: tuple[Endpoint, ...] = ()  # These are the servers in the order in which they are tried.
         self.advertised: frozenset[Endpoint] = frozenset()
         """The servers that etcd has advertised. A server may also be known by a configured address, but gets only one
         share of a budget."""
-        self._unstarted: tuple[float, dict[str, str]] = 0.0, {}
+        self._unstarted: tuple[float, dict[str, str]] = 0.0, {}  # See `unstarted`; the float is the time of expiry.
         self._learners: frozenset[str] = frozenset()
         self._advertised_count = 0
         """The number of advertised addresses, including duplicates. All servers may advertise 0.0.0.0 or localhost."""
@@ -118,7 +118,7 @@ class Servers:
         """The ID of the cluster in use (empty until a server answers), and the highest raft term that it reported."""
         self._behind_since = float("inf")
         """Since when all answers have come from an older term or from another cluster (monotonic seconds)."""
-        self._foreign: dict[Endpoint, str] = {}
+        self._foreign_ids: dict[Endpoint, str] = {}
         """The servers that have answered for another cluster since then, with the ID of that cluster."""
         self.only: str | None = None
         """While new addresses are tested, the ID of the cluster that they must belong to, or an empty string if it is
@@ -173,22 +173,23 @@ class Servers:
         Raises EndpointError with one of the failures. If all servers refuse the request, raises their reason.
         """
         known = self.known(budget.remaining())
-        tries, seconds = divide_timeout(budget.remaining(), min(len(known), len(self.advertised) or len(known)))
+        tries, per_try = divide_timeout(budget.remaining(), min(len(known), len(self.advertised) or len(known)))
         if budget.quick:
-            seconds = budget.remaining()
+            per_try = budget.remaining()
         tried: Counter[Endpoint] = Counter()
         refusing, failure = set[Endpoint](), EndpointError("no server is known")
-        while not tried or (not budget.quick and budget.remaining() >= seconds / 2):
+        # There is always one attempt. Another follows only if at least half of its share of the budget is left.
+        while not tried or (not budget.quick and budget.remaining() >= per_try / 2):
             endpoint = self._next_server(tried, tries)
             if endpoint is None:
                 break
             tried[endpoint] += 1
             try:
-                return attempt(endpoint, Deadline(min(seconds, budget.remaining())))
+                return attempt(endpoint, Deadline(min(per_try, budget.remaining())))
             except EndpointError as error:
                 budget.unsure = budget.unsure or error.sent
                 if isinstance(error, EndpointRefused):
-                    tried[endpoint] = tries
+                    tried[endpoint] = tries  # Asking this server again would not help.
                     refusing.add(endpoint)
                     if refusing.issuperset(self._known):
                         raise error.reason from None
@@ -250,27 +251,27 @@ class Servers:
                 f"{endpoint} belongs to a different etcd cluster than the servers in use. To move to it, stop the "
                 "daemons of all members, then start them with the new settings, beginning with the former leader"
             )
-        if not term and self.cluster_id in ("", cluster_id):
+        if not term and self.cluster_id in ("", cluster_id):  # There is no term to compare.
             self.cluster_id = cluster_id
             return
-        now, error, minority = time.monotonic(), None, False
-        self._behind_since = min(self._behind_since, now)
+        now, error, is_stray = time.monotonic(), None, False
+        self._behind_since = min(self._behind_since, now)  # The last line resets this if the answer is accepted.
         if self.cluster_id not in ("", cluster_id):
-            self._foreign[endpoint] = cluster_id
-            minority = not self._was_rebuilt(
-                {server for server, other_id in self._foreign.items() if other_id == cluster_id}
+            self._foreign_ids[endpoint] = cluster_id
+            is_stray = not self._was_rebuilt(
+                {server for server, other_id in self._foreign_ids.items() if other_id == cluster_id}
             )
             error = "belongs to a different etcd cluster than the other servers"
-            if minority:
+            if is_stray:
                 error += ". If the etcd cluster was rebuilt, restart this daemon"
         elif term < self._term:
             error = "is behind the other servers"
             logger.warning(
                 "Connected to Etcd node with term %d. Old known term %d. Switching to another node.", term, self._term
             )
-        if error is not None and (minority or now - self._behind_since < _LAG_SECONDS):
+        if error is not None and (is_stray or now - self._behind_since < _LAG_SECONDS):  # See the module's docstring.
             raise EndpointError(error)
-        self.cluster_id, self._term, self._behind_since, self._foreign = cluster_id, term, float("inf"), {}
+        self.cluster_id, self._term, self._behind_since, self._foreign_ids = cluster_id, term, float("inf"), {}
 
     def _was_rebuilt(self, foreign: set[Endpoint]) -> bool:
         """Return True if most servers now belong to another cluster.
@@ -278,8 +279,8 @@ class Servers:
         One server can be known by several addresses, such as the advertised one, a host name and localhost. The foreign
         addresses must therefore be the majority of one list (configured or advertised), and at least half the number of
         servers."""
-        found = ((len(foreign.intersection(each)), len(set(each))) for each in (self.configured, self.advertised))
-        return any(2 * count > size and 2 * count >= self._advertised_count for count, size in found)
+        counts = ((len(foreign.intersection(each)), len(set(each))) for each in (self.configured, self.advertised))
+        return any(2 * count > size and 2 * count >= self._advertised_count for count, size in counts)
 
     # ---------------------------------------------------------------- the list
 
@@ -359,20 +360,20 @@ class Servers:
 
         They alternate with the configured addresses, because either kind can turn out to be useless: the advertised
         ones may be unreachable from this member, and a configured server may have been removed."""
-        found = []
+        advertised = []
         for url in urls:
             try:
-                found.append(Endpoint.parse(url))
+                advertised.append(Endpoint.parse(url))
             except ValueError as error:
                 logger.debug("Advertised address %r is not usable: %s", url, error)
-        random.shuffle(found)
-        if found:
+        random.shuffle(advertised)
+        if advertised:
             with self._lock:
-                self.advertised, self._advertised_count = frozenset(found), len(found)
-                others = [server for server in self.configured if server != endpoint]
-                random.shuffle(others)
-                more = [server for server in found if server != endpoint]
-                turns = (server for pair in zip_longest(others, more) for server in pair if server is not None)
+                self.advertised, self._advertised_count = frozenset(advertised), len(advertised)
+                configured = [server for server in self.configured if server != endpoint]
+                random.shuffle(configured)
+                others = [server for server in advertised if server != endpoint]
+                turns = (server for pair in zip_longest(configured, others) for server in pair if server is not None)
                 self._known = unique((endpoint, *turns))
 
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None:

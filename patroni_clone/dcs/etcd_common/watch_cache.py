@@ -132,8 +132,8 @@ class WatchCache(ABC, Generic[E]):
         self, before: Mapping[str, RawKey], wanted: Callable[[str, RawKey | None, RawKey | None], bool]
     ) -> Changes:
         """Return the changes to report after a complete read has replaced the keys in `before`."""
-        first, self._built = not self._built, True
-        if first:
+        is_first_read, self._built = not self._built, True
+        if is_first_read:
             return []
         pairs = ((key, before.get(key), self._keys.get(key)) for key in before.keys() | self._keys.keys())
         return [(key, kind_of(value_of(old), value_of(new))) for key, old, new in pairs if wanted(key, old, new)]

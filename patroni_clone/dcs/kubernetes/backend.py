@@ -1,4 +1,8 @@
-"""The operations of a DCS on the Kubernetes API. Members of Patroni can share the cluster."""
+"""The operations of a DCS on the Kubernetes API. Members of Patroni can share the cluster.
+
+The keys are annotations of ConfigMaps or Endpoints (`codec`) and of the pods (`pod`). `watch.Reader` reads them into
+`cache.Cache`, `writer.Writer` changes them, and `leader.LeaderObject` writes the lock, whose expiry `lock` explains.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,7 @@ class KubernetesBackend(Backend):
         self.layout = layout = Layout.of(settings.scope, self.options, settings.group)
         self.base = f"/{layout.namespace}/{layout.scope}/"
         self.client = Client(find_access(self.options, os.environ), interactive=settings.ctl)
-        self.cache = Cache(layout, "" if settings.ctl else self.name, lambda: self.timing.ttl, self._changed)
+        self.cache = Cache(layout, "" if settings.ctl else self.name, lambda: self.timing.ttl, self._on_cache_change)
         self._reader = Reader(self.client, self.cache, lambda: self.timing, whole_pods=settings.ctl)
         self._groups = GroupReader(self.client, settings.scope, self.options, lambda: self.timing, ctl=settings.ctl)
         self._writer = Writer(self.client, self.cache, self._reader)
@@ -67,14 +71,14 @@ class KubernetesBackend(Backend):
         statefulset = self.options.statefulset
         self._rollout = Rollout(self.client, self.cache, statefulset, self.name) if statefulset else None
         self._rollout_worker = WorkerPool("kubernetes rollout", 1, 1, rare=True)
-        self._events_sent = threading.Event()
+        self._events_sent = threading.Event()  # It is set when the newest event has been sent; `close` waits for it.
         self._events_sent.set()
         self._closed = threading.Event()
 
     # ---------------------------------------------------------------- life cycle
 
     def start(self, on_change: OnChange | None = None) -> None:
-        while not self.settings.ctl:
+        while not self.settings.ctl:  # The daemon retries until it has joined. `patronictl` does not join.
             try:
                 self._join()
                 break
@@ -107,7 +111,7 @@ class KubernetesBackend(Backend):
         if self.options.bypass_api_service:
             self._reader.bypass_service()
 
-    def _changed(self, key: str, kind: ChangeKind) -> None:
+    def _on_cache_change(self, key: str, kind: ChangeKind) -> None:
         if (key, kind) == (keys.MEMBERS + self.name, "deleted"):
             self._update_labels()  # The patch shows whether this member's pod still exists.
         self._notify(key, kind)
@@ -135,16 +139,16 @@ class KubernetesBackend(Backend):
     # ---------------------------------------------------------------- the leader lock
 
     def load(self, timeout: float) -> Mapping[str, RawKey]:
-        with self._reading():
+        with self._explaining_denial():
             return self._reader.load(Budget(timeout))
 
     def load_groups(self, group: int | None, timeout: float) -> KeysByGroup:
         """Return the keys of one Citus group, or all keys of the scope if `group` is None."""
-        with self._reading():
+        with self._explaining_denial():
             return self._groups.load(group, Budget(timeout))
 
     @contextmanager
-    def _reading(self) -> Iterator[None]:
+    def _explaining_denial(self) -> Iterator[None]:
         """In `patronictl`, turn a denied request into a message about the required rights."""
         try:
             yield

@@ -57,7 +57,7 @@ class Cache:
         self._identities: dict[str, object] = {}
         """What must stay the same for each key to keep its revision."""
         self._reported_leader: str | None = None
-        self._writes: list[tuple[str, Changes, Collection[str]]] = []
+        self._writes: list[tuple[str, Changes, Collection[str]]] = []  # See `writing`.
         self._closed = False
 
     # ---------------------------------------------------------------- reading
@@ -105,36 +105,36 @@ class Cache:
 
     def store(self, kind: str, resource: Resource, *, deleted: bool = False) -> None:
         """Apply a watch event or a response, unless a newer version is known."""
-        with self._changing() as pending:
+        with self._changing() as to_report:
             collection = self._collections[kind]
-            known = collection.entries.get(resource.name)
-            if resource.version > (known.version if known else collection.listed_version):
-                self._set(kind, resource.name, None if deleted else resource, resource.version, pending)
+            cached = collection.entries.get(resource.name)
+            if resource.version > (cached.version if cached else collection.listed_version):
+                self._set(kind, resource.name, None if deleted else resource, resource.version, to_report)
 
     def store_read(self, kind: str, name: str, resource: Resource | None, asked_at: float) -> None:
         """Apply the result of a request for one object, which is None if it does not exist."""
-        with self._changing() as pending:
-            known = self._collections[kind].entries.get(name)
-            version = resource.version if resource else known.version if known else 0
-            if known is None or known.stored_at < asked_at or version > known.version:
-                self._set(kind, name, resource, version, pending)
+        with self._changing() as to_report:
+            cached = self._collections[kind].entries.get(name)
+            version = resource.version if resource else cached.version if cached else 0
+            if cached is None or cached.stored_at < asked_at or version > cached.version:  # See the module's docstring.
+                self._set(kind, name, resource, version, to_report)
 
     def store_list(self, kind: str, found: ResourceList, asked_at: float) -> int:
         """Apply a list, unless one that was requested later is known. Return the version from which to watch."""
-        with self._changing() as pending:
+        with self._changing() as to_report:
             collection, version = self._collections[kind], int(found.metadata.resource_version)
             if asked_at < collection.listed_at:
                 return collection.listed_version
             items = {resource.name: resource for resource in found.items or ()}
             for name in {*collection.entries, *items}:
-                known = collection.entries.get(name)
-                if known is not None and known.stored_at >= asked_at and known.version > version:
-                    continue
-                self._set(kind, name, items.get(name), version, pending)
+                cached = collection.entries.get(name)
+                if cached is not None and cached.stored_at >= asked_at and cached.version > version:
+                    continue  # A newer version has arrived since the list was requested.
+                self._set(kind, name, items.get(name), version, to_report)
                 if name not in items:
                     del collection.entries[name]
             if collection.listed_at == -inf:
-                pending.clear()
+                to_report.clear()  # The first list reports no changes.
             collection.listed_at, collection.listed_version = asked_at, version
         return version
 
@@ -152,33 +152,33 @@ class Cache:
 
     @contextmanager
     def _changing(self) -> Iterator[_Notifications]:
-        pending: _Notifications = []
+        to_report: _Notifications = []
         with self.mutex:
-            yield pending
-        for key, kind in pending:
+            yield to_report
+        for key, kind in to_report:
             self._notify(key, kind)
 
-    def _set(self, kind: str, name: str, resource: Resource | None, version: int, pending: _Notifications) -> None:
+    def _set(self, kind: str, name: str, resource: Resource | None, version: int, to_report: _Notifications) -> None:
         entries = self._collections[kind].entries
         before = entries[name].resource if name in entries else None
         entries[name] = _Entry(resource, version, time.monotonic())
-        present = resource.annotations if resource else {}
+        annotations = resource.annotations if resource else {}
         if kind == PODS:
-            found = self._update_member(name, before, resource)
+            key_changes = self._update_member(name, before, resource)
         else:
             part = self.layout.part(name)
-            found = [change for key in codec.PART_OF for change in self._update_key(key, part, resource)]
+            key_changes = [change for key in codec.PART_OF for change in self._update_key(key, part, resource)]
             if part == "leader":
-                self.lock.observe(Record.read(present), time.monotonic(), self._ttl())
-                found += self._leader_change()
+                self.lock.observe(Record.read(annotations), time.monotonic(), self._ttl())
+                key_changes += self._leader_change()
                 self.mutex.notify_all()
-        own = {
+        own_keys = {
             key
             for target, changes, written in self._writes
-            if target == name and all(present.get(each) == value for each, value in changes.items())
+            if target == name and all(annotations.get(each) == value for each, value in changes.items())
             for key in written
         }
-        pending += [change for change in found if change[0] not in own]
+        to_report += [change for change in key_changes if change[0] not in own_keys]
 
     def _update_key(self, key: str, part: Part | None, resource: Resource | None) -> _Notifications:
         """Update a key. Its revision is the version of the object in which this process first saw its last write."""
@@ -213,9 +213,9 @@ class Cache:
     def report_expiry(self) -> None:
         """Report the leader key as deleted at the moment at which the lock expires. Runs until `close` is called."""
         while not self._closed:
-            with self._changing() as pending:
-                pending += self._leader_change()
-                if not pending and not self._closed:
+            with self._changing() as to_report:
+                to_report += self._leader_change()
+                if not to_report and not self._closed:
                     left = self.lock.expires_at(self._ttl()) - time.monotonic()
                     self.mutex.wait(max(0.0, min(left, 3600.0)) if self._reported_leader else None)
 

@@ -104,9 +104,9 @@ class Client:
     def __init__(self, access: Access, *, interactive: bool = False) -> None:
         self._access, self._interactive = access, interactive
         self._lock = threading.Lock()
-        self._servers: list[str] = [access.server]
+        self._servers: list[str] = [access.server]  # The first is in use.
         self._pool = self._new_pool(access.server)
-        self._streams: set[socket.socket] = set()
+        self._streams: set[socket.socket] = set()  # These are the sockets of the watches, which `close` interrupts.
         self._warnings = LogOnce(logger, debug_repeats=False)
         self._closed = False
         self._locked_out = False  # A write was denied until its time was over, and no request has succeeded since.
@@ -138,40 +138,41 @@ class Client:
         Any other status may be transient, for example while a token is replaced or a proxy restarts. After a
         lasting denial, each request is tried only once, so that a daemon without access can exit."""
         outcomes: queue.SimpleQueue[Reply | str] = queue.SimpleQueue()
-        backoff, pool, running, failures = Backoff(0.05, 1.0), self._pool, 0, 0
-        next_at = -inf
-        last: Reply | str = "timed out"
+        backoff, pool, open_attempts, failures = Backoff(0.05, 1.0), self._pool, 0, 0
+        next_try_at = -inf
+        outcome: Reply | str = "timed out"  # A string describes a network error.
         while not budget.passed and not self._closed:
-            if time.monotonic() >= next_at:
-                if running:
+            # Each round starts an attempt if one is due, and then waits for the outcome of any open attempt.
+            if time.monotonic() >= next_try_at:
+                if open_attempts:  # The previous attempt is slow, so the next one uses another server or connection.
                     budget.unsure = True
                     self._abandon(pool)
-                pool, running = self._pool, running + 1
-                next_at = inf if budget.quick else time.monotonic() + budget.for_one_try()
+                pool, open_attempts = self._pool, open_attempts + 1
+                next_try_at = inf if budget.quick else time.monotonic() + budget.for_one_try()
                 arguments = pool, request, budget.remaining(), outcomes
                 if try_start_thread("kubernetes request", self._attempt, *arguments) is None:
                     self._attempt(*arguments)
             try:
-                last = outcomes.get(timeout=max(0.0, min(next_at, budget.at) - time.monotonic()))
+                outcome = outcomes.get(timeout=max(0.0, min(next_try_at, budget.at) - time.monotonic()))
             except queue.Empty:
                 continue
-            running -= 1
-            if isinstance(last, Reply) and (last.ok or last.status in expected):
-                self._locked_out = self._locked_out and not last.ok
-                return last
-            budget.unsure = budget.unsure or isinstance(last, str) or last.status >= 500
+            open_attempts -= 1
+            if isinstance(outcome, Reply) and (outcome.ok or outcome.status in expected):
+                self._locked_out = self._locked_out and not outcome.ok
+                return outcome
+            budget.unsure = budget.unsure or isinstance(outcome, str) or outcome.status >= 500
             failures += 1
-            if isinstance(last, str) and failures == 1:  # The server or a proxy may have closed the idle connection.
-                next_at = -inf
+            if isinstance(outcome, str) and failures == 1:  # The server or a proxy may have closed the idle connection.
+                next_try_at = -inf
                 continue
-            if budget.quick or ((self._interactive or self._locked_out) and _is_denial(last)):
+            if budget.quick or ((self._interactive or self._locked_out) and _is_denial(outcome)):
                 break
-            asked = last.retry_after if isinstance(last, Reply) else 0.0
-            next_at = time.monotonic() + max(backoff.next_pause(), min(asked, budget.remaining() / 2))
-        budget.unsure = budget.unsure or running > 0
-        if request.method == "PATCH" and not budget.quick and _is_denial(last):
+            retry_after = outcome.retry_after if isinstance(outcome, Reply) else 0.0
+            next_try_at = time.monotonic() + max(backoff.next_pause(), min(retry_after, budget.remaining() / 2))
+        budget.unsure = budget.unsure or open_attempts > 0
+        if request.method == "PATCH" and not budget.quick and _is_denial(outcome):
             self._locked_out = True
-        raise self._failure(request, last)
+        raise self._failure(request, outcome)
 
     def watch(self, request: Request, silence: float) -> Iterator[bytes]:
         """Yield an empty line when a watch is established, and then one line for each event.

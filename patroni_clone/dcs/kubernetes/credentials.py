@@ -145,13 +145,13 @@ def _merge(files: list[Path]) -> tuple[dict[tuple[str, str], _Entry], str]:
     return entries, current
 
 
-def _from_kubeconfig(files: list[Path], wanted: str | None) -> Access:
+def _from_kubeconfig(files: list[Path], wanted_context: str | None) -> Access:
     """Raises OSError, ValueError or DcsConfigError."""
     entries, current = _merge(files)
-    name = wanted or (_DEFAULT_CONTEXT if ("context", _DEFAULT_CONTEXT) in entries else current)
+    name = wanted_context or (_DEFAULT_CONTEXT if ("context", _DEFAULT_CONTEXT) in entries else current)
     if ("context", name) not in entries:
-        known = ", ".join(each for kind, each in entries if kind == "context") or "it has none"
-        raise ValueError(f"it has no context {name!r}. Set kubernetes.context to one of its contexts ({known})")
+        contexts = ", ".join(each for kind, each in entries if kind == "context") or "it has none"
+        raise ValueError(f"it has no context {name!r}. Set kubernetes.context to one of its contexts ({contexts})")
     chosen = entries["context", name].values
     cluster, user = (entries.get((kind, str(chosen.get(kind))), _Entry()) for kind in ("cluster", "user"))
     server = urlsplit(str(cluster.values.get("server", "")))
@@ -160,22 +160,22 @@ def _from_kubeconfig(files: list[Path], wanted: str | None) -> Access:
     proxy, impersonation = find_proxy(cluster.values), impersonation_headers(user.values)
     if user.values.get("auth-provider") and not any(map(user.values.get, _CREDENTIALS)):
         raise ValueError("its auth-provider is not supported. Use a credential plugin (exec) or a token instead")
-    issued = _run_plugin(user, cluster) if user.values.get("exec") else {}
-    if issued.get("clientCertificateData"):
-        pair = ("client-certificate-data", "clientCertificateData"), ("client-key-data", "clientKeyData")
-        encoded = {key: base64.b64encode(str(issued.get(field)).encode()).decode() for key, field in pair}
+    plugin_status = _run_plugin(user, cluster) if user.values.get("exec") else {}
+    if plugin_status.get("clientCertificateData"):
+        fields = ("client-certificate-data", "clientCertificateData"), ("client-key-data", "clientKeyData")
+        encoded = {key: base64.b64encode(str(plugin_status.get(field)).encode()).decode() for key, field in fields}
         user = _Entry(encoded, user.directory)
     with tempfile.TemporaryDirectory() as scratch:  # OpenSSL reads keys only from files. The directory is private.
         ca = cluster.pem_file("certificate-authority", scratch)
         cert, key = user.pem_file("client-certificate", scratch), user.pem_file("client-key", scratch)
         context = client_context(ca, cert, key, verify=cluster.values.get("insecure-skip-tls-verify") is not True)
-    lasting = {"ca_certs": ca if ca and os.path.exists(ca) else None}
+    reloadable = {"ca_certs": ca if ca and os.path.exists(ca) else None}  # The files in `scratch` are gone by now.
     if cert and os.path.exists(cert) and os.path.exists(key or cert):
-        lasting |= {"cert_file": cert, "key_file": key}
-    first = _bearer(issued["token"]) if issued.get("token") else None
-    authorization = Authorization(lambda: _header(user, cluster), first)
+        reloadable |= {"cert_file": cert, "key_file": key}
+    first_header = _bearer(plugin_status["token"]) if plugin_status.get("token") else None
+    authorization = Authorization(lambda: _header(user, cluster), first_header)
     server_name = cluster.values.get("tls-server-name")
-    return Access(server.geturl().rstrip("/"), context, authorization, server_name, proxy, impersonation, lasting)
+    return Access(server.geturl().rstrip("/"), context, authorization, server_name, proxy, impersonation, reloadable)
 
 
 def _header(user: _Entry, cluster: _Entry) -> str | None:

@@ -20,7 +20,7 @@ from .resources import Resource
 from .settings import KubernetesSettings
 
 _SHORTEST_GRACE_SECONDS = 30
-_FULL = 0.8  # The share of the limit for annotations above which a warning is reported.
+_FULL_SHARE = 0.8  # The share of the limit for annotations above which a warning is reported.
 _SLOW_SECONDS = 1.0
 
 _MISSING_RIGHTS = Topic("kubernetes").error(
@@ -180,8 +180,10 @@ class Examination:
     def _each_pod(self) -> Iterator[CheckResult]:
         for pod in self._pods:
             if problem := members.pod_problem(pod):
-                needed = pod.name in (self._cluster.failsafe or {}) and self._dynamic.failsafe_mode
-                failsafe = ". If its daemon is down, failsafe mode cannot keep the primary running" if needed else ""
+                in_failsafe = pod.name in (self._cluster.failsafe or {}) and self._dynamic.failsafe_mode
+                failsafe = (
+                    ". If its daemon is down, failsafe mode cannot keep the primary running" if in_failsafe else ""
+                )
                 yield _POD_STATE(pod.name, problem=problem, failsafe=failsafe, namespace=self._layout.namespace)
             grace = pod.spec.get("terminationGracePeriodSeconds", _SHORTEST_GRACE_SECONDS)
             if grace < _SHORTEST_GRACE_SECONDS:
@@ -223,10 +225,10 @@ class Examination:
             yield _SECOND_LEADER_LOCK(kind=other.kind, name=other.name("leader"))
 
     def _sizes(self) -> Iterator[CheckResult]:
-        for found in filter(None, map(self._cache.object, PARTS)):
-            size = codec.size(found.annotations)
-            if size > _FULL * codec.LIMIT:
-                yield _LARGE_ANNOTATIONS(name=found.name, size=size, limit=codec.LIMIT)
+        for resource in filter(None, map(self._cache.object, PARTS)):
+            size = codec.size(resource.annotations)
+            if size > _FULL_SHARE * codec.LIMIT:
+                yield _LARGE_ANNOTATIONS(name=resource.name, size=size, limit=codec.LIMIT)
 
     def _renewals(self) -> Iterator[CheckResult]:
         """Time a dry run of a write to the leader object, which passes the same admission webhooks as a renewal."""

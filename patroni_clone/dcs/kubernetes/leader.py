@@ -54,19 +54,19 @@ class LeaderObject:
 
     def acquire(self, budget: Budget) -> bool:
         """Return False if the lock is held, or if its record changes between the check and the write."""
-        sent: list[Record] = []
-        examined: list[Record | None] = []
+        sent: list[Record] = []  # `Writer.update` calls `plan` again after each conflict.
+        examined: list[Record | None] = []  # The first one is the record that this call has found free.
 
         def plan(current: Resource) -> Patch | bool:
             record = Record.read(current.annotations)
             if record in sent:
-                return True
+                return True  # An earlier attempt has succeeded, although its response was lost.
             if self._cache.holder() is not None or examined[:1] not in ([], [record]):
                 return False
             examined.append(record)
             sent.append(self._lock.next_record(datetime.now(UTC), self._ttl(), acquire=True))
             status = codec.carry_over_status(current.annotations, sent[-1].acquire_time)
-            return Patch({**sent[-1].annotations(), **status}, (keys.LEADER,), self._address(current))
+            return Patch({**sent[-1].annotations(), **status}, (keys.LEADER,), self._new_subsets(current))
 
         return self._writer.update("leader", plan, budget) is not None
 
@@ -77,12 +77,12 @@ class LeaderObject:
         def plan(current: Resource) -> Patch | bool:
             record = Record.read(current.annotations)
             if record in sent:
-                return True
+                return True  # An earlier attempt has succeeded, although its response was lost.
             if not self._lock.is_mine(record) or self._cache.holder() is None:
                 return False
             sent.append(self._lock.next_record(datetime.now(UTC), self._ttl(), acquire=False))
             changes = {**self._encode(values, current), **sent[-1].annotations()}
-            return Patch(changes, (keys.LEADER, *values), self._address(current))
+            return Patch(changes, (keys.LEADER, *values), self._new_subsets(current))
 
         if self._writer.update("leader", plan, budget) is not None:
             return True
@@ -118,7 +118,7 @@ class LeaderObject:
 
         return self._writer.write_key(key, value, allowed, budget)
 
-    def _address(self, current: Resource) -> list[dict[str, Any]] | None:
+    def _new_subsets(self, current: Resource) -> list[dict[str, Any]] | None:
         """Return the new subsets, or None if they are correct. Each change of them is sent to every node."""
         return None if _routes(current.subsets) == _routes(self.subsets) else self.subsets
 

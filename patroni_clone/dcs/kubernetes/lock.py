@@ -63,7 +63,7 @@ class LockObserver:
         """The last record. It outlives a deleted leader object if it names another member."""
         self.seen_at = -inf
         """When this process received that record."""
-        self._vanished = False
+        self._vanished = False  # It is True while the leader object is deleted, but its record still counts.
         self._inherited: Record | None = None
 
     def observe(self, record: Record | None, now: float, default_ttl: float) -> None:

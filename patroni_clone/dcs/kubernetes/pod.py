@@ -35,12 +35,12 @@ class OwnPod:
         """`on_deleted` is called once if the pod turns out to have been deleted or replaced."""
         self._client, self._cache, self._roles, self._on_deleted = client, cache, settings.roles, on_deleted
         self._name, self._uid = pod.name, pod.metadata.uid
-        self._marks: Changes = {members.KIND: cache.layout.kind}
+        self._marks: Changes = {members.KIND: cache.layout.kind}  # `members` describes these annotations.
         if settings.statefulset:
             self._marks[members.ROLLOUT] = settings.statefulset
         self.position_interval = settings.position_interval
         self._mutex = threading.Lock()
-        self._value: str | None = None
+        self._value: str | None = None  # This is the last member key that was passed to `publish`.
         self._written_at = -inf
         self._unconfirmed = False
         """True if the last patch got no response, so the cache may not show the pod as it is."""
@@ -100,7 +100,7 @@ class OwnPod:
             return False
         published = pod.annotations.get(members.STATUS, "")
         recent = time.monotonic() - self._written_at < self.position_interval
-        return published == value or (recent and only_moved(published, value))
+        return published == value or (recent and only_moved(published, value))  # New WAL positions alone can wait.
 
     def _unlabel_former_leaders(self, budget: Budget) -> None:
         """Remove the leader's labels from other pods, because a dead or isolated leader cannot do that itself."""

@@ -42,14 +42,14 @@ def wanted_revision(statefulset: Resource) -> str | None:
     spec, status = statefulset.spec, statefulset.status
     if spec.get("updateStrategy", {}).get("type") != "OnDelete" or statefulset.metadata.deletion_timestamp:
         return None
-    current = status.get("observedGeneration") == statefulset.metadata.generation
-    return status.get("updateRevision") if current and status.get("updatedReplicas") != spec["replicas"] else None
+    observed = status.get("observedGeneration") == statefulset.metadata.generation  # The status is current.
+    return status.get("updateRevision") if observed and status.get("updatedReplicas") != spec["replicas"] else None
 
 
 def next_pod(statefulset: Resource, pods: Sequence[Resource], cluster: Cluster) -> Resource | Wait | None:
     """Return the pod that the leader must delete now, or why it must wait, or None if no pod is outdated."""
-    revision, first = wanted_revision(statefulset), statefulset.spec.get("ordinals", {}).get("start", 0)
-    names = [f"{statefulset.name}-{first + number}" for number in reversed(range(statefulset.spec["replicas"]))]
+    revision, start = wanted_revision(statefulset), statefulset.spec.get("ordinals", {}).get("start", 0)
+    names = [f"{statefulset.name}-{start + number}" for number in reversed(range(statefulset.spec["replicas"]))]
     by_name = {pod.name: pod for pod in pods}
     outdated = [name for name in names if name in by_name and by_name[name].metadata.labels.get(REVISION) != revision]
     if revision is None or not outdated:
@@ -71,7 +71,7 @@ def next_pod(statefulset: Resource, pods: Sequence[Resource], cluster: Cluster) 
         return by_name[candidates[0]]
     if standbys and cluster.sync.active and not any(map(cluster.sync.lists, standbys)):
         return Wait("no standby is synchronous, so none could be promoted")
-    return by_name[outdated[0]]
+    return by_name[outdated[0]]  # Only the leader's own pod is left.
 
 
 def _reason_to_wait(cluster: Cluster) -> str | None:

@@ -80,16 +80,16 @@ class Startup:
         """Refuse to join if other members of this scope use a leader lock that this member does not see.
 
         Each daemon marks its pod before it reads the others, so of two that start at once at least one notices."""
-        self._mark(own, self._layout.kind)
+        self._mark_pod(own, self._layout.kind)
         self._reader.load(self._budget())
         if (record := self._cache.lock.record) is not None and record.leader == name:
             return  # This member is the leader, and a running primary cannot wait for the checks.
         problem = self._hidden_leader() or self._other_kind_in_use() or self._unknown_primary(name)
         if problem is not None:
-            self._mark(own, None)  # The mark must not keep correct members from starting.
+            self._mark_pod(own, None)  # The mark must not keep correct members from starting.
             raise DcsConfigError(f"kubernetes: {problem}. {_SAME_SETTINGS}")
 
-    def _mark(self, own: OwnPod, kind: str | None) -> None:
+    def _mark_pod(self, own: OwnPod, kind: str | None) -> None:
         """Write the mark if possible. An admission webhook that is down must not keep the daemon from starting."""
         try:
             exists = own.patch({members.KIND: kind}, {}, Budget.for_quick_write(self._timing().retry_timeout))
@@ -113,18 +113,19 @@ class Startup:
     def _first_renewed(self, *layouts: Layout) -> Layout | None:
         """Return the first of these leader objects that is renewed, or None as soon as the first one's lock is free."""
         observer, ttl = LockObserver(""), self._timing().ttl
-        before = [self._record(layout) for layout in layouts]
-        observer.observe(before[0], time.monotonic(), ttl)
+        first_records = [self._record(layout) for layout in layouts]
+        observer.observe(first_records[0], time.monotonic(), ttl)
         if observer.holder(time.monotonic(), ttl):
             logger.info("Waiting to see whether the leader lock in %s is in use", layouts[0].object_url("leader"))
         while observer.holder(time.monotonic(), ttl):
             time.sleep(_POLL_SECONDS)
-            for layout, record in zip(layouts, before, strict=True):
-                if (now := self._record(layout)) is not None and now.leader and now != record:
+            for layout, record in zip(layouts, first_records, strict=True):
+                if (current := self._record(layout)) is not None and current.leader and current != record:
                     return layout
         return None
 
     def _hidden_leader(self) -> str | None:
+        """Describe a leader lock that is being renewed, but is in the other kind of object or lacks the labels."""
         ours, other = self._layout, self._layout.other_kind
         if self._first_renewed(other, ours) == other:
             value = str(other.use_endpoints).lower()
@@ -151,8 +152,8 @@ class Startup:
             return None
         for key, raw in view.items():
             member = parse_member(key.removeprefix(keys.MEMBERS), raw)[0]
-            claims = primary_role(member.role or "") or member.role == "standby_leader"
-            if key.startswith(keys.MEMBERS) and member.name != name and claims and _holds_lock(member.api_url):
+            is_leading = primary_role(member.role or "") or member.role == "standby_leader"
+            if key.startswith(keys.MEMBERS) and member.name != name and is_leading and _holds_lock(member.api_url):
                 time.sleep(_PEER_SECONDS)  # A leader recreates a deleted leader object at once.
                 if self._record(self._layout) is None:
                     return f"{member.name} holds a leader lock that is not in the {self._layout.kind} of this scope"

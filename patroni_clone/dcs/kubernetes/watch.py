@@ -46,10 +46,10 @@ class Reader:
     def __init__(self, client: Client, cache: Cache, timing: Callable[[], Timing], *, whole_pods: bool) -> None:
         self._client, self._cache, self._timing, self._layout = client, cache, timing, cache.layout
         self._kinds = (self._layout.kind, PODS)
-        self._whole = {"endpoints", *([PODS] if whole_pods else [])}
+        self._whole = {"endpoints", *([PODS] if whole_pods else [])}  # Of the other kinds, only the metadata are read.
         self._watched: set[str] = set()
         """The kinds whose watch is established."""
-        self._outdated_at = -inf
+        self._outdated_at = -inf  # See `invalidate`.
         self._closed = threading.Event()
         self._servers_wanted = threading.Event()
         self._failures = LogOnce(logger)
@@ -63,7 +63,7 @@ class Reader:
         overdue = time.monotonic() - self._cache.confirmed_at > self._timing().loop_wait + _LATE_SECONDS
         outdated = min(map(self._cache.listed_at, self._kinds)) <= self._outdated_at
         view = None if overdue or outdated or len(self._watched) < len(self._kinds) else self._cache.view()
-        while view is None:
+        while view is None:  # The lock may expire during a list, which then does not confirm that.
             asked_at = time.monotonic()
             for kind, found in self.list_all(budget).items():
                 self._cache.store_list(kind, found, asked_at)
@@ -138,7 +138,7 @@ class Reader:
         may never change, so the server is asked to end their watch before that timeout."""
         timing = self._timing()
         silence = timing.loop_wait + timing.retry_timeout
-        busy = kind != PODS and self._cache.holder() is not None
+        busy = kind != PODS and self._cache.holder() is not None  # The leader's renewals then cause regular events.
         query = {
             "labelSelector": self._layout.selector,
             "watch": "true",
@@ -148,7 +148,7 @@ class Reader:
         }
         request = Request("GET", self._layout.url(kind), None, query, self.metadata_only(kind))
         for line in self._client.watch(request, silence):
-            if not line:
+            if not line:  # The watch is established.
                 self._watched.add(kind)
                 continue
             event = Reply(200, line).decode(_Event)

@@ -58,7 +58,7 @@ class Writer:
         A conflict is not a refusal, because another annotation may have changed, or an earlier attempt of this write
         may have succeeded. The plan therefore decides again, and it can refuse only after a fresh read."""
         with budget.holding(self._mutexes[part], f"an earlier write to {self._layout.name(part)} has not finished"):
-            fresh = sent = False
+            just_read = was_sent = False
             while True:
                 with self._cache.mutex:
                     current = self._cache.object(part) or Resource()
@@ -66,13 +66,13 @@ class Writer:
                 if not isinstance(patch, bool):
                     if (written := self._send(part, current, patch, budget)) is not None:
                         return written
-                    fresh, sent = False, True
+                    just_read, was_sent = False, True
                     if (self._cache.object(part) or current).version > current.version:
                         continue  # The watch has already delivered the change that caused the conflict.
-                elif fresh or (patch and sent):
+                elif just_read or (patch and was_sent):  # Any other verdict of the plan may rest on an outdated cache.
                     return current if patch else None
                 self._reader.read(part, budget)
-                fresh = True
+                just_read = True
 
     def write_key(
         self, key: str, value: str | None, condition: Callable[[RawKey | None], bool], budget: Budget
@@ -83,10 +83,10 @@ class Writer:
         serial_name, serial = codec.serial_name(key), secrets.token_hex(8)
 
         def plan(current: Resource) -> Patch | bool:
-            present = self._cache.key(key)
-            if current.annotations.get(serial_name) == serial or (value is None and present is None):
+            old = self._cache.key(key)
+            if current.annotations.get(serial_name) == serial or (value is None and old is None):
                 return True
-            if not condition(present):
+            if not condition(old):
                 return False
             changes = {**codec.write(key, value, current.annotations), serial_name: serial}
             return Patch(codec.fit(changes, current.annotations), (key,))
@@ -96,8 +96,8 @@ class Writer:
             if budget.unsure:
                 raise DcsError(f"{key} has changed, and it is unknown whether this member's write has succeeded")
             return None
-        now = self._cache.key(key)
-        return min(now.revision, written.version) if now else written.version
+        cached = self._cache.key(key)
+        return min(cached.revision, written.version) if cached else written.version
 
     def _send(self, part: Part, current: Resource, patch: Patch, budget: Budget) -> Resource | None:
         """Return the changed object, or None if it does not have the version of `current` any more."""

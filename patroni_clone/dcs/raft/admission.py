@@ -34,7 +34,7 @@ class Admission:
         self._node = node
         self.trust = Trust(node)
         self._held: list[tuple[socket.socket, Address]] = []
-        self._hold = self._pause = self._next_save = self._log_period = Deadline(0)
+        self._hold_until = self._next_inquiry = self._next_save = self._log_period = Deadline(0)
         self._logged: set[Address] = set()
 
     def examine(self, connection: socket.socket) -> bool:
@@ -46,10 +46,10 @@ class Admission:
             return False
         if self._admits(client):
             return True
-        if self._pause.passed:
-            self._hold, self._pause = Deadline(_HOLD_SECONDS), Deadline(PAUSE_SECONDS)
+        if self._next_inquiry.passed:
+            self._hold_until, self._next_inquiry = Deadline(_HOLD_SECONDS), Deadline(PAUSE_SECONDS)
             self.trust.ask_voters()
-        if self._hold.passed or len(self._held) >= _MAX_HELD:
+        if self._hold_until.passed or len(self._held) >= _MAX_HELD:
             self._refuse(connection, client)
         else:
             self._held.append((connection, client))
@@ -64,7 +64,7 @@ class Admission:
             if self._admits(client):
                 self._held.remove((connection, client))
                 yield connection
-            elif self._hold.passed:
+            elif self._hold_until.passed:
                 self._held.remove((connection, client))
                 self._refuse(connection, client)
 

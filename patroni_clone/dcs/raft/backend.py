@@ -47,8 +47,8 @@ class RaftBackend(Backend):
         super().__init__(settings, loop_hangs)
         raft = RaftSettings.parse(settings.section, observer=settings.ctl)
         self._node = RaftNode(raft, settings.timing, self._on_applied, self.base + keys.MEMBERS + self.name)
-        self._own_stamps: set[float] = set()
-        self._own_deletes: set[str] = set()
+        self._own_stamps: set[float] = set()  # These timestamps identify this member's writes in progress.
+        self._own_deletes: set[str] = set()  # This member is deleting these keys right now.
         self._watching = False
 
     # ---------------------------------------------------------------- life cycle
@@ -102,9 +102,9 @@ class RaftBackend(Backend):
     def probe_servers(self, seconds: float) -> Sequence[DcsServer]:
         found = self.ask_voters(seconds)
         errors = {address: "" if status.has_leader else "it has no leader" for address, status in found.answers.items()}
-        cut = {at: tuple(sorted(status.disconnected & errors.keys())) for at, status in found.answers.items()}
+        disconnected = {at: tuple(sorted(status.disconnected & errors.keys())) for at, status in found.answers.items()}
         return [
-            DcsServer(at, errors.get(at, "no answer"), (split_host_port(at)[0],), disconnected=cut.get(at))
+            DcsServer(at, errors.get(at, "no answer"), (split_host_port(at)[0],), disconnected=disconnected.get(at))
             for at in sorted(found.voters)
         ]
 
@@ -159,10 +159,10 @@ class RaftBackend(Backend):
             result = self._node.submit("_set", path, entry, timeout=timeout, **conditions)
         finally:
             self._own_stamps.discard(stamp)
-        if isinstance(result, Mapping):
+        if isinstance(result, Mapping):  # A refused write returns False.
             return result
-        present = self._node.entries().get(path)
-        return present if present and present.get("updated") == stamp and present.get("value") == value else None
+        current = self._node.entries().get(path)
+        return current if current and current.get("updated") == stamp and current.get("value") == value else None
 
     def _remove(self, key: str, timeout: float, **conditions: Any) -> bool:
         """Delete a key. Also return True if it does not exist."""

@@ -22,11 +22,11 @@ def compare_voters(found: Survey, cluster: Cluster, base: str) -> Iterator[Check
     """Report voters that are down or cannot write, and members without a vote. `base` is the cluster's path."""
     voters = sorted(found.voters)
     answers = [found.answers[address] for address in voters if address in found.answers]
-    spare = len(answers) - len(voters) // 2 - 1
+    spare = len(answers) - len(voters) // 2 - 1  # So many more voters may fail without a loss of the majority.
     effect = "The DCS stops if another voter fails" if spare < 1 else f"The DCS tolerates the failure of {spare} more"
     for address in found.missing:
-        named = [member.name for member in cluster.members if _host(member) == address.rpartition(":")[0]]
-        owner = "" if named else ", and no running member has its host"
+        members_on_host = [member.name for member in cluster.members if _host(member) == address.rpartition(":")[0]]
+        owner = "" if members_on_host else ", and no running member has its host"
         details = f"{owner}. It is one of {len(voters)} raft voters. {effect}"
         if_lost = f"If it will not return, run: patroni_raft_controller --remove-voter {address} CONFIGFILE"
         result = DCS_SERVER_DOWN(subject=address, server=address, details=details, if_lost=if_lost)

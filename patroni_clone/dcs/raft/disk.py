@@ -40,27 +40,27 @@ RESERVED = 4 << 20
 """The bytes that are preallocated for a journal, so that it can grow for hours after the disk is full."""
 _SECTOR = 512
 """The bytes that a disk writes atomically. A record that spans at most two sectors cannot lose its middle."""
-_FULL = (errno.ENOSPC, errno.EDQUOT)
+_DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 _RETRY_SECONDS = 1.0
 _CLOSE_SECONDS = 4.0
 FIRST: Record = (b"\1", 1, 0)
 """The entry with which every log starts: pysyncobj's no-op command."""
 
-_NO, _MAY, _MUST = 0, 1, 2
+_NO_REWRITE, _MAY_REWRITE, _MUST_REWRITE = 0, 1, 2
 """Whether the journal must be rewritten as a new file. It is optional if the log has only lost its first entries."""
 
 
 class _Work(Struct):
     """One batch of writes for the disk thread."""
 
-    cuts: int
+    cuts: int  # This is the value of `Disk._cuts` when the batch was taken.
     snapshot: bytes | None
     needed: bool
     """True if the log does not contain the snapshot's entries, so that a failure to write it fails the batch."""
-    rewrite: int
-    log: list[Record]
-    new: list[Record]
-    meta: bytes | None
+    rewrite: int  # This is one of the three `_REWRITE` constants.
+    log: list[Record]  # This is the whole log if the journal is rewritten, and otherwise empty.
+    new: list[Record]  # These entries are not in the journal yet.
+    meta: bytes | None  # This is the new content of the vote file, if it has changed.
 
 
 class Disk:
@@ -68,27 +68,27 @@ class Disk:
 
     def __init__(self, journal: Path, dump: Path) -> None:
         """Read the files, and repair the damage of a power failure. Raises OSError."""
-        self._journal, self._dump, self._votes = journal, dump, Path(f"{journal}.meta")
+        self._journal, self._dump, self._vote_file = journal, dump, Path(f"{journal}.meta")
         self.wake: Callable[[], object] = lambda: None
         """Called from the disk thread when more is on disk."""
-        self.meta: dict[str, Any] = {"raftCommitIndex": 1, **(_unpickled(_content(self._votes) or b"") or {})}
+        self.meta: dict[str, Any] = {"raftCommitIndex": 1, **(_unpickled(_content(self._vote_file) or b"") or {})}
         self.snapshot = _content(dump)
-        found = _content(journal) or b""
-        in_file, self._end = decoded(found)
+        content = _content(journal) or b""
+        in_file, self._end = decoded(content)  # `_end` is the offset after the journal's last record.
         self.log = self._match_dump(in_file) or [FIRST]
         self._changed = threading.Condition()
-        self._new: list[Record] = []
-        self._rewrite = _NO
+        self._new_entries: list[Record] = []
+        self._rewrite = _NO_REWRITE
         self._cuts = 0
         """How often the log has been truncated. A write that started before a truncation does not advance
         `safe_index`."""
         self._new_snapshot: bytes | None = None
-        self._new_meta = self._needed = False
+        self._new_meta = self._snapshot_needed = False
         self.safe_index = self.log[-1][1]
         """The log up to this index is on disk."""
-        self.safe_vote = self.safe_snapshot = True
-        self.snapshot_failed = False
-        self._seconds = 0.0, 0.0
+        self.safe_vote = self.safe_snapshot = True  # Each is False while a new vote or snapshot is not on disk.
+        self.snapshot_failed = False  # If True, `replacements.Dump` keeps the entries that the dump was to replace.
+        self._last_two_durations = 0.0, 0.0
         self._closing = self._failing = False
         self._errors: dict[str, str] = {}
         """The writes that keep failing, by topic. The dictionary is replaced as a whole."""
@@ -96,29 +96,29 @@ class Disk:
         """The batch that is being written."""
         if self.incomplete_until:  # Save this before rewriting the journal, which is the only evidence.
             self._write_votes(pickle.dumps(self.meta, 2))
-        self._descriptor = self._reopen(found)
-        if self.log != in_file[-len(self.log) :]:
-            self._rewrite, self.safe_index = _MUST, 0
-        elif self.log != in_file:
-            self._rewrite = _MAY
+        self._descriptor = self._reopen(content)
+        if self.log != in_file[-len(self.log) :]:  # The log has entries that only the dump contained.
+            self._rewrite, self.safe_index = _MUST_REWRITE, 0
+        elif self.log != in_file:  # The journal merely begins with entries that the dump has replaced.
+            self._rewrite = _MAY_REWRITE
         self._thread = Thread(target=self._run, name="raft-disk")
         self._thread.start()
 
-    def _reopen(self, found: bytes) -> int:
+    def _reopen(self, content: bytes) -> int:
         """Open the existing journal, correct its end offset, and erase what follows. Return the file descriptor."""
         descriptor = os.open(self._journal, os.O_RDWR | os.O_CREAT, 0o600)
         os.fchmod(descriptor, 0o600)
-        if not found:
+        if not content:
             return descriptor
         _write_all(descriptor, encoded_end(self._end), END_FIELD_OFFSET)
         os.fsync(descriptor)
-        tail = max(len(found) - self._end, 0)
-        if found.count(0, self._end) != tail:
+        tail = max(len(content) - self._end, 0)
+        if content.count(0, self._end) != tail:  # The file must have only zeros after its last record.
             _write_all(descriptor, bytes(tail), self._end)
         with suppress(OSError):  # If the disk is full, the journal keeps its size.
             _reserve(descriptor, RESERVED)
         # The previous daemon may not have flushed these files.
-        for path in (self._journal, self._dump, self._votes, self._journal.parent):
+        for path in (self._journal, self._dump, self._vote_file, self._journal.parent):
             _fsync_path(path)
         return descriptor
 
@@ -158,12 +158,13 @@ class Disk:
             os.replace(self._dump, f"{self._dump}.broken")
             self.snapshot = None
         if state is None:
-            return log if not log or log[0][1] == 1 else self._discard_log(log)
-        last, before = state
-        if log and log[0][1] > last[1] + 1:
+            return log if not log or log[0][1] == 1 else self._discard_log(log)  # Without a dump, it must begin at 1.
+        last, before_last = state
+        if log and log[0][1] > last[1] + 1:  # Entries are missing between the dump and the log.
             return self._discard_log(log)
-        same = next((entry for entry in log if entry[1] == last[1]), last)
-        return [before, last, *(entry for entry in log if entry[1] > last[1] and same[2] == last[2])]
+        # If the log has another term at the dump's last index, its later entries belong to another history.
+        last_in_log = next((entry for entry in log if entry[1] == last[1]), last)
+        return [before_last, last, *(entry for entry in log if entry[1] > last[1] and last_in_log[2] == last[2])]
 
     def _discard_log(self, log: list[Record]) -> list[Record]:
         logger.error(
@@ -187,7 +188,7 @@ class Disk:
     def add(self, entry: Record) -> None:
         with self._changed:
             self.log.append(entry)
-            self._new.append(entry)
+            self._new_entries.append(entry)
             until = self.incomplete_until
             if until is not None and (entry[2], entry[1]) >= until:
                 logger.info("This raft voter has caught up with the raft leader")
@@ -198,7 +199,7 @@ class Disk:
     def cut(self, log: list[Record], common: int) -> None:
         """Replace the log with one that matches the current log only up to index `common`."""
         with self._changed:
-            self.log, self._new, self._rewrite = log, [], _MUST
+            self.log, self._new_entries, self._rewrite = log, [], _MUST_REWRITE
             self._cuts += 1
             self.safe_index = min(self.safe_index, common)
             self._changed.notify_all()
@@ -206,7 +207,7 @@ class Disk:
     def shorten(self, log: list[Record]) -> None:
         """Replace the log with the same log minus its first entries, which the dump contains."""
         with self._changed:
-            self.log, self._rewrite = log, max(self._rewrite, _MAY)
+            self.log, self._rewrite = log, max(self._rewrite, _MAY_REWRITE)
             self._changed.notify_all()
 
     def save_meta(self, *, vote: bool) -> None:
@@ -219,7 +220,7 @@ class Disk:
     def save_snapshot(self, content: bytes | None, *, needed: bool) -> None:
         """Save a snapshot. `needed` means that the log does not contain its entries."""
         with self._changed:
-            self._new_snapshot, self._needed, self.safe_snapshot = content, needed, False
+            self._new_snapshot, self._snapshot_needed, self.safe_snapshot = content, needed, False
             self._changed.notify_all()
 
     @property
@@ -227,7 +228,7 @@ class Disk:
         """The duration of the faster of the last two writes.
 
         A single slow write means little, because any disk can stall briefly while its storage is migrated."""
-        return min(self._seconds)
+        return min(self._last_two_durations)
 
     @property
     def errors(self) -> tuple[str, ...]:
@@ -243,23 +244,23 @@ class Disk:
 
     # ---------------------------------------------------------------- the disk thread
 
-    def _pending(self) -> bool:
-        return bool(self._new or self._rewrite or self._new_meta or self._new_snapshot is not None)
+    def _has_pending(self) -> bool:
+        return bool(self._new_entries or self._rewrite or self._new_meta or self._new_snapshot is not None)
 
-    def _take(self) -> None:
+    def _take_batch(self) -> None:
         """Move all pending writes into a batch. It is allocated first, so that a MemoryError loses nothing."""
         nothing_new: list[Record] = []
         self._work = _Work(
             self._cuts,
             self._new_snapshot,
-            self._needed,
+            self._snapshot_needed,
             self._rewrite,
             list(self.log) if self._rewrite else [],
-            self._new,
+            self._new_entries,
             pickle.dumps(self.meta, 2) if self._new_meta else None,
         )
-        self._new, self._new_snapshot = nothing_new, None
-        self._rewrite, self._new_meta = _NO, False
+        self._new_entries, self._new_snapshot = nothing_new, None
+        self._rewrite, self._new_meta = _NO_REWRITE, False
 
     def _run(self) -> None:
         """Write batches, and retry every failure, because the voter needs this thread to acknowledge and to vote."""
@@ -290,9 +291,9 @@ class Disk:
         with self._changed:
             if self._failing and self._changed.wait_for(lambda: self._closing, _RETRY_SECONDS):
                 return False  # Newer entries are useless without the batch that failed.
-            self._changed.wait_for(lambda: self._work is not None or self._pending() or self._closing)
-            if self._work is None and self._pending():
-                self._take()
+            self._changed.wait_for(lambda: self._work is not None or self._has_pending() or self._closing)
+            if self._work is None and self._has_pending():
+                self._take_batch()
             work = self._work
         if work is None:
             return False
@@ -301,7 +302,7 @@ class Disk:
         self._work = None
         self._note_success("log", "The raft node can write its log again")
         self._failing = False
-        self._seconds = self._seconds[1], time.monotonic() - begun
+        self._last_two_durations = self._last_two_durations[1], time.monotonic() - begun
         self.wake()
         return True
 
@@ -335,13 +336,13 @@ class Disk:
                 self._note_success("journal", "The raft node can shorten its log again")
             except OSError as error:
                 replaced = os.fstat(self._descriptor).st_nlink == 0  # Only the directory flush failed.
-                if work.rewrite == _MUST or replaced:
+                if work.rewrite == _MUST_REWRITE or replaced:
                     raise
                 self._note_error("journal", logging.WARNING, "The raft node cannot shorten its log", error)
                 self._append(work.new)  # The old journal has space for these, and its extra entries do no harm.
         else:
             self._append(work.new)
-        work.rewrite, work.log, work.new = _NO, [], []
+        work.rewrite, work.log, work.new = _NO_REWRITE, [], []
         with self._changed:
             if written and work.cuts == self._cuts:
                 self.safe_index = written[-1][1]
@@ -351,11 +352,11 @@ class Disk:
 
         The file fits into one sector, so a power failure cannot tear it."""
         try:
-            _replace(self._votes, meta)
+            _replace(self._vote_file, meta)
         except OSError as error:
-            if error.errno not in _FULL or len(meta) > _SECTOR:
+            if error.errno not in _DISK_FULL or len(meta) > _SECTOR:
                 raise
-            descriptor = os.open(self._votes, os.O_WRONLY)
+            descriptor = os.open(self._vote_file, os.O_WRONLY)
             try:
                 _write_all(descriptor, meta, 0)  # A pickle marks its own end, so leftover bytes do no harm.
                 os.fsync(descriptor)
@@ -364,7 +365,7 @@ class Disk:
 
     def _write_journal(self, log: list[Record]) -> None:
         data = new_file(log)
-        former, self._descriptor, self._end = self._descriptor, _replace(self._journal, data, RESERVED), len(data)
+        former, self._descriptor, self._end = (self._descriptor, _replace(self._journal, data, RESERVED), len(data))
         with suppress(OSError):  # The old file is no longer needed.
             os.close(former)
 
@@ -373,8 +374,8 @@ class Disk:
             return
         data = encoded(entries)
         _write_all(self._descriptor, data, self._end)
-        if max(len(command) for command, _, _ in entries) > _SECTOR - 24:
-            os.fdatasync(self._descriptor)
+        if max(len(command) for command, _, _ in entries) > _SECTOR - 24:  # A record adds 24 bytes to its command.
+            os.fdatasync(self._descriptor)  # A long record could lose its middle unnoticed, so it is flushed first.
         _write_all(self._descriptor, encoded_end(self._end + len(data)), END_FIELD_OFFSET)
         os.fdatasync(self._descriptor)
         self._end += len(data)
@@ -390,7 +391,7 @@ def _reserve(descriptor: int, size: int) -> None:
     try:
         os.posix_fallocate(descriptor, 0, size)
     except OSError as error:
-        if error.errno in _FULL:
+        if error.errno in _DISK_FULL:
             raise
         # Any other error means that the file system cannot preallocate.
 

@@ -42,9 +42,9 @@ class Membership:
 
     def __init__(self, node: Voter, contact: Contact, closing: threading.Event) -> None:
         self._node, self._contact, self._closing = node, contact, closing
-        self._own = node.settings.self_addr or ""
+        self._own = node.settings.self_addr or ""  # This is the voter's own address.
         self._log = LogOnce(logger, debug_repeats=False)
-        self._settled = False
+        self._is_settled = False
         """True once this voter has been listed, and its previous addresses have not."""
 
     def run(self) -> None:
@@ -52,37 +52,39 @@ class Membership:
             self._node.joined.set()
         for partner in self._node.settings.partner_addrs:  # This makes them connect to this voter at once.
             start_thread("raft-ask", send_command, self._node.settings, partner, ["members"])
-        rounds = 0
+        silent_rounds = 0
         while not self._closing.is_set():
-            rounds = 0 if self._node.in_touch else rounds + 1
-            if self._settled and not rounds:
+            silent_rounds = 0 if self._node.in_touch else silent_rounds + 1
+            # A listed voter that hears the raft leader needs no survey. `Contact` defines `unlisted` and `removed`.
+            if self._is_settled and not silent_rounds:
                 self._contact.unlisted = self._contact.removed = False
                 self._log.forget("wait")
             else:
                 try:
-                    self._review(report=rounds > _QUICK_ROUNDS)
+                    self._review(report=silent_rounds > _QUICK_ROUNDS)
                 except (RuntimeError, MemoryError) as error:
                     self._log.log(logging.WARNING, "Could not ask the other raft voters: %r", error, topic="error")
             joining = not self._node.joined.is_set() or (self._contact.unlisted and not self._contact.removed)
-            self._closing.wait(1 if joining or rounds <= _QUICK_ROUNDS else _SLOW_SECONDS)
+            self._closing.wait(1 if joining or silent_rounds <= _QUICK_ROUNDS else _SLOW_SECONDS)
 
     def _review(self, *, report: bool) -> None:
-        own = self._node.status
-        if own is None:
+        """Survey the voters, and join them or finish a move. With `report`, also log why there is no raft leader."""
+        own_status = self._node.status
+        if own_status is None:
             return
         # The others decide whether this voter is listed, because a raft leader may reach it under a previous name.
-        own = replace(own, has_leader=own.is_leader)
-        found = survey(self._node.settings, [own], until_leader=True)
+        own_status = replace(own_status, has_leader=own_status.is_leader)
+        found = survey(self._node.settings, [own_status], until_leader=True)
         self._contact.votes.note_survey(found)
         self._contact.unlisted = self._own not in found.voters
-        self._contact.removed = self._contact.unlisted and not self._may_join(own, found)
+        self._contact.removed = self._contact.unlisted and not self._may_join(own_status, found)
         if self._contact.removed:
             self._report_removal(found)
         elif self._contact.unlisted:
             self._log.log(logging.INFO, "Asking the raft cluster to add %s", self._own, topic="join")
             for address in found.answers.keys() - {self._own}:
                 send_command(self._node.settings, address, ["add", self._own])
-        elif not self._settled and found.has_leader:
+        elif not self._is_settled and found.has_leader:
             self._settle(found)
         if report and (refusal := found.describe_refusal()):
             self._log.log(logging.ERROR, "%s", refusal, topic="refusal", again_after=_REMIND_SECONDS)
@@ -124,7 +126,7 @@ class Membership:
                 "not return, run: patroni_raft_controller --remove-voter %s CONFIGFILE",
                 *(address, address),
             )
-        self._settled = True
+        self._is_settled = True
         self._node.joined.set()
 
     def _former_addresses(self) -> set[str]:

@@ -80,11 +80,11 @@ class RaftNode:
         self._keyring: Keyring | None = None
         self._contact = Contact(member)
         self._tick_state = TickState()
-        self._leadership = threading.Condition()
-        self._proven_term = -1
+        self._leadership = threading.Condition()  # It is notified when the term or the raft leader changes.
+        self._proven_term = -1  # This is the term of the last successful `read_barrier`.
         self._unanswered_since = inf
         """When the oldest command that has timed out was submitted. Any later success resets it, even a late one."""
-        self._leases: dict[str, tuple[int, float]] = {}
+        self._leases: dict[str, tuple[int, float]] = {}  # Each key with a TTL has its index and its time of expiry.
         self._leases_as_of, self._first_expiry = -1, inf
         """The last applied index that `_leases` reflects, and the earliest time in it."""
         self._closing = threading.Event()
@@ -107,11 +107,11 @@ class RaftNode:
             self._prepare_directory()
             found = survey(settings, seconds=self._ask_seconds() + 1, until_leader=True)
             self._contact.votes.note_survey(found)
-            known = sorted(found.voters) if found.has_state else None  # An empty voter knows only its configuration.
+            voters = sorted(found.voters) if found.has_state else None  # An empty voter knows only its settings.
         else:
-            known = self.ask_members()
-        self._contact.unlisted = bool(known) and settings.self_addr not in (known or ())
-        others = [a for a in known if a != settings.self_addr] if known else settings.partner_addrs
+            voters = self.ask_members()
+        self._contact.unlisted = bool(voters) and settings.self_addr not in (voters or ())  # See `membership`.
+        others = [a for a in voters if a != settings.self_addr] if voters else settings.partner_addrs
         admission = Admission(self) if settings.self_addr and settings.password is None else None
         conf = self._conf(listen)
         try:
@@ -267,7 +267,7 @@ class RaftNode:
     def _tick_until_closed(self) -> None:
         store, tick = self._store, self.settings.timers["append_entries_period"] / 2
         assert store is not None
-        data, failing = store.live(), False
+        data, error_logged = store.live(), False
         while not self._closing.is_set():
             try:
                 store.work()
@@ -277,26 +277,26 @@ class RaftNode:
                         self._report_snapshot(data, store.live())
                         # An index may now stand for another write.
                         data, self._leases, self._leases_as_of = store.live(), {}, -1
-                    self._observe(store)
+                    self._update_tick_state(store)
                     self._propose_expiry(store, data)
                     pause = self._idle_seconds(store, tick)
                 finally:
                     store.wait(pause)  # A lasting error above must not stop the node from reading its messages.
-                failing = False
+                error_logged = False
             except OSError as error:
-                if not failing:
+                if not error_logged:
                     logger.error(
                         "The raft node cannot work: %s. Is the disk of %s full?", error, self.settings.data_dir
                     )
-                failing = True
+                error_logged = True
                 self._closing.wait(1)
             except Exception:
-                if not failing:
+                if not error_logged:
                     logger.exception("Unexpected error in the raft node; retrying")
-                failing = True
+                error_logged = True
                 self._closing.wait(tick)  # A longer pause would make a raft leader look dead.
         self._transfer_leadership(store)
-        self._free(store)
+        self._destroy_store(store)
 
     def _idle_seconds(self, store: KVStoreTTL, tick: float) -> float:
         """Return how long the thread may sleep unless something wakes it.
@@ -306,7 +306,7 @@ class RaftNode:
         if leader is None or not store.is_settled():
             return tick
         if not store._isLeader():
-            return max(tick, overdue - self._contact.seconds_since(leader))
+            return max(tick, overdue - self._contact.seconds_since(leader))  # A follower is woken by the heartbeats.
         all_answer = all(self._contact.seconds_since(node.id) < overdue for node in store.otherNodes)
         due = min(store.seconds_until_heartbeat(), self._first_expiry - time.monotonic())
         return max(0.0, due) if all_answer else tick
@@ -323,7 +323,7 @@ class RaftNode:
                         store.transferLeadership(callback=lambda _, answer: answers.append(answer))
                     store.doTick(0.02)
 
-    def _free(self, store: KVStoreTTL) -> None:
+    def _destroy_store(self, store: KVStoreTTL) -> None:
         store.destroy()
         # pysyncobj does not close its wake-up pipe.
         notifier = getattr(store, "_SyncObj__pipeNotifier", None)
@@ -331,17 +331,17 @@ class RaftNode:
             with self._leadership, suppress(AttributeError, OSError):  # `close` may be writing to the pipe.
                 os.close(getattr(notifier, name))
 
-    def _observe(self, store: KVStoreTTL) -> None:
-        known = store._getLeader()
-        leader = None if known is None else str(known.id)
-        silence = self.settings.timers["max_timeout"]
+    def _update_tick_state(self, store: KVStoreTTL) -> None:
+        leader_node = store._getLeader()
+        leader = None if leader_node is None else str(leader_node.id)
+        max_silence = self.settings.timers["max_timeout"]
         if store._isLeader():
-            in_touch = self._contact.majority(store.otherNodes, silence)
+            in_touch = self._contact.majority(store.otherNodes, max_silence)
         else:
-            in_touch = leader is not None and self._contact.seconds_since(leader) <= silence and store.hasQuorum
-        before = self._tick_state
+            in_touch = leader is not None and self._contact.seconds_since(leader) <= max_silence and store.hasQuorum
+        previous = self._tick_state
         self._tick_state = TickState(time.monotonic(), store.raftCurrentTerm, leader, in_touch)
-        if (before.term, before.leader) != (self._tick_state.term, leader):
+        if (previous.term, previous.leader) != (self._tick_state.term, leader):
             with self._leadership:
                 self._leadership.notify_all()
 
@@ -361,15 +361,15 @@ class RaftNode:
         for key, entry in list(data.items()):
             if entry.get("expire") is None:
                 continue
-            index, end = self._leases.get(key, (-1, 0.0))
-            if index != entry["index"]:
-                index, end = entry["index"], now + max(entry["expire"] - entry["updated"], 0.0)
-            elif now >= end and store._isLeader():
+            index, expires_at = self._leases.get(key, (-1, 0.0))
+            if index != entry["index"]:  # The key is new or was written again, so its TTL starts now.
+                index, expires_at = entry["index"], now + max(entry["expire"] - entry["updated"], 0.0)
+            elif now >= expires_at and store._isLeader():
                 store._expire(key, dict(entry))
-                end = now + REPEAT
-            leases[key] = (index, end)
+                expires_at = now + REPEAT  # The proposal may be lost, so it is repeated.
+            leases[key] = (index, expires_at)
         self._leases, self._leases_as_of = leases, store.raftLastApplied
-        self._first_expiry = min((end for _, end in leases.values()), default=inf)
+        self._first_expiry = min((expires_at for _, expires_at in leases.values()), default=inf)
 
     # ---------------------------------------------------------------- commands and reads
 
@@ -450,5 +450,5 @@ class RaftNode:
     def addresses(self) -> Iterable[str]:
         """Return the addresses of all voters that this node knows."""
         own = self.settings.self_addr
-        known = {node.id for node in self._store.otherNodes} if self._store else set(self.settings.partner_addrs)
-        return sorted(known | ({own} if own else set()))
+        others = {node.id for node in self._store.otherNodes} if self._store else set(self.settings.partner_addrs)
+        return sorted(others | ({own} if own else set()))

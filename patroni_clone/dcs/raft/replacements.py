@@ -42,7 +42,7 @@ _DUMP_RETRY_SECONDS = 10.0
 
 
 class Journal:
-    """The raft log, with the interface that pysyncobj expects."""
+    """The raft log, with the interface that pysyncobj expects. A `position` counts from the log's first entry."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -107,17 +107,17 @@ class Snapshots(Serializer):  # type: ignore[misc]
 
     def forget(self) -> None:
         """Discard the snapshot, so that one of the old state does not replace entries of the new log."""
-        self._Serializer__pid = 0
+        self._Serializer__pid = 0  # pysyncobj then reports no finished snapshot, and so drops no entries.
         self._Serializer__inMemorySerializedData = None
 
     def setTransmissionData(self, data: Any) -> bool:
-        before = self._Serializer__inMemorySerializedData
-        if not super().setTransmissionData(data):
+        previous_snapshot = self._Serializer__inMemorySerializedData
+        if not super().setTransmissionData(data):  # It returns True when the last part of a snapshot has arrived.
             return False
         state = state_of(self._Serializer__inMemorySerializedData or b"")
-        if state is not None and state[0][1] > self._applied():
+        if state is not None and state[0][1] > self._applied():  # The snapshot ends after the last applied entry.
             return True
-        self._Serializer__inMemorySerializedData = before
+        self._Serializer__inMemorySerializedData = previous_snapshot
         return False
 
 

@@ -5,6 +5,8 @@ numbers and pickled arguments, snapshots contain attribute names, and other impl
 cluster.
 
 Applying a command must be deterministic and must never raise, because an exception would block the raft log for good.
+pysyncobj's private attributes appear here under their mangled names, `_SyncObj__*`. A log entry is (command, index,
+term). `node.RaftNode` drives this class by calling `work` and `wait` in turn.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ logger = logging.getLogger(__name__)
 
 _MEMBERSHIP = b"\2"
 """The first byte of a log entry that changes the voters."""
-_FOLLOWER = 0
+_FOLLOWER = 0  # This is pysyncobj's number for that raft state.
 _QUICK_DISK = 0.05
 """A disk write that takes fewer seconds than this fits into any election timeout."""
 
@@ -136,14 +138,14 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         disk = self.__disk
         assert disk is not None
         if self._isLeader():
-            others = [self._SyncObj__raftMatchIndex.get(node, 0) for node in self.otherNodes]
-            on_disk = sorted((disk.safe_index, *others), reverse=True)
-            limit = on_disk[len(on_disk) // 2]  # A majority has the log on disk up to here.
-            if limit < index:
-                position = limit - disk.log[0][1]
+            acknowledged = [self._SyncObj__raftMatchIndex.get(node, 0) for node in self.otherNodes]
+            on_disk = sorted((disk.safe_index, *acknowledged), reverse=True)
+            majority_index = on_disk[len(on_disk) // 2]  # A majority has the log on disk up to here.
+            if majority_index < index:
+                position = majority_index - disk.log[0][1]
                 # Entries of earlier terms are committed only together with an entry of this term.
-                current = position >= 0 and disk.log[position][2] == self.raftCurrentTerm
-                index = max(limit, disk.committed) if current else disk.committed
+                is_of_this_term = position >= 0 and disk.log[position][2] == self.raftCurrentTerm
+                index = max(majority_index, disk.committed) if is_of_this_term else disk.committed
         self._SyncObj__raftCommitIndex = index
         return index
 
@@ -216,11 +218,11 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
 
     def describe(self) -> dict[str, Any]:
         """Return the part of the status that `survey.VoterStatus` reads. Any thread may call this."""
-        found = {"self": self.selfNode, "leader": self._getLeader(), "has_quorum": self.hasQuorum}
-        found |= {f"partner_node_status_server_{node.id}": 2 * self.isNodeConnected(node) for node in self.otherNodes}
+        status = {"self": self.selfNode, "leader": self._getLeader(), "has_quorum": self.hasQuorum}
+        status |= {f"partner_node_status_server_{node.id}": 2 * self.isNodeConnected(node) for node in self.otherNodes}
         if (disk := self.__disk) is not None:
-            found |= {"log_end": disk.log_end, "lacks_state": disk.lacks_state, "disk_errors": disk.errors}
-        return found | {"member": self.__contact.member}
+            status |= {"log_end": disk.log_end, "lacks_state": disk.lacks_state, "disk_errors": disk.errors}
+        return status | {"member": self.__contact.member}
 
     def getStatus(self) -> dict[str, Any]:
         sources = [] if self.__admission is None else self.__admission.trust.sources()
@@ -265,9 +267,9 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         if not isinstance(value, dict) or not self.__conditions_hold(old, cond):
             return False
         new = dict(value)
-        if old is not None and old.get("created") != new.get("created"):
+        if old is not None and old.get("created") != new.get("created"):  # A key keeps its time of creation.
             new["updated"], new["created"] = new.get("created"), old.get("created")
-        new["index"] = self.raftLastApplied + 1
+        new["index"] = self.raftLastApplied + 1  # This is the index of the log entry that is being applied.
         self.__data[key] = new
         self.__on_applied(key, old, new)
         return new

@@ -19,10 +19,10 @@ from .settings import RaftSettings
 
 LogEnd = tuple[int, int]
 """The term and index of the last entry of a raft log. The greater value belongs to the newer log."""
-EMPTY: LogEnd = (0, 1)
+EMPTY: LogEnd = (0, 1)  # Every log starts with a no-op entry that has this term and index.
 ANSWER_SECONDS = 2.0
 _MAX_REFUSAL_BYTES = 1 << 16
-_PARTNER = "partner_node_status_server_"
+_PARTNER = "partner_node_status_server_"  # A status has one such key per other voter, with 0 if disconnected.
 
 
 class VoterStatus(Struct, frozen=True):
@@ -55,8 +55,8 @@ class VoterStatus(Struct, frozen=True):
         """Return None if the answer is not the status of a voter."""
         if not isinstance(answer, dict) or answer.get("self") is None:
             return None
-        address, entries = str(answer["self"]), answer.get("log_len", 1)
-        log_end = answer.get("log_end") or (0, max(entries, answer.get("last_applied", 1)))
+        address, log_length = str(answer["self"]), answer.get("log_len", 1)
+        log_end = answer.get("log_end") or (0, max(log_length, answer.get("last_applied", 1)))
         leader = answer.get("leader") if answer.get("has_quorum") else None
         return cls(
             address,
@@ -176,7 +176,7 @@ def survey(
     With `until_leader`, the survey ends as soon as the raft leader has answered."""
     answers = {status.address: status for status in known}
     results: queue.SimpleQueue[VoterStatus | None] = queue.SimpleQueue()
-    asked, waiting, deadline = {settings.self_addr, *answers}, 0, Deadline(seconds)
+    asked, unanswered_count, deadline = {settings.self_addr, *answers}, 0, Deadline(seconds)
 
     def ask(address: str) -> None:
         results.put(ask_status(settings, address, seconds))
@@ -185,14 +185,14 @@ def survey(
         for address in {*settings.partner_addrs, *Survey(answers).voters} - asked:
             start_thread("raft-ask", ask, address)
             asked.add(address)
-            waiting += 1
-        if not waiting:
+            unanswered_count += 1
+        if not unanswered_count:
             break
         try:
             status = results.get(timeout=deadline.remaining())
         except queue.Empty:
             break
-        waiting -= 1
+        unanswered_count -= 1
         if status is not None:
             answers.setdefault(status.address, status)
             deadline = Deadline(min(deadline.remaining(), ANSWER_SECONDS))

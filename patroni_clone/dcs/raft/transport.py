@@ -2,6 +2,14 @@
 
 It records when each node was last heard, tolerates a node that disconnects during a send, holds back votes and
 acknowledgements until they are on disk, and does not rewrite entries that are already in the log.
+
+A follower answers `append_entries` with `next_node_idx`, the index of the entry that it needs next. With `success`,
+it acknowledges all earlier entries. `Transport.send` adds three fields, which plain pysyncobj does not know:
+
+* `alone` in `append_entries`: the raft leader does not hear a majority, so the message does not count as contact.
+* `appointed` in `request_vote`: the raft leader has asked this candidate to succeed it (by `timeout_now`), so a voter
+  may vote although it still hears that leader.
+* `term` in `next_node_idx`: the follower's term, so that the raft leader can ignore an answer from another term.
 """
 
 from __future__ import annotations
@@ -35,13 +43,13 @@ FORCE_REMOVAL = "force_removal"
 
 
 class Contact:
-    """When each node was last heard as this node's leader or follower, and the commit index of the raft leader."""
+    """What a node knows about the others, shared by the transport, `store.KVStoreTTL`, `node` and `membership`."""
 
     def __init__(self, member: str = "") -> None:
-        self.member = member
+        self.member = member  # This is the path of the daemon's member key.
         self.votes = VoteGuard()
-        self.heard: dict[str, float] = {}
-        self.leader_commit = 0
+        self.heard: dict[str, float] = {}  # It has the time at which each leader or follower was last heard.
+        self.leader_commit = 0  # This is the commit index that the raft leader has sent last.
         self.unlisted = False
         """True while the other voters do not count this one. It takes no part in elections then, because a raft leader
         cannot add itself to the voters, and because removed voters must not form a raft cluster of their own."""
@@ -51,12 +59,12 @@ class Contact:
     def note(self, node: str, message: object, term: int) -> None:
         if not isinstance(message, dict):
             return
-        kind, of_term = message.get("type"), message.get("term", term)
-        if kind == "append_entries" and of_term >= term:
+        kind, message_term = message.get("type"), message.get("term", term)
+        if kind == "append_entries" and message_term >= term:
             self.leader_commit = message.get("commit_index", 0)
-            if message.get("alone"):
+            if message.get("alone"):  # A raft leader without a majority does not count as heard.
                 return
-        elif kind != "next_node_idx" or of_term != term:
+        elif kind != "next_node_idx" or message_term != term:  # Otherwise only an answer in this term counts.
             return
         self.heard[node] = time.monotonic()
 
@@ -91,15 +99,15 @@ class Transport(TCPTransport):  # type: ignore[misc]
         super().__init__(store, own, others)
         self._contact, self._disk, self._admission = contact, disk, admission
         self._names = Names(_NAME_SECONDS)
-        self._votes: list[tuple[Any, dict[str, Any]]] = []
+        self._deferred_votes: list[tuple[Any, dict[str, Any]]] = []
         """The messages that wait for this node's vote to be on disk, with their recipients."""
         self._pending_ack: tuple[Any, int, int] | None = None
         """The raft leader that waits for an acknowledgement, its term, and the index up to which the two logs agree."""
-        self._confirmed = (0, 0)
+        self._last_deferred_ack = (0, 0)
         """The term and index of the last deferred acknowledgement that was sent."""
-        self._alive_at = 0.0
+        self._next_keepalive = 0.0
         self._next_takeover = 0.0
-        self._appointed_in = -1
+        self._appointed_in_term = -1
         """The term in which the raft leader transferred its leadership to this node."""
         self._agreed: int | None = None
         """While a message of the raft leader is handled, the index up to which the two logs are known to match."""
@@ -153,22 +161,22 @@ class Transport(TCPTransport):  # type: ignore[misc]
         kernel tries to connect. The kernel doubles its pauses, so after a network outage the next attempt could be as
         far away as the outage was long."""
         connection, conf = self._connections.get(node), self._syncObj.conf
-        passed = time.monotonic() - self._lastConnectAttempt.get(node, float("-inf"))
+        since_attempt = time.monotonic() - self._lastConnectAttempt.get(node, float("-inf"))
         if connection is not None and connection.state != CONNECTION_STATE.DISCONNECTED:
-            if self._syncObj.isNodeConnected(node) or passed <= conf.connectionTimeout:
+            if self._syncObj.isNodeConnected(node) or since_attempt <= conf.connectionTimeout:
                 return True
             connection.disconnect()  # This calls the present method again.
             return False
         joining = self._contact.unlisted and not self._contact.removed
         pause = min(conf.connectionRetryTime, _JOINING_SECONDS) if joining else conf.connectionRetryTime
-        if connection is None or not self._shouldConnect(node) or passed < pause:
+        if connection is None or not self._shouldConnect(node) or since_attempt < pause:  # The higher address connects.
             return False
         try:
-            found = self._names.lookup(node.host, 0)
+            addresses = self._names.lookup(node.host, 0)
         except UnknownAddress:
             return False  # Another thread is still resolving the name.
         self._lastConnectAttempt[node] = time.monotonic()
-        address = random.choice([a for a in found if ":" not in a] or found)
+        address = random.choice([a for a in addresses if ":" not in a] or addresses)  # IPv4 is preferred.
         with suppress(OSError):  # Heartbeats must continue even if too many files are open.
             return bool(connection.connect(address, node.port))
         return False
@@ -178,14 +186,14 @@ class Transport(TCPTransport):  # type: ignore[misc]
 
         Such a voter is looking for this node under its previous name. Its connection would replace the outgoing one,
         which would then never be opened again."""
-        ours = [node.id for node in self._syncObj.otherNodes if self._shouldConnect(node)]
-        if isinstance(message, str) and message in ours and self._connToNode(connection) is None:
+        outgoing = [node.id for node in self._syncObj.otherNodes if self._shouldConnect(node)]
+        if isinstance(message, str) and message in outgoing and self._connToNode(connection) is None:
             connection.disconnect()
             return
         super()._onIncomingMessageReceived(connection, message)
 
     def _answer_members(self, _: Any, reply: Callable[[Any, Any], None]) -> None:
-        self._lastConnectAttempt.clear()
+        self._lastConnectAttempt.clear()  # The sender may have just started, so the next tick connects to it.
         reply(self._syncObj.members(), None)
 
     def _force_removal(self, addresses: list[str], reply: Callable[[Any, Any], None]) -> None:
@@ -205,17 +213,17 @@ class Transport(TCPTransport):  # type: ignore[misc]
             return False
         if message["type"] == "next_node_idx":
             message["term"] = self._syncObj.raftCurrentTerm
-            if self._agreed is not None:
+            if self._agreed is not None:  # `strip_known_entries` knows better than pysyncobj where the logs match.
                 message["next_node_idx"] = self._agreed + 1
             if self._disk is not None and message["success"]:
                 self._defer_ack(node, message, self._disk)
-        silence = self._syncObj.conf.raftMaxTimeout
-        if message["type"] == "append_entries" and not self._contact.majority(self._syncObj.otherNodes, silence):
+        max_silence = self._syncObj.conf.raftMaxTimeout
+        if message["type"] == "append_entries" and not self._contact.majority(self._syncObj.otherNodes, max_silence):
             message["alone"] = True
-        if message["type"] == "request_vote" and message["term"] == self._appointed_in + 1:
+        if message["type"] == "request_vote" and message["term"] == self._appointed_in_term + 1:
             message["appointed"] = True
         if message["type"] in _VOTES and self._disk is not None and not self._disk.safe_vote:
-            self._votes.append((node, message))
+            self._deferred_votes.append((node, message))
             return True
         connection.send(message)
         return bool(connection.state == CONNECTION_STATE.CONNECTED)
@@ -224,8 +232,8 @@ class Transport(TCPTransport):  # type: ignore[misc]
         """Remove the acknowledgement from a message if the entries are not on disk yet."""
         index = message["next_node_idx"] - 1
         if index > disk.safe_index or not disk.safe_snapshot:
-            self._pending_ack = (node, message["term"], index)
-            message["next_node_idx"] = 1
+            self._pending_ack = (node, message["term"], index)  # `send_deferred` sends it later.
+            message["next_node_idx"] = 1  # This acknowledges index 0, so the raft leader only sees a sign of life.
         else:
             self._pending_ack = None
 
@@ -235,21 +243,21 @@ class Transport(TCPTransport):  # type: ignore[misc]
         if disk is None:
             return
         self._keep_connected()
-        if self._votes and disk.safe_vote:
-            waiting, self._votes = self._votes, []
+        if self._deferred_votes and disk.safe_vote:
+            waiting, self._deferred_votes = self._deferred_votes, []
             for node, message in waiting:
-                if message["term"] == term:
+                if message["term"] == term:  # A vote or a request from an earlier term is obsolete.
                     self.send(node, message)
         if self._pending_ack is not None and disk.safe_snapshot:
-            leader, of_term, index = self._pending_ack
-            safe = (of_term, min(index, disk.safe_index))
-            if of_term != term or safe[1] == index:
+            leader, ack_term, index = self._pending_ack
+            on_disk = (ack_term, min(index, disk.safe_index))
+            if ack_term != term or on_disk[1] == index:  # It is obsolete, or all its entries are on disk.
                 self._pending_ack = None
             connection = self._connections.get(leader)
             connected = connection is not None and connection.state == CONNECTION_STATE.CONNECTED
-            if of_term == term and safe > self._confirmed and connected:
-                self._confirmed = safe
-                answer = {"next_node_idx": safe[1] + 1, "reset": False, "success": True, "term": term}
+            if ack_term == term and on_disk > self._last_deferred_ack and connected:
+                self._last_deferred_ack = on_disk
+                answer = {"next_node_idx": on_disk[1] + 1, "reset": False, "success": True, "term": term}
                 connection.send({"type": "next_node_idx", **answer})
 
     def _keep_connected(self) -> None:
@@ -258,30 +266,32 @@ class Transport(TCPTransport):  # type: ignore[misc]
         When pysyncobj is about to send on a connection that has been silent for `connection_timeout`, it closes the
         connection instead. Between two followers, that would lose a request for a vote."""
         now = time.monotonic()
-        if now >= self._alive_at:
-            self._alive_at = now + self._syncObj.conf.connectionTimeout / 4
+        if now >= self._next_keepalive:
+            self._next_keepalive = now + self._syncObj.conf.connectionTimeout / 4
             for node in self._syncObj.otherNodes:
                 self.send(node, {"type": "alive"})  # Every node ignores this message.
 
     def _onMessageReceived(self, node: Any, message: Any) -> None:
+        """Pass a message to pysyncobj, unless it must be ignored. The raft leader's entries are corrected first."""
         term = self._syncObj.raftCurrentTerm
         if isinstance(node, TCPNode):
             self._contact.note(node.id, message, term)
+        # A voter that is unlisted or has lost its log withholds its vote; see `votes`.
         if message["type"] == "request_vote" and not self._may_vote(node, message):
             return
         if message["type"] == "request_vote" and not message.get("appointed") and self._hears_other_leader(node):
-            self._start_election(message["term"])
+            self._stand_instead_of_voting(message["term"])
             return
-        if message["type"] == "timeout_now":
-            self._appointed_in = message["term"]
+        if message["type"] == "timeout_now":  # The raft leader transfers its leadership to this node.
+            self._appointed_in_term = message["term"]
         if message["type"] == "next_node_idx" and message.get("term", term) != term:
             return  # It describes the log of an earlier term, which may have been truncated since.
         if message["type"] == "append_entries" and self._disk is not None and self._disk.lacks_state:
             self._catch_up(node, message, self._disk)
         if message["type"] == "append_entries" and message["term"] >= term:
             conflict = find_conflict(message, self._log(), self._syncObj.raftLastApplied)
-            if (diverged_at := conflict or self._leader_is_behind(message)) is not None:
-                self._syncObj.forget(diverged_at)
+            if (diverged_at := conflict or self._find_lagging_leader(message)) is not None:
+                self._syncObj.forget(diverged_at)  # This node's state belongs to another history.
             message, self._agreed = strip_known_entries(message, self._log(), self._syncObj.raftCommitIndex)
         try:
             super()._onMessageReceived(node, message)
@@ -304,7 +314,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
         votes.note_candidate(candidate.id, log_end)
         return self._disk is None or (not self._contact.unlisted and votes.may_vote(self._disk, candidate.id, log_end))
 
-    def _leader_is_behind(self, message: dict[str, Any]) -> tuple[int, int] | None:
+    def _find_lagging_leader(self, message: dict[str, Any]) -> tuple[int, int] | None:
         """Like `find_conflict`, but for a log that starts after the end of the raft leader's.
 
         The raft leader then finds no entry before the one that this node asks for. A single such message is normal
@@ -318,7 +328,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
         if now < self._leader_behind_since[1] + self._syncObj.conf.raftMaxTimeout:
             return None
         self._leader_behind_since = None
-        return term, 0
+        return term, 0  # The index is unknown, so any entry of this term ends the wait for the lost state.
 
     def _hears_other_leader(self, candidate: Any) -> bool:
         """Return True if this node has just heard a raft leader that has a majority and is not the candidate."""
@@ -327,18 +337,18 @@ class Transport(TCPTransport):  # type: ignore[misc]
             return False
         return self._contact.seconds_since(leader.id) < float(self._syncObj.conf.raftMinTimeout)
 
-    def _start_election(self, term: int) -> None:
+    def _stand_instead_of_voting(self, term: int) -> None:
         """Stand for election instead of voting for a candidate whose link to the raft leader is broken.
 
         If that candidate won, the old leader would be cut off and would not even learn that it had been replaced. This
         node hears both, so it is the better leader. The attempts are rate-limited because there may be no voter that
         hears all others, and a stable leader is then more important."""
         now, store = time.monotonic(), self._syncObj
-        complete = self._disk is None or not self._disk.lacks_state
-        if term > store.raftCurrentTerm and now >= self._next_takeover and complete:
+        has_state = self._disk is None or not self._disk.lacks_state
+        if term > store.raftCurrentTerm and now >= self._next_takeover and has_state:
             self._next_takeover = now + _TAKEOVER_SECONDS
             store._SyncObj__setCurrentTerm(term, None)
-            store._SyncObj__raftElectionDeadline = 0.0
+            store._SyncObj__raftElectionDeadline = 0.0  # The next tick starts an election, in a still higher term.
 
     def _log(self) -> Any:
         return self._syncObj._SyncObj__raftLog
@@ -355,10 +365,10 @@ def find_conflict(message: dict[str, Any], log: Any, applied: int) -> tuple[int,
 
     If there is one, a majority has lost entries that it had acknowledged, and this node's state belongs to another
     history."""
-    if message.get("prevLogIdx") is None or "transmission" in message:
+    if message.get("prevLogIdx") is None or "transmission" in message:  # The latter marks a part of a split entry.
         return None
     theirs = [(message["prevLogIdx"], message["prevLogTerm"]), *((e[1], e[2]) for e in message.get("entries", ()))]
-    first = log[0][1]
+    first = log[0][1]  # An entry is (command, index, term), and `theirs` has the raft leader's (index, term).
     last = min(applied, log[-1][1])
     return next(((term, i) for i, term in theirs if first <= i <= last and log[i - first][2] != term), None)
 
@@ -373,25 +383,28 @@ def strip_known_entries(message: dict[str, Any], log: Any, committed: int) -> tu
 
     `log` contains (command, index, term) and is never empty. The second result is the index up to which the log is
     known to match the leader's, for the answer to this message. It is None if pysyncobj's own answer is right."""
-    previous, entries = message.get("prevLogIdx"), message.get("entries", [])
+    previous_index, entries = message.get("prevLogIdx"), message.get("entries", [])
     if "prevLogIdx" not in message:  # This is a snapshot or a part of one, which says nothing about the entries.
         return {**message, "commit_index": min(message["commit_index"], committed)}, None
-    if "transmission" in message:
+    if "transmission" in message:  # This is a part of an entry that was too large for one message.
         return message, None
-    position = -1 if previous is None else previous - log[0][1]
+    position = -1 if previous_index is None else previous_index - log[0][1]
     if not 0 <= position < len(log) or log[position][2] != message["prevLogTerm"]:
-        return message, _agreed_at_least(message, log, committed)
-    known = 0
-    for mine, theirs in zip(log[position + 1 : position + 1 + len(entries)], entries, strict=False):
-        if mine[2] != theirs[2]:
+        return message, _agreed_at_least(message, log, committed)  # The message does not continue this log.
+    known_count = 0
+    for own_entry, leader_entry in zip(log[position + 1 : position + 1 + len(entries)], entries, strict=False):
+        if own_entry[2] != leader_entry[2]:  # Two entries with the same index are equal if their terms are.
             break
-        known += 1
-    _, agreed, term = log[position + known]
-    if known < len(entries) or position + known == len(log) - 1:
-        return {**message, "prevLogIdx": agreed, "prevLogTerm": term, "entries": entries[known:]}, None
+        known_count += 1
+    _, agreed, term = log[position + known_count]
+    # If the message has new or conflicting entries, or ends where this log ends, pysyncobj gets only the unknown ones.
+    if known_count < len(entries) or position + known_count == len(log) - 1:
+        return {**message, "prevLogIdx": agreed, "prevLogTerm": term, "entries": entries[known_count:]}, None
+    # Otherwise this log goes on after the message's entries, and pysyncobj would truncate it there. It gets an empty
+    # message that continues the log's end instead. Only the part that is known to match may be committed.
     commit = min(message["commit_index"], agreed)
-    _, last, term = log[-1]
-    return {**message, "prevLogIdx": last, "prevLogTerm": term, "entries": [], "commit_index": commit}, agreed
+    _, last_index, term = log[-1]
+    return {**message, "prevLogIdx": last_index, "prevLogTerm": term, "entries": [], "commit_index": commit}, agreed
 
 
 def _agreed_at_least(message: dict[str, Any], log: Any, committed: int) -> int | None:
@@ -400,9 +413,9 @@ def _agreed_at_least(message: dict[str, Any], log: Any, committed: int) -> int |
     pysyncobj makes the leader go back one entry per message, and start over if two messages follow each other quickly.
     A former raft leader that was cut off for half a minute would get no entries for as long, and on a busy cluster it
     never would. Committed entries are in the log of every raft leader, so they are a safe starting point."""
-    previous = message["prevLogIdx"]
-    if previous is None:
+    previous_index = message["prevLogIdx"]
+    if previous_index is None:  # The raft leader has no entry before the one that this node has asked for.
         return committed
-    _, last, term = log[-1]
-    only_short = last < previous and term == message["prevLogTerm"]
-    return None if only_short or previous <= committed else committed
+    _, last_index, term = log[-1]
+    only_too_short = last_index < previous_index and term == message["prevLogTerm"]  # The log merely lags.
+    return None if only_too_short or previous_index <= committed else committed

@@ -68,10 +68,10 @@ class Trust:
         self._stored = _Stored()
         with suppress(msgspec.DecodeError):  # The file only extends the trust, so the voter can start without it.
             self._stored = msgspec.json.decode(read_or_empty(self._file), type=_Stored)
-        self._members = dict(self._stored.members)
+        self._members = dict(self._stored.members)  # See `_Stored.members`.
         self._sources: dict[str, tuple[str, ...]] = {}
         """The source addresses that each voter has reported."""
-        self._threads: dict[str, Thread | None] = {}
+        self._threads: dict[str, Thread | None] = {}  # The key is the purpose: a voter to ask, or the file.
         self._log = LogOnce(logger)
 
     def admits(self, client: Address) -> bool:
@@ -103,9 +103,9 @@ class Trust:
     def save(self) -> None:
         """Write the present addresses of all names and members to the file, if they have changed."""
         hosts, today = self._member_hosts(), _today()
-        present = set(map(str, self._resolve(hosts)))
-        days = {address: today if address in present else day for address, day in self._members.items()}
-        self._members = {address: day for address, day in days.items() if today - day <= _MEMBER_DAYS}
+        member_addresses = set(map(str, self._resolve(hosts)))
+        last_seen = {address: today if address in member_addresses else day for address, day in self._members.items()}
+        self._members = {address: day for address, day in last_seen.items() if today - day <= _MEMBER_DAYS}
         names = (name for name in (*self._listed_hosts(), *hosts) if not is_address(name))
         wanted = _Stored({name: found for name in names if (found := self._lookup(name))}, dict(self._members))
         if wanted != self._stored:

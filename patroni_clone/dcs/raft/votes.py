@@ -31,8 +31,8 @@ class VoteGuard:
     def note_survey(self, found: Survey) -> None:
         self.cluster_exists = self.cluster_exists or found.has_state
         self._seen_empty |= {status.address for status in found.answers.values() if status.log_end == EMPTY}
-        needed = found.newest is not None and not (found.has_leader or found.missing or found.has_majority())
-        self._newest = found.newest.log_end if found.newest is not None and needed else None
+        vote_is_needed = found.newest is not None and not (found.has_leader or found.missing or found.has_majority())
+        self._newest = found.newest.log_end if found.newest is not None and vote_is_needed else None
 
     def note_candidate(self, address: str, log_end: LogEnd) -> None:
         if log_end == EMPTY:

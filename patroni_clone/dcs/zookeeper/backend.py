@@ -55,7 +55,7 @@ class ZooKeeperBackend(Backend):
         server_settings = ZooKeeperSettings.parse(settings.section)
         self._root = server_settings.chroot + self.base.rstrip("/")
         self._member_key = keys.MEMBERS + self.name
-        self._own = OwnWrites()
+        self._own = OwnWrites()  # It keeps this member's writes from waking the HA loop.
         self._session = Session(server_settings, self.timing, self._on_connected, loop_hangs)
         self._tree = self._new_tree(watching=False)
         self._closed = threading.Event()
@@ -186,11 +186,11 @@ class ZooKeeperBackend(Backend):
         The read follows a transaction, which succeeds only with a majority and only for a live session."""
         for _ in range(_TRIES):
             transaction = link.client.transaction()
-            transaction.check(self._path(keys.LEADER), -1)
-            answers = (transaction.commit_async(), link.client.get_async(self._path(keys.LEADER)))
-            link.wait(answers[0])
+            transaction.check(self._path(keys.LEADER), -1)  # Version -1 matches any version.
+            requests = (transaction.commit_async(), link.client.get_async(self._path(keys.LEADER)))
+            link.wait(requests[0])
             try:
-                node = Node.of(link.wait(answers[1]))
+                node = Node.of(link.wait(requests[1]))
             except NoNodeError:
                 raise Vacant from None
             if node.value != self.name:
@@ -198,9 +198,9 @@ class ZooKeeperBackend(Backend):
             if node.owner == link.session:
                 return True
             logger.warning("Recreating the leader ZNode due to ownership mismatch")
-            taken = self._move_to_session(link, keys.LEADER, self.name, node)
-            if taken is not None:
-                return taken
+            moved = self._move_to_session(link, keys.LEADER, self.name, node)
+            if moved is not None:
+                return moved
         raise DcsError("the leader lock changes faster than it can be renewed")
 
     def _move_to_session(self, link: Link, key: str, value: str, node: Node) -> bool | None:
@@ -221,7 +221,7 @@ class ZooKeeperBackend(Backend):
         for result in results:
             if isinstance(result, KazooException):
                 raise result
-        if results[0].czxid == node.created:
+        if results[0].czxid == node.created:  # It was still the node that the caller had read.
             return True
         logger.error("Deleting %s, which another member created while this daemon was adopting the node", path)
         link.wait(link.client.delete_async(path))
@@ -305,7 +305,7 @@ class ZooKeeperBackend(Backend):
                 if node is None or node.value != value:
                     raise DcsError(f"another client changed {key} immediately after its creation")
                 return node.revision
-            if node is not None and key == keys.SYNC and node.value.strip() == NO_SYNC:
+            if node is not None and key == keys.SYNC and node.value.strip() == NO_SYNC:  # See `tree.NO_SYNC`.
                 return self._set(link, key, value, node.version)
             return self._raise_if_uncertain(link, key, value, node)
 
@@ -313,6 +313,7 @@ class ZooKeeperBackend(Backend):
 
     @staticmethod
     def _raise_if_uncertain(link: Link, key: str, value: str, node: Node | None) -> None:
+        """Raise DcsError if an earlier attempt without an answer may have written the value. None means a refusal."""
         if link.budget.unsure and node is not None and node.value == value:
             raise uncertain_write(key)
 

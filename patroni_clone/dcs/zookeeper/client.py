@@ -3,6 +3,7 @@
 kazoo queues the requests of a disconnected client until it has reconnected, which may be long after the caller gave up.
 This module accepts a request only while there is a connection. If a request times out, the connection is dropped, and
 kazoo continues the same session on the next server.
+`Session` is the interface. It hands out a `Link` for each operation, and the private classes adapt kazoo.
 """
 
 from __future__ import annotations
@@ -92,8 +93,8 @@ class _Limits:
 
     @classmethod
     def of(cls, timing: Timing, hosts: int) -> _Limits:
-        whole_round = timing.retry_timeout / (hosts + 1)
-        return cls(max(1.0, min(timing.loop_wait / 2, whole_round)), max(timing.loop_wait - 2.0, 2.0))
+        share_per_host = timing.retry_timeout / (hosts + 1)
+        return cls(max(1.0, min(timing.loop_wait / 2, share_per_host)), max(timing.loop_wait - 2.0, 2.0))
 
 
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
@@ -155,26 +156,26 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
         return super()._invoke(min(timeout, self.handler.limits.connect), request, xid)
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
-        session, self.client.begun_at = self.client._session_id, time.monotonic()
+        session_before, self.client.begun_at = self.client._session_id, time.monotonic()
         try:
-            read, connect = super()._connect(host, hostip, port)
+            read_ms, connect_ms = super()._connect(host, hostip, port)
         except Exception as error:
             self.client.failure = f"{host}:{port}: {error}"
             if self.client.session_timed_out and isinstance(error, (ConnectionDropped, KazooTimeoutError)):
-                raise SessionExpiredError from None
+                raise SessionExpiredError from None  # kazoo then starts a new session; see `session_timed_out`.
             raise
-        if session == self.client._session_id and read != self._initial_read_timeout:
+        if session_before == self.client._session_id and read_ms != self._initial_read_timeout:
             # Only the current ZooKeeper leader knows a changed timeout. The next one would use the original.
             raise SessionExpiredError
-        self._initial_read_timeout = read
+        self._initial_read_timeout = read_ms
         limits = self.handler.limits
-        silence = min(read, limits.read * 1000)
-        self.client.note_login(read * 1.5 / 1000, silence / 2000)  # kazoo pings after half of `silence`.
-        return silence, min(connect, limits.connect * 1000)
+        silence_ms = min(read_ms, limits.read * 1000)
+        self.client.note_login(read_ms * 1.5 / 1000, silence_ms / 2000)  # kazoo pings after half of `silence_ms`.
+        return silence_ms, min(connect_ms, limits.connect * 1000)
 
     def _submit(self, request: Any, timeout: float, xid: Any = None) -> None:
         """Send a request, or close the session if the HA loop hangs. Even a ping would keep the session alive."""
-        if xid and self.client.loop_stalled:
+        if xid and self.client.loop_stalled:  # Only the handshake has no xid.
             # This also happens when a standby takes long to stop.
             logger.warning(
                 "The member key and the leader lock were not renewed within ttl, so the ZooKeeper session is closed"
@@ -211,7 +212,7 @@ class _Client(KazooClient):  # type: ignore[misc]
         on_login: Callable[[_Client, float, float], None],
         loop_hangs: Callable[[], bool],
     ) -> None:
-        self._gate = threading.RLock()
+        self._state_lock = threading.RLock()
         self._on_login, self._loop_hangs = on_login, loop_hangs
         self.begun_at = 0.0
         """When the current connection attempt started (monotonic seconds)."""
@@ -261,15 +262,15 @@ class _Client(KazooClient):  # type: ignore[misc]
         return now - self._refused_since >= _REFUSED_SECONDS
 
     def _session_callback(self, state: str) -> None:
-        with self._gate:
+        with self._state_lock:
             self.ready = False
             if self._state == KeeperState.CONNECTED:
-                self._lost_at = time.monotonic()
+                self._lost_at = time.monotonic()  # `_state` is still the previous state here.
             self.refused = self.refused or state == KeeperState.AUTH_FAILED
             super()._session_callback(state)
 
     def _call(self, request: Any, async_object: Any) -> Any:
-        with self._gate:
+        with self._state_lock:
             if self._state != KeeperState.CONNECTED:
                 async_object.set_exception(ConnectionLoss())
                 return False
@@ -296,10 +297,10 @@ class _Client(KazooClient):  # type: ignore[misc]
 
     def drop(self) -> None:
         """Close the connection but keep the session."""
-        connected = self._connection._socket
-        if connected is not None:
+        connection_socket = self._connection._socket
+        if connection_socket is not None:
             with suppress(OSError):
-                connected.shutdown(socket.SHUT_RDWR)
+                connection_socket.shutdown(socket.SHUT_RDWR)
 
     def abandon(self) -> None:
         """Close the connection and stop the threads. The session is left to expire on the server."""
@@ -360,7 +361,7 @@ class Session:
         self._last_session: int | None = None
         self._refused = False
         """True if the last login was refused."""
-        self._warned_of = 0.0
+        self._warned_timeout = 0.0
         self.seconds = math.inf
         """The session timeout that was last negotiated."""
         self.unheard_seconds = 0.0
@@ -395,11 +396,11 @@ class Session:
     def set_timing(self, timing: Timing) -> None:
         """Apply new timing. A new ttl needs a new session, to which the next renewal or write moves the keys."""
         with self._changed:
-            again = timing.ttl != self._timing.ttl
+            ttl_changed = timing.ttl != self._timing.ttl
             self._timing = timing
             if self._client is not None:
                 self._client.set_timing(timing)
-                if again:
+                if ttl_changed:
                     self._client.drop()
 
     def _running_client(self) -> _Client:
@@ -424,9 +425,9 @@ class Session:
         with self._changed:
             self.epoch += 1
             self._changed.notify_all()
-            known, self._refused = self._refused, self._refused or client.refused
+            was_refused, self._refused = self._refused, self._refused or client.refused
         if client.refused:
-            if not known:
+            if not was_refused:
                 logger.error("ZooKeeper refuses the credentials; check zookeeper.auth_data")
         elif state == KazooState.LOST:
             logger.warning("The ZooKeeper session has ended. Its keys will be written again in a new session")
@@ -447,7 +448,7 @@ class Session:
         logger.info(
             "Connected to ZooKeeper with session %x and a session timeout of %.1f s", self._last_session, seconds
         )
-        if self.seconds < self._timing.ttl and seconds != self._warned_of:
+        if self.seconds < self._timing.ttl and seconds != self._warned_timeout:
             logger.warning(
                 "ZooKeeper limits the session timeout to %.1f s, which is less than the ttl of %d s, so a leader "
                 "that cannot renew its lock steps down that much earlier. Raise maxSessionTimeout (or tickTime) on "
@@ -455,7 +456,7 @@ class Session:
                 seconds,
                 self._timing.ttl,
             )
-            self._warned_of = seconds
+            self._warned_timeout = seconds
         self._on_connected(previous not in (None, self._last_session))
 
     # ---------------------------------------------------------------- use

@@ -72,10 +72,10 @@ class Tree:
         self._marks_lock = threading.Lock()
         self._marked: set[tuple[bool, str]] = set()
         """What must be read again. Each entry is (True for the list of children or False for the value, path)."""
-        self._last_keys: dict[str, RawKey] | None = None
+        self._last_keys: dict[str, RawKey] | None = None  # The next read is compared with these.
         self._wakeup = threading.Event()
         self._closed = threading.Event()
-        self._watch = None if notify is None else self._fired
+        self._watch = None if notify is None else self._on_watch_event
         self._thread = Thread(target=self._run, name="zookeeper watch")
 
     def start(self) -> None:
@@ -109,7 +109,7 @@ class Tree:
     def _refresh(self, link: Link) -> dict[str, RawKey]:
         """Read the marked nodes, and report what other clients have changed. The first read reports nothing."""
         with link.budget.holding(self._lock, "another read is still waiting for ZooKeeper"):
-            sent = time.monotonic()
+            sent_at = time.monotonic()
             try:
                 if self._watch is None or link.epoch != self._epoch:
                     self._start_over(link.epoch)
@@ -126,7 +126,7 @@ class Tree:
             keys, before = self._visible_keys(), self._last_keys
             changes = [] if before is None else list(self._own.changes_by_others(before, keys))
             self._last_keys = keys
-            self._own.seen_until(sent)
+            self._own.seen_until(sent_at)
         if self._notify is not None:
             for key, kind in changes:
                 self._notify(key, kind)
@@ -144,7 +144,7 @@ class Tree:
             marked, self._marked = self._marked, set()
         return sorted(marked, key=lambda mark: mark[1])
 
-    def _mark(self, children: bool, path: str) -> None:
+    def _mark(self, path: str, *, children: bool) -> None:
         with self._marks_lock:
             self._marked.add((children, path))
 
@@ -161,7 +161,7 @@ class Tree:
             except NoNodeError:
                 self._forget(path)
                 if path == self._base and link.wait(client.exists_async(path, self._watch)) is not None:
-                    self._mark(True, path)
+                    self._mark(path, children=True)  # The base node has just been created.
                 continue
             if children:
                 self._store_children(path, answer)
@@ -173,7 +173,7 @@ class Tree:
         directory = path[len(self._base) + 1 :] in _DIRECTORIES
         # An empty node may be a parent that is being created, and its own watch does not report children.
         if (directory or node.children or not node.value) and path not in self._children:
-            self._mark(True, path)
+            self._mark(path, children=True)
 
     def _store_children(self, path: str, names: list[str]) -> None:
         before = set(self._children.get(path, ()))
@@ -182,7 +182,7 @@ class Tree:
             self._forget(f"{path}/{name}")
         for name in names:  # This includes a node that was deleted and has been created again.
             if f"{path}/{name}" not in self._nodes:
-                self._mark(False, f"{path}/{name}")
+                self._mark(f"{path}/{name}", children=False)
 
     def _forget(self, path: str) -> None:
         self._nodes.pop(path, None)
@@ -202,16 +202,16 @@ class Tree:
 
     # ---------------------------------------------------------------- watching
 
-    def _fired(self, event: Any) -> None:
+    def _on_watch_event(self, event: Any) -> None:
         """Mark the nodes of a watch event. The thread that reads the socket calls this."""
         if event.path is None or event.type == EventType.NONE:
             return  # The connection broke, which `epoch` already shows.
         if event.type == EventType.CHILD:
-            self._mark(True, event.path)
+            self._mark(event.path, children=True)
         else:
-            self._mark(False, event.path)
+            self._mark(event.path, children=False)
             if event.type == EventType.DELETED or event.path == self._base:
-                self._mark(True, event.path)
+                self._mark(event.path, children=True)
         self._wakeup.set()
 
     def _run(self) -> None:

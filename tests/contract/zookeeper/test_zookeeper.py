@@ -433,10 +433,10 @@ def test_a_key_that_is_made_again_between_two_events_is_read(zookeeper: ZooKeepe
     plain.delete(path)
     wait_until(lambda: len(events) == 2, what="the events of the deletion")
     of_itself, of_its_parent = sorted(events, key=lambda event: event.path == base(zookeeper))
-    tree._fired(of_itself)
+    tree._on_watch_event(of_itself)
     assert shown() is None
     plain.create(path, b"n2")
-    tree._fired(of_its_parent)
+    tree._on_watch_event(of_its_parent)
     assert shown() == "n2"
 
 
