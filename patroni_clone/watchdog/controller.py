@@ -1,4 +1,9 @@
-"""Arms, feeds and disarms the watchdog device or the guardian, whichever the settings call for."""
+"""Arms, feeds and disarms the watchdog device or the guardian, whichever the settings call for.
+
+The HA loop calls `activate` before the server accepts writes, `keepalive` after each renewal of the leader lock, and
+`disable` after it has stopped. `since` is the monotonic time at which the last renewal began. The guardian is a
+process that replaces a missing device. `settings.Settings` defines `timeout`, `slack` and `latest`.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ class Watchdog:
         """Without a `guard`, no guardian is used. A guardian that a previous daemon has left is adopted at once."""
         self._guard = guard
         self._lock = threading.RLock()
-        self._settings = self._wanted = Settings.read(section, timing)
+        self._settings = self._wanted = Settings.read(section, timing)  # Those in effect, and those last configured.
         self._section, self._timing = section, timing
         self._postponed: Mapping[str, Any] | None = None
         """A new `watchdog` section that requires a device which was unusable while this member held the leader lock.
@@ -36,7 +41,7 @@ class Watchdog:
         """
         self._device: Device | None = None
         self._unusable = False  # In automatic mode, a failed device is not tried again until the settings change.
-        self._armed_timeout = 0
+        self._armed_timeout = 0  # This is the timeout that the device has accepted, in seconds.
         self._current_timeout = 0  # The device's current timeout, which is reduced after a late answer of the DCS.
         self._warning = LogOnce(logger, debug_repeats=False)
         self._since: float | None = None
@@ -118,8 +123,8 @@ class Watchdog:
         """Return True if these settings allow this member to be the primary. The device is not opened to find out."""
         if settings.mode is not Mode.REQUIRED:
             return True
-        guarded = settings.driver == GUARDIAN
-        available = self._guard is not None if guarded else opened or os.access(settings.device, os.W_OK)
+        by_guardian = settings.driver == GUARDIAN
+        available = self._guard is not None if by_guardian else opened or os.access(settings.device, os.W_OK)
         return settings.slack >= 0 and available
 
     def reload(self, section: Mapping[str, Any], timing: Timing) -> list[str]:
@@ -161,8 +166,8 @@ class Watchdog:
         """Start the guardian's process ahead of `activate` if no device will be used, or stop an unneeded process."""
         with self._lock:
             if self._guard is not None:
-                settings, device = self._wanted, self._device_expected
-                usable = self._guardian_allowed and settings.slack >= 0 and self._device is None and not device
+                settings, has_device = self._wanted, self._device_expected
+                usable = self._guardian_allowed and settings.slack >= 0 and self._device is None and not has_device
                 self._guard.prepare(wanted and usable)
 
     def activate(self, since: float | None = None) -> bool:
@@ -174,8 +179,8 @@ class Watchdog:
             if self._postponed is not None and self._usable(new := Settings.read(self._postponed, self._timing)):
                 self._section, self._wanted, self._postponed = self._postponed, new, None
             self._settings, self._since = self._wanted, since
-            wanted = self._settings.mode is not Mode.OFF and self._settings.driver != GUARDIAN
-            if self._device is None and wanted and not self._unusable:
+            wants_device = self._settings.mode is not Mode.OFF and self._settings.driver != GUARDIAN
+            if self._device is None and wants_device and not self._unusable:
                 self._open()
             self._arm_guardian(since)
             return self.running or self._settings.mode is not Mode.REQUIRED
@@ -272,7 +277,7 @@ class Watchdog:
 
     def _open(self) -> None:
         settings = self._settings
-        quiet = settings.mode is Mode.AUTOMATIC
+        automatic = settings.mode is Mode.AUTOMATIC
         if settings.slack < 0:
             logger.warning(
                 "The watchdog cannot be used, because its timeout of %d seconds would be shorter than loop_wait (%d "
@@ -280,9 +285,9 @@ class Watchdog:
                 settings.timeout,
                 settings.timeout - settings.slack,
             )
-            self._unusable = quiet
+            self._unusable = automatic
             return
-        if quiet and nowayout(settings.device):
+        if automatic and nowayout(settings.device):
             logger.warning(
                 "The watchdog %s is not used, because its driver has nowayout set, so a planned stop or switchover "
                 "would reset this machine. The guardian is used instead. To use the watchdog anyway, set "
@@ -295,13 +300,13 @@ class Watchdog:
             device = DRIVERS[settings.driver](settings.device)
         except OSError as error:
             logger.log(
-                logging.DEBUG if quiet else logging.ERROR,
+                logging.DEBUG if automatic else logging.ERROR,
                 "The watchdog %s cannot be opened: %s. Load its kernel module and let the daemon's OS user write to "
                 "it, or set watchdog.mode to off.",
                 settings.device,
                 error.strerror or error,
             )
-            self._unusable = quiet
+            self._unusable = automatic
             return
         self._device = device
         if not device.outlives_daemon:
@@ -309,9 +314,9 @@ class Watchdog:
                 "The driver of the watchdog %s does not support Magic Close, so the watchdog is disarmed when this "
                 "daemon is killed%s",
                 settings.device,
-                ". The guardian is used instead" if quiet else " and then does not protect against split brain",
+                ". The guardian is used instead" if automatic else " and then does not protect against split brain",
             )
-            if quiet:
+            if automatic:
                 self._abandon_device()
                 return
         try:

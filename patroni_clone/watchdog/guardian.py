@@ -48,14 +48,14 @@ else:
 
 FILE = "patroni.guardian"
 MAGIC = b"guardian"
-HEAD = struct.Struct("8sqq")
+HEAD = struct.Struct("8sqq")  # This packs `MAGIC`, the pid and the deadline. The fields below are (offset, format).
 # These fields are native and aligned, so reads and writes are atomic.
 PID, DEADLINE = (8, struct.Struct("q")), (16, struct.Struct("q"))
 ORDERED = (24, struct.Struct("q"))  # 1 if the daemon has set the deadline to now, to kill a server that hangs.
 MEMORY = (32, struct.Struct("q"))  # The guardian's descriptor of the shared memory, or 0 until it has started.
 REASON_AT, SIZE = 64, 4096
-ROUNDS = 20
-MAP_LOCKED = 0x2000
+ROUNDS = 20  # This limits the searches for processes that have started during a kill.
+MAP_LOCKED = 0x2000  # This is Linux's flag for `mmap`.
 
 
 class Process:
@@ -91,11 +91,11 @@ def is_server_process(pid: int, data: int | str, program: str) -> bool:
     """
     try:
         directory = data if isinstance(data, str) else os.readlink(f"/proc/self/fd/{data}")
-        same = os.readlink(f"/proc/{pid}/cwd") == directory
+        same_directory = os.readlink(f"/proc/{pid}/cwd") == directory
         name = os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(" (deleted)")
     except OSError:
         return False
-    return same and name in (program, "postgres", "postmaster") and not in_container(pid)
+    return same_directory and name in (program, "postgres", "postmaster") and not in_container(pid)
 
 
 def read_proc(pid: int, name: str) -> bytes:
@@ -139,7 +139,7 @@ def parents() -> dict[int, int]:
 
 def parent_of(pid: int) -> int | None:
     try:
-        return int(read_proc(pid, "stat").rpartition(b")")[2].split()[1])
+        return int(read_proc(pid, "stat").rpartition(b")")[2].split()[1])  # The parent follows the name and the state.
     except (ValueError, IndexError):
         return None
 
@@ -284,16 +284,16 @@ def guard(directory: str, program: str, memory_descriptor: int) -> int:
     os.dup2(null, 1)
     while True:
         deadline = read_field(memory, DEADLINE)
-        left = deadline - time.monotonic_ns()
-        if not deadline:
+        left_ns = deadline - time.monotonic_ns()
+        if not deadline:  # The daemon has disarmed the guardian.
             return 0
-        if left <= 0:
+        if left_ns <= 0:
             count = kill_server(data, program)
             if count:
                 ordered = bool(read_field(memory, ORDERED))
-                report_kill(descriptor, memory, directory, -left / 1e9, count, ordered=ordered)
+                report_kill(descriptor, memory, directory, -left_ns / 1e9, count, ordered=ordered)
             return 0
-        woken = signal.sigtimedwait(wake_signals, left / 1e9)
+        woken = signal.sigtimedwait(wake_signals, left_ns / 1e9)
         if woken is not None and woken.si_signo == signal.SIGUSR1:
             return 0
 

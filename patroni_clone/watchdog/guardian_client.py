@@ -1,4 +1,8 @@
-"""The daemon's side of the guardian: starts it, moves its deadline, disarms it, and adopts one after a restart."""
+"""The daemon's side of the guardian: starts it, moves its deadline, disarms it, and adopts one after a restart.
+
+It manages up to three processes of `guardian.py`: the armed *guardian*, a *spare* that waits to become the guardian,
+and a *killer* that carries out `execute` if no guardian is armed.
+"""
 
 from __future__ import annotations
 
@@ -43,8 +47,8 @@ class GuardianClient:
         self._data_dir, self._program, self._on_kill = data_dir, program, on_kill
         self._path = os.path.join(data_dir, guardian.FILE)
         self._kills = LogOnce(logger, debug_repeats=False)
-        self._memory: mmap.mmap | None = None
-        self._pidfd: int | None = None
+        self._memory: mmap.mmap | None = None  # The armed guardian reads its deadline from this memory.
+        self._pidfd: int | None = None  # It refers to the armed guardian, which may have been adopted.
         self._process: subprocess.Popen[bytes] | None = None
         self._spare: subprocess.Popen[bytes] | None = None
         self._killer: subprocess.Popen[bytes] | None = None
@@ -52,7 +56,7 @@ class GuardianClient:
         self._shared_memory: mmap.mmap | None = None  # The memory shared with the most recently started process.
         self._unreaped: list[subprocess.Popen[bytes]] = []
         self._retry_at = 0.0
-        self._executing = False
+        self._executing = False  # It is True from `execute` until `disarm`.
         self.failure = ""
         """Why the last attempt to start a guardian has failed, until one is armed or none is needed."""
         self.deadline: float | None = None
@@ -133,7 +137,7 @@ class GuardianClient:
         """Set a new deadline. If it is earlier than the old one, wake the guardian so that it takes effect at once."""
         if self._memory is None or self._pidfd is None:
             return
-        wanted = max(1, int(deadline * 1e9))
+        wanted = max(1, int(deadline * 1e9))  # It is in nanoseconds, and 0 would disarm the guardian.
         earlier = wanted < self._read(guardian.DEADLINE)
         self._write(guardian.DEADLINE, wanted)
         self.deadline = deadline
@@ -183,9 +187,9 @@ class GuardianClient:
         self._executing = True
         if self.alive:
             self._write(guardian.ORDERED, 1)
-            due = self.deadline
+            lease_deadline = self.deadline
             self.move(time.monotonic())
-            self.deadline = due  # The order does not change the end of the lease.
+            self.deadline = lease_deadline  # The order does not change the end of the lease.
             return
         if self._send_order(directory):
             return
@@ -205,7 +209,7 @@ class GuardianClient:
             self._forget()  # The guardian exits by itself, and the next guardian replaces its file.
             return
         self._write(guardian.DEADLINE, 0)
-        self._send(signal.SIGUSR1)
+        self._send(signal.SIGUSR1)  # The guardian exits on this signal.
         logger.debug("The guardian of %s is disarmed", self._data_dir)
         self._forget()
         with contextlib.suppress(OSError):
@@ -222,7 +226,7 @@ class GuardianClient:
         try:
             self._pidfd = pidfd.open_process(pid)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        except BlockingIOError:  # The guardian holds the lock on its file, so it is running.
             self._map_shared_memory(pid, self._read(guardian.MEMORY))
             logger.info("Adopted the running guardian (pid %d) of %s", pid, self._data_dir)
             self.deadline = self._read(guardian.DEADLINE) / 1e9
@@ -269,7 +273,7 @@ class GuardianClient:
         assert process.stdin is not None
         assert process.stdout is not None
         with process.stdin as pipe:
-            pipe.write(b"\n")
+            pipe.write(b"\n")  # This byte turns the spare into the guardian.
         with process.stdout as pipe:
             poll = select.poll()  # select() fails for descriptors above 1023, and the REST API may have many open.
             poll.register(pipe, select.POLLIN)
