@@ -87,8 +87,8 @@ class Names:
         `retry_seconds`."""
         self._good_seconds, self._retry_seconds, self._wait_seconds = good_seconds, retry_seconds, wait_seconds
         self._changed = threading.Condition()
-        self._known: dict[str, tuple[str, ...]] = {}
-        self._due: dict[str, float] = {}
+        self._addresses: dict[str, tuple[str, ...]] = {}
+        self._due_at: dict[str, float] = {}
         """The monotonic time at which each name is due for another lookup."""
         self._in_progress: set[str] = set()
         self._failed_at: dict[str, float] = {}
@@ -98,15 +98,15 @@ class Names:
         if is_address(host):
             return (host,)
         with waiting(LOOKUP_SECONDS), self._changed:
-            wait = 0.0
-            if time.monotonic() >= self._due.get(host, 0.0) and host not in self._in_progress:
+            wait = 0.0  # If the host has cached addresses, the caller waits only this long for new ones.
+            if time.monotonic() >= self._due_at.get(host, 0.0) and host not in self._in_progress:
                 if try_start_thread(f"lookup of {host}", self._refresh, host):
                     self._in_progress.add(host)
                     wait = min(self._wait_seconds, seconds / 2)
-                elif host in self._known:  # For an unknown host, the next caller tries again at once.
-                    self._due[host] = time.monotonic() + self._retry_seconds
-            self._changed.wait_for(lambda: host not in self._in_progress, wait if host in self._known else seconds)
-            found = self._known.get(host)
+                elif host in self._addresses:  # For an unknown host, the next caller tries again at once.
+                    self._due_at[host] = time.monotonic() + self._retry_seconds
+            self._changed.wait_for(lambda: host not in self._in_progress, wait if host in self._addresses else seconds)
+            found = self._addresses.get(host)
         if found is None:
             raise UnknownAddress(f"the host name {host} cannot be resolved")
         return tuple(sorted(found, key=lambda address: self._failed_at.get(address, 0.0)))
@@ -123,8 +123,8 @@ class Names:
             found = _RESERVED_NAMES.get(host, ())
         with self._changed:
             if found:
-                self._known[host] = found
-            self._due[host] = time.monotonic() + (self._good_seconds if found else self._retry_seconds)
+                self._addresses[host] = found
+            self._due_at[host] = time.monotonic() + (self._good_seconds if found else self._retry_seconds)
             self._in_progress.discard(host)
             self._changed.notify_all()
 

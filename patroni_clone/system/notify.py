@@ -25,7 +25,7 @@ class Notifier:
     def __init__(self, environ: MutableMapping[str, str]) -> None:
         address = environ.pop("NOTIFY_SOCKET", "")
         interval, pid = environ.pop("WATCHDOG_USEC", ""), environ.pop("WATCHDOG_PID", "")
-        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._address = "\0" + address[1:] if address.startswith("@") else address  # "@" marks an abstract socket.
         for_this_process = not pid or pid == str(os.getpid())
         self.watchdog_interval = int(interval) / 1e6 if interval.isdigit() and for_this_process and address else 0.0
         """systemd expects a call of `alive` within this many seconds. 0 means that it expects none."""
@@ -76,16 +76,16 @@ class Notifier:
 @contextmanager
 def extending_timeout(notifier: Notifier, seconds: float) -> Iterator[None]:
     """Extend systemd's timeout by `seconds` again and again until the block ends."""
-    over = threading.Event()
+    block_ended = threading.Event()
 
     def extend() -> None:
         notifier.extend(seconds)
-        while not over.wait(seconds / 3):
+        while not block_ended.wait(seconds / 3):
             notifier.extend(seconds)
 
     thread = start_thread("start", extend)
     try:
         yield
     finally:
-        over.set()
+        block_ended.set()
         thread.join()

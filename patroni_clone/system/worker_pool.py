@@ -37,17 +37,17 @@ def map_in_parallel(
     returned. Of several exceptions, that of the earliest value is raised. If the system cannot start a single thread,
     the calling thread does the work.
     """
-    pending: queue.SimpleQueue[tuple[int, A]] = queue.SimpleQueue()
+    remaining: queue.SimpleQueue[tuple[int, A]] = queue.SimpleQueue()
     for item in enumerate(values):
-        pending.put(item)
-    count = pending.qsize()
+        remaining.put(item)
+    count = remaining.qsize()
     results: dict[int, B] = {}
     errors: dict[int, BaseException] = {}
 
     def work() -> None:
         while not errors:
             try:
-                index, value = pending.get_nowait()
+                index, value = remaining.get_nowait()
             except queue.Empty:
                 return
             try:
@@ -88,7 +88,7 @@ class WorkerPool:
         self._name, self._max_threads, self._limit = name, threads, limit
         self._min_threads = 0 if rare else kept
         self._lock = threading.Lock()
-        self._threads = self._unfinished = 0
+        self._threads = self._unfinished = 0  # These count the threads, and the queued and running jobs.
         self._closed = False
         self._retry_at = 0.0
 
@@ -141,9 +141,9 @@ class WorkerPool:
         """Wait for the next job. Return None if this thread should exit."""
         while True:
             with self._lock:
-                kept = self._threads <= self._min_threads
+                is_permanent = self._threads <= self._min_threads
             try:
-                return self._jobs.get(timeout=None if kept else self._idle_seconds)
+                return self._jobs.get(timeout=None if is_permanent else self._idle_seconds)
             except queue.Empty:
                 with self._lock:
                     if self._threads > self._min_threads and self._unfinished < self._threads:
