@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 _LEVELS = ("CRITICAL", "FATAL", "ERROR", "WARN", "WARNING", "INFO", "DEBUG", "NOTSET")
 _HEARTBEATS = ("no action. ", "PAUSE: no action")
 _LOCK_OWNER = "Lock owner: "
-_WAITING = re.compile(
+_WAITING_LINE = re.compile(
     f"({_LOCK_OWNER}.*)|(not healthy enough for leader race)"
     "|(?:PAUSE: )?(.* in progress|waiting for .* bootstrap|updated leader lock during .*)"
 )
@@ -89,11 +89,11 @@ class _QueueHandler(logging.Handler):
         self.lost = 0
         self.hold_back = False
         self.deduplicate = False
-        self.direct: logging.Handler | None = None
-        self._held: logging.LogRecord | None = None
-        self._last: str | None = None
-        self._waiting: dict[int | None, str] = {}
-        self._waiting_since = 0.0
+        self.direct: logging.Handler | None = None  # If it is set, records bypass the queue.
+        self._held_back: logging.LogRecord | None = None
+        self._last_message: str | None = None
+        self._wait_lines: dict[int | None, str] = {}  # This is the last line for each group of `_WAITING_LINE`.
+        self._wait_since = 0.0
         self.levels: Mapping[str, int] = {}
         """The configured level of each logger. The root logger's name is empty."""
 
@@ -110,13 +110,13 @@ class _QueueHandler(logging.Handler):
         message = _message(record)
         heartbeat = message.startswith(_HEARTBEATS)
         if heartbeat and self.hold_back:
-            self._held = None
+            self._held_back = None
         else:
             self._pass_on_held()  # The held record goes first, so that the lines stay in chronological order.
         if self.hold_back and record.levelno == logging.INFO and message.startswith(_LOCK_OWNER):
-            self._held = record
+            self._held_back = record
             return
-        if heartbeat and self.deduplicate and message == self._last:
+        if heartbeat and self.deduplicate and message == self._last_message:
             return
         self._pass_on(record, message)
 
@@ -128,22 +128,23 @@ class _QueueHandler(logging.Handler):
             self.release()
 
     def _pass_on_held(self) -> None:
-        held, self._held = self._held, None
+        held, self._held_back = self._held_back, None
         if held is not None:
             self._pass_on(held, _message(held))
 
     def _pass_on(self, record: logging.LogRecord, message: str) -> None:
-        waiting = _WAITING.fullmatch(message) if record.levelno == logging.INFO else None
-        if not self._waiting or (not self.deduplicate and abs(record.created - self._waiting_since) > _REPEAT_SECONDS):
-            self._waiting, self._waiting_since = {}, record.created
-        polling = self._waiting.get(1, "").startswith(f"{_LOCK_OWNER}None;")
+        """Queue or write a record, unless it repeats a line of a cycle that only waits."""
+        waiting = _WAITING_LINE.fullmatch(message) if record.levelno == logging.INFO else None
+        if not self._wait_lines or (not self.deduplicate and abs(record.created - self._wait_since) > _REPEAT_SECONDS):
+            self._wait_lines, self._wait_since = {}, record.created  # The lines may appear again.
+        no_leader = self._wait_lines.get(1, "").startswith(f"{_LOCK_OWNER}None;")
         if waiting is None:
-            self._waiting.clear()
-        elif (self.deduplicate or polling) and self._waiting.get(waiting.lastindex) == message:
+            self._wait_lines.clear()
+        elif (self.deduplicate or no_leader) and self._wait_lines.get(waiting.lastindex) == message:
             return
         else:
-            self._waiting[waiting.lastindex] = message
-        self._last = message
+            self._wait_lines[waiting.lastindex] = message
+        self._last_message = message
         if self.direct is not None:
             self.direct.handle(record)
             return
@@ -253,7 +254,7 @@ class Logs:
     def _set_levels(self, root: int, loggers: Mapping[Any, object]) -> None:
         wanted = {name: self._level(level) for name, level in levels_by_logger(loggers).items()} | {"": root}
         for name, level in (dict.fromkeys(self._handler.levels.keys() - wanted, logging.NOTSET) | wanted).items():
-            logging.getLogger(name).setLevel(min(level, logging.ERROR))
+            logging.getLogger(name).setLevel(min(level, logging.ERROR))  # See `_is_unwanted_error`.
         self._handler.levels = wanted
 
     def _set_output(self, values: Section, formatter: logging.Formatter) -> list[str]:
