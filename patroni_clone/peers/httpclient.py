@@ -61,7 +61,7 @@ class _Attempt(Struct):
     connect_timeout: float
     may_reuse: bool
     idle_seconds: float
-    reused: bool = True
+    reused: bool = True  # `_Connection` clears it when it opens a new connection.
 
 
 _attempt: ContextVar[_Attempt] = ContextVar("attempt")
@@ -179,11 +179,11 @@ class ApiClient:
 
         Reading rarely needs the password, so GET sends it only after the server has asked for it.
         """
-        given, with_password = headers or {}, {**self._password, **(headers or {})}
+        plain_headers, with_password = headers or {}, {**self._password, **(headers or {})}
         if method == "GET":
             deadline = Deadline(timeout)
-            response = self._exchange(method, url, body, timeout, given, connect, repeatable)
-            if response.status != 401 or with_password == given:
+            response = self._exchange(method, url, body, timeout, plain_headers, connect, repeatable)
+            if response.status != 401 or with_password == plain_headers:
                 return response
             timeout = max(deadline.remaining(), 0.001)
         return self._exchange(method, url, body, timeout, with_password, connect, repeatable)
@@ -353,9 +353,9 @@ class _Connection(HTTPConnection):
     def _connect_to_any_address(self) -> socket.socket:
         """Try the host's addresses in turn. urllib3 would wait for DNS, which often fails together with the DCS."""
         name = self._dns_host
-        *first, last = MEMBER_NAMES.lookup(name, _FIRST_LOOKUP_SECONDS)
+        *earlier, last = MEMBER_NAMES.lookup(name, _FIRST_LOOKUP_SECONDS)
         try:
-            for address in first:
+            for address in earlier:
                 self._dns_host = address
                 with suppress(HTTPError):
                     return super()._new_conn()
@@ -401,7 +401,7 @@ def _read(answer: BaseHTTPResponse) -> Response:
         content = answer.read(MAX_ANSWER_BYTES + 1)
         if len(content) > MAX_ANSWER_BYTES:
             raise ApiUnreachable(f"the response is larger than {MAX_ANSWER_BYTES} bytes")
-        if answer.length_remaining:
+        if answer.length_remaining:  # The connection ended in the middle of the body.
             raise ConnectionError
     finally:
         answer.close()  # After a complete body, urllib3 has already put the connection back into the pool.

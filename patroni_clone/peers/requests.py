@@ -80,16 +80,16 @@ class Peers:
         self._pool = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
         self._failures = LogOnce(logger)
         self._resolved_urls: set[str] = set()
-        self._failsafe: Mapping[str, str] = {}
+        self._failsafe: Mapping[str, str] = {}  # This is the DCS key `/failsafe`.
         self._resolved_at = 0.0
-        self._connected_at = -inf
+        self._connected_at = -inf  # See `_connect_in_advance`.
         self._pool.start()
 
     def reload(self, config: Mapping[str, Any]) -> None:
         """Use new credentials, TLS settings and timers for the following requests."""
         self._client = MemberClient(config)
         self._anonymous_client = ApiClient(among_members(config), authenticated=False)
-        self._upgrade_client = ApiClient(config)
+        self._upgrade_client = ApiClient(config)  # Unlike `_client`, it verifies as `patronictl` does.
         self._wal_client = ApiClient({**config, "ctl": {**mapping_at(config, "ctl"), "insecure": False}})
         self._timing = Timing(config.get("ttl", TTL))
 
@@ -161,7 +161,7 @@ class Peers:
         return self._in_parallel(members, call, _no_answer, self._ask_seconds, enough)
 
     def request_votes(self, members: Sequence[Member], candidate: str, needed: int) -> dict[str, PeerAnswer]:
-        """See `ports.Peers.request_votes`."""
+        """Send POST /vote to all members, and return the answers once `needed` have detached from the old primary."""
 
         def call(client: MemberClient, member: Member, left: float) -> PeerAnswer:
             until, url = time.monotonic() + left, endpoint_url(member.api_url or "", "vote")
@@ -176,7 +176,7 @@ class Peers:
             if response.status == 503:
                 return PeerAnswer(member.name, error="it has not detached from the former primary yet")
             self._log_failure(member.name, f"POST {url} (status {response.status})", repeated=False)
-            return self._ask(client, member, until - time.monotonic(), logging.INFO)
+            return self._ask(client, member, until - time.monotonic(), logging.INFO)  # It has no POST /vote.
 
         def enough(answers: Mapping[str, PeerAnswer]) -> bool:
             return sum(answer.detached for answer in answers.values()) >= needed
@@ -184,7 +184,7 @@ class Peers:
         return self._in_parallel(members, call, _no_answer, self._ask_seconds, enough)
 
     def send_wal(self, pieces: Sequence[tuple[Member, WalPiece]], awaited: Collection[str]) -> dict[str, WalReceipt]:
-        """See `ports.Peers.send_wal`."""
+        """Send POST /wal to each member, and return the receipts. Once `awaited` have answered, wait only briefly."""
         by_name = {member.name: piece for member, piece in pieces}
 
         def call(_: MemberClient, member: Member, left: float) -> WalReceipt:
@@ -197,7 +197,7 @@ class Peers:
         return self._in_parallel(members, call, lambda _, why: WalReceipt(error=why), TAIL_SECONDS / 2, enough, 0.2)
 
     def port_is_closed(self, member: Member) -> bool:
-        """See `ports.Peers.port_is_closed`."""
+        """Return True if a TCP connection to the member's PostgreSQL server is refused or times out."""
         host, port = member.conn_kwargs.get("host"), parse_int(member.conn_kwargs.get("port")) or 5432
         return bool(host) and is_closed(str(host), port, CONNECT_SECONDS)
 
@@ -292,15 +292,15 @@ class Peers:
         answered, and the first result counts.
         """
         answers = {m.name: failed(m.name, "it has published no api_url") for m in members}
-        waiting = {m.name: m for m in members if m.api_url}
-        answers |= {name: failed(name, _NO_ANSWER) for name in waiting}
+        unanswered = {m.name: m for m in members if m.api_url}
+        answers |= {name: failed(name, _NO_ANSWER) for name in unanswered}
         done: queue.SimpleQueue[tuple[str, T]] = queue.SimpleQueue()
         client, send_at = self._client, time.monotonic()
         deadline = send_at + seconds
-        while waiting:
+        while unanswered:
             if time.monotonic() >= send_at:
                 send_at = time.monotonic() + resend
-                for member in waiting.values():
+                for member in unanswered.values():
                     self._pool.submit(_job(call, client, member, deadline, done))
             try:
                 name, answer = done.get(timeout=max(0.0, min(deadline, send_at) - time.monotonic()))
@@ -308,7 +308,7 @@ class Peers:
                 if time.monotonic() >= deadline:
                     break
                 continue
-            if waiting.pop(name, None) is not None:
+            if unanswered.pop(name, None) is not None:
                 answers[name] = answer
             if enough is not None and enough(answers):
                 deadline = min(deadline, time.monotonic() + grace)
@@ -344,7 +344,7 @@ def _send_wal(client: ApiClient, member: Member, piece: WalPiece, seconds: float
             return json.decode(response.text, type=WalReceipt)
     except (ApiUnreachable, DecodeError) as error:
         return WalReceipt(error=str(error))
-    explained = response.status in (401, 403, 409)
+    explained = response.status in (401, 403, 409)  # With these, the body states the reason.
     return WalReceipt(error=response.text if explained else f"it has answered with status {response.status}")
 
 
@@ -359,21 +359,21 @@ def _request_consent(
     if not ping.checkpointed:
         body["checkpoint_after_promote"] = False
     until = time.monotonic() + left
-    why = "there was no time left"
+    error_text = "there was no time left"
     for _ in range(2):
         if (limit := min(seconds, until - time.monotonic())) <= 0:
             break
         try:
             response = client.request("POST", url, body, limit, {"ttl": str(ping.ttl)}, repeatable=True)
         except ApiUnreachable as error:
-            why = str(error)
+            error_text = str(error)
             continue
         logger.info("Got response from %s %s: %s", member.name, url, response.text)
         if response.status == 200 and response.text == "Accepted":
             return Consent(member.name, position=parse_int(response.headers.get("lsn")) or 0)
         return Consent(member.name, error=f"it answered {response.status} {response.text[:100]!r}")
-    logger.warning("Request failed to %s: POST %s (%s)", member.name, url, why)
-    return Consent(member.name, error=why)
+    logger.warning("Request failed to %s: POST %s (%s)", member.name, url, error_text)
+    return Consent(member.name, error=error_text)
 
 
 def verified_answer(name: str, scope: str | None, status: int, document: object) -> PeerAnswer:

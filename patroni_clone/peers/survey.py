@@ -63,39 +63,39 @@ class Survey:
     def __init__(self, config: Mapping[str, Any], scope: str) -> None:
         self._scope = scope
         self._pool = WorkerPool("survey", _THREADS, rare=True)
-        self._reconnect = Deadline(0.0)
+        self._reconnect_at = Deadline(0.0)
         self.reload(config)
 
     def reload(self, config: Mapping[str, Any]) -> None:
         """Use new credentials and TLS settings for the following requests."""
-        self._clients, self._kept = _Clients(config), _Clients(config, REPORT_IDLE_SECONDS)
+        self._clients, self._long_lived = _Clients(config), _Clients(config, REPORT_IDLE_SECONDS)
         self._password = password_header(config)
         self._has_own_password = self._password != password_header({**config, "ctl": {}})
 
     def close(self) -> None:
         self._pool.close()
         self._clients.close()
-        self._kept.close()
+        self._long_lived.close()
 
     def _for_metrics(self) -> _Clients:
         """Return the clients whose connections serve several scrapes, because a TLS handshake costs more than a survey.
 
         They connect again each minute, so that the metrics show a port that accepts no new connections."""
-        if self._reconnect.passed:
-            self._reconnect = Deadline(REPORT_IDLE_SECONDS)
-            self._kept.close()
-        return self._kept
+        if self._reconnect_at.passed:
+            self._reconnect_at = Deadline(REPORT_IDLE_SECONDS)
+            self._long_lived.close()
+        return self._long_lived
 
     def ask(self, members: Sequence[Member], *, monitoring: bool = False, waited: float = 0.0) -> list[MemberFacts]:
         """Query the members in parallel, and return what each has answered within `ROUND_SECONDS`.
 
         `InspectionRequest` describes `monitoring` and `waited`."""
-        wanted = f"?complete=true&timeout={_CHECK_SECONDS}&waited={waited:.1f}" + "&monitoring=true" * monitoring
+        options = f"?complete=true&timeout={_CHECK_SECONDS}&waited={waited:.1f}" + "&monitoring=true" * monitoring
         deadline, clients = Deadline(ROUND_SECONDS), self._for_metrics() if monitoring else self._clients
         found = {member.name: MemberFacts(member, problem="timed out") for member in members}
 
         def query(member: Member) -> None:
-            for facts in self._query(clients, member, deadline, wanted):
+            for facts in self._query(clients, member, deadline, options):
                 found[member.name] = facts
 
         self._for_each(members, query, deadline)
@@ -107,7 +107,7 @@ class Survey:
         The leader tests the REST API's own password, so the result is None if `ctl.authentication` has another."""
         if self._has_own_password:
             return None
-        found: list[object] = [None]
+        found: list[object] = [None]  # The worker thread puts the response here.
         deadline, client = Deadline(REQUEST_SECONDS + _CHECK_SECONDS), self._for_metrics().anonymous
 
         def query(member: Member) -> None:
@@ -153,7 +153,7 @@ class Survey:
             for _ in range(started):
                 finished.get(timeout=max(0.0, deadline.remaining()))
 
-    def _query(self, clients: _Clients, member: Member, deadline: Deadline, wanted: str) -> Iterator[MemberFacts]:
+    def _query(self, clients: _Clients, member: Member, deadline: Deadline, options: str) -> Iterator[MemberFacts]:
         """Yield the facts again after each response. Their inspection lists what has not arrived as unchecked."""
 
         def get(path: str, headers: Mapping[str, str] | None = None, query: str = "") -> Response:
@@ -175,7 +175,7 @@ class Survey:
             yield facts
             return
         is_patroni_clone = bool(facts.reported.release)  # Patroni has no inspection, and cannot test a password.
-        missing = [
+        not_arrived = [
             *[_PROBES] * is_patroni_clone,
             _STATUS,
             _REMARKS,
@@ -184,7 +184,7 @@ class Survey:
         document: Any = {}
 
         def partial_facts() -> MemberFacts:
-            unchecked = (*facts.inspection.unchecked, *missing)
+            unchecked = (*facts.inspection.unchecked, *not_arrived)
             return replace(facts, inspection=replace(facts.inspection, unchecked=unchecked))
 
         def part(key: str, path: str) -> object:
@@ -195,21 +195,21 @@ class Survey:
 
         yield partial_facts()
         with suppress(ApiUnreachable):
-            if is_patroni_clone and isinstance(found := get("inspection", query=wanted).json(), dict):
+            if is_patroni_clone and isinstance(found := get("inspection", query=options).json(), dict):
                 document, facts = found, replace(facts, inspection=read_inspection(found))
-                missing.remove(_PROBES)
+                not_arrived.remove(_PROBES)
                 yield partial_facts()
         status = MemberStatus(part("status", "patroni"))  # This has the current WAL position.
         if status.state and status.recognized and not wrong_member_message(member, self._scope, status):
             facts = replace(facts, status=status)
-            missing.remove(_STATUS)
+            not_arrived.remove(_STATUS)
             yield partial_facts()
             # Patroni returns its status for a path that it does not know.
             if status.state != "unknown" and (remarks := part("remarks", "remarks")) is not None:
                 facts = replace(facts, remarks=[str(text) for text in remarks] if isinstance(remarks, list) else ())
-                missing.remove(_REMARKS)
+                not_arrived.remove(_REMARKS)
                 yield partial_facts()
-        if _ACCESS in missing:
+        if _ACCESS in not_arrived:
             # The password is sent only now, because the address of a stopped member may belong to another program.
             try:
                 answer = get("access", self._password)
@@ -217,7 +217,7 @@ class Survey:
             except ApiUnreachable as error:
                 if not isinstance(error.__cause__, _TLS_ERRORS):
                     return
-            missing.remove(_ACCESS)
+            not_arrived.remove(_ACCESS)
             yield partial_facts()
 
     def _read(self, member: Member, answer: Response) -> MemberFacts:
