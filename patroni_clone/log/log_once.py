@@ -20,7 +20,7 @@ class LogOnce:
         """With `debug_repeats=False`, repetitions are not logged at all."""
         self._logger, self._debug_repeats = logger, debug_repeats
         self._lock = threading.Lock()
-        self._last: dict[Hashable, tuple[object, float]] = {}
+        self._last: dict[Hashable, tuple[object, float]] = {}  # Each topic has its last new message's key and time.
 
     def log(
         self,

@@ -431,7 +431,7 @@ class ConsulBackend(Backend):
             last_seen = self._member
             if last_seen is not None and (last_seen.value, last_seen.session) == (value, session):
                 return True
-            # A plain lock works only if the key is free or has this session. Otherwise the transaction replaces the key.
+            # A plain lock works only if the key is free or has this session. Otherwise the transaction replaces it.
             locked = (last_seen is None or last_seen.session in ("", session)) and agent.kv.put(
                 self._path(key), value, acquire=session
             )
