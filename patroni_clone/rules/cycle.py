@@ -65,12 +65,12 @@ class FeatureRules(Struct, frozen=True):
 @asks
 def decide(obs: Observation, *, features: Iterable[FeatureRules]) -> Decision:
     """Return the decision of the first row that applies."""
-    attached = []
+    feature_rows = []
     for feature in features:
         obs = feature.correct(obs)
-        attached.append(feature.row)
+        feature_rows.append(feature.row)
     for entry in ROWS:
-        for row in attached if entry is _feature_rows else (entry,):
+        for row in feature_rows if entry is _feature_rows else (entry,):
             decision = row(obs)
             if decision is not None:
                 return unlisted_primary.apply_veto(obs, decision)
@@ -94,14 +94,14 @@ def _dcs_unavailable(obs: Observation) -> Decision | None:
         return done("DCS is not accessible", StopNow())
     if obs.pause or obs.memory.bootstrap.bootstrapping:
         return done("DCS is not accessible")
-    if not obs.primary_starts and not (obs.server.postmaster_alive and obs.server.primary):
+    if not obs.primary_starts and not (obs.server.postmaster_alive and obs.server.primary):  # It is no primary.
         return done("DCS is not accessible", *((WatchdogOff(),) if upkeep.needless_watchdog(obs) else ()))
     restarts = obs.action is not None and obs.action.kind in (RestartServer, StartPrimary)  # A restart may take long.
-    allowed = failsafe.keep_leading(obs) if restarts or not obs.primary_starts else ()
-    if isinstance(allowed, Decision):
-        return allowed
+    by_failsafe = failsafe.keep_leading(obs) if restarts or not obs.primary_starts else ()
+    if isinstance(by_failsafe, Decision):  # Otherwise it has the reasons why failsafe mode does not apply.
+        return by_failsafe
     if obs.now < obs.stop_at and (_within_retry_timeout(obs) or not _commits_alone(obs)):
-        return done("DCS is not accessible, asking again while the leader lock is valid", reasons=allowed)
+        return done("DCS is not accessible, asking again while the leader lock is valid", reasons=by_failsafe)
     if obs.primary_starts:
         # Between the stop and the start there is no server to demote, but soon there will be one.
         return done(
@@ -117,15 +117,15 @@ def _dcs_unavailable(obs: Observation) -> Decision | None:
         Log(text, "warning"),
         divergence.request_check(obs),
         Demote(offline=True),
-        reasons=allowed,
+        reasons=by_failsafe,
     )
 
 
 def _within_retry_timeout(obs: Observation) -> bool:
     """Return True if the DCS has not had `retry_timeout` yet, because the cycle only gave it a short turn."""
     timing = obs.dynamic.timing
-    due = obs.lease_until - timing.ttl + timing.loop_wait
-    return failsafe.in_background(obs.dynamic) and obs.now < due + timing.retry_timeout
+    renewal_due_at = obs.lease_until - timing.ttl + timing.loop_wait
+    return failsafe.in_background(obs.dynamic) and obs.now < renewal_due_at + timing.retry_timeout
 
 
 def _commits_alone(obs: Observation) -> bool:
@@ -147,7 +147,6 @@ def _action_in_progress(obs: Observation) -> Decision | None:
 
 
 def _unable(obs: Observation) -> Decision | None:
-    """Step down if this member holds the leader lock and its server cannot serve."""
     return unable_primary.decide(obs)
 
 
@@ -175,13 +174,13 @@ def _no_data(obs: Observation) -> Decision | None:
 
 def _system_identifier(obs: Observation) -> Decision | None:
     """Check that the data directory belongs to this cluster."""
-    mine, theirs = obs.server.system_identifier, obs.cluster.initialize
-    key = obs.cluster.upgrade
-    if key is not None and key.committed and key.outdated(theirs or ""):
-        theirs = key.identifier  # The leader updates `/initialize` a moment after `/upgrade`.
-    if obs.cluster.initialized and theirs == mine:
+    local_id, cluster_id = obs.server.system_identifier, obs.cluster.initialize
+    upgrade = obs.cluster.upgrade
+    if upgrade is not None and upgrade.committed and upgrade.outdated(cluster_id or ""):
+        cluster_id = upgrade.identifier  # The leader updates `/initialize` a moment after `/upgrade`.
+    if obs.cluster.initialized and cluster_id == local_id:
         return None
-    if not valid_system_identifier(mine):
+    if not valid_system_identifier(local_id):
         if obs.server.primary:
             return None  # The server accepts writes, so a later row must renew the lock or stop it.
         if replacing := divergence.replace_damaged(obs):
@@ -190,7 +189,7 @@ def _system_identifier(obs: Observation) -> Decision | None:
         # The member key may share its lease with the lock, so a lock that is merely not renewed does not expire.
         return done(text, *((WatchdogOff(), SetRole(Role.DEMOTED), ReleaseLock(voluntary=True)) if obs.owner else ()))
     if obs.cluster.initialized:
-        return _foreign_data(obs, mine, str(theirs))
+        return _foreign_data(obs, local_id, str(cluster_id))
     if not obs.cluster.unlocked or obs.pause or obs.memory.bootstrap.cluster_seen:
         return None
     return _restore_initialize(obs)
@@ -200,8 +199,8 @@ def _restore_initialize(obs: Observation) -> Decision:
     """Write `/initialize` for a data directory that exists although the DCS does not know the cluster."""
     # This member may have created the cluster, and been killed before it wrote the system identifier. Or `/sync` was
     # written after the DCS lost its keys. If it lists this member, no other may be promoted.
-    known = bootstrap.may_own_empty_key(obs) or obs.cluster.sync.lists(obs.name, with_leader=True)
-    if obs.server.running and obs.server.in_recovery and not known:
+    may_be_standby = bootstrap.may_own_empty_key(obs) or obs.cluster.sync.lists(obs.name, with_leader=True)
+    if obs.server.running and obs.server.in_recovery and not may_be_standby:
         return done(
             "no initialize key",
             Log("No initialize key in DCS and PostgreSQL is running as replica, aborting start", "error"),
@@ -210,8 +209,8 @@ def _restore_initialize(obs: Observation) -> Decision:
         )
     # The identifier must be in the DCS before this member becomes the leader. If a slow DCS stored it later and the
     # leader had failed by then, no standby could be promoted after a restart of its daemon.
-    empty = (obs.cluster.initialize_revision or None) if obs.cluster.initialize == "" else None
-    write = WriteInitialize(create=True, empty=empty)
+    empty_key_revision = (obs.cluster.initialize_revision or None) if obs.cluster.initialize == "" else None
+    write = WriteInitialize(create=True, empty=empty_key_revision)
     return bootstrap.wait_for_creator(obs) or ask(bootstrap_memory.CLUSTER_SEEN, write, ReloadView())
 
 
@@ -236,9 +235,9 @@ def _server_down(obs: Observation) -> Decision | None:
         return None
     if not obs.pause or (obs.memory.handover.handing_over and (obs.owner or obs.cluster.unlocked)):
         return recovery.recover(obs)
-    returned = sync.never_led(obs)  # The server is not started while paused, so another member must be promoted.
-    if returned:
-        return ask(*returned)
+    restore_sync = sync.never_led(obs)  # The server is not started while paused, so another member must be promoted.
+    if restore_sync:
+        return ask(*restore_sync)
     steps: list[Step] = []
     if obs.server.state is not PgState.STOPPED:
         steps.append(SetState(PgState.STOPPED))
@@ -267,20 +266,20 @@ def _unlocked(obs: Observation) -> Decision | None:
         return Decision((Acquire(verdict.unproven),), reasons=verdict.reasons)
     if verdict.clear_failover and obs.cluster.failover and not obs.answers.request_stays:
         # A pause may begin at any moment, and the others are then promoted only if they know of the switchover.
-        stopped = obs.cluster.failover.leader if switchover_under_way(obs) else None
-        clear = ClearFailover(obs.cluster.failover.revision, keep_leader=stopped)
-        return Decision((clear, ReloadView()) if stopped else (clear,), reasons=verdict.reasons)
+        stopped_leader = obs.cluster.failover.leader if switchover_under_way(obs) else None
+        clear = ClearFailover(obs.cluster.failover.revision, keep_leader=stopped_leader)
+        return Decision((clear, ReloadView()) if stopped_leader else (clear,), reasons=verdict.reasons)
     if obs.tags.nofailover:
-        names = (
+        messages = (
             "demoting self because I am not allowed to become primary",
             "following a different leader because I am not allowed to promote",
         )
     else:
-        names = (
+        messages = (
             "demoting self because i am not the healthiest node",
             "following a different leader because i am not the healthiest node",
         )
-    decision = follow(obs, *names, kind="election")
+    decision = follow(obs, *messages, kind="election")
     return replace(decision, reasons=verdict.reasons + decision.reasons)
 
 
@@ -288,17 +287,17 @@ def _after_race(obs: Observation, won: bool) -> Decision:
     """Read the DCS again after the attempt to take the lock, and then promote this server or follow the winner."""
     if not obs.answers.reloaded:
         steps: list[Step] = []
-        request, now = obs.cluster.failover, requested(obs.cluster)
+        request, immediate = obs.cluster.failover, requested(obs.cluster)
         # A scheduled switchover from this member is still possible.
-        stays = now is None and request is not None and request.leader == obs.name
+        stays = immediate is None and request is not None and request.leader == obs.name
         if won and request and not stays:
-            # While paused, only a named member is promoted.
-            named = request.candidate if obs.server.primary else obs.name
+            # The request is removed. But while paused only a named member is promoted, so it then names the successor.
+            successor = request.candidate if obs.server.primary else obs.name
             stop = obs.cluster.status.clean_stop  # The leader also stops cleanly for a failover, if it can hand over.
-            source = request.leader or (stop.members[0] if stop is not None and len(stop.members) > 1 else None)
-            keep = named if now and obs.pause and source and not remote.configured(obs) else None
-            leader = source if keep and not obs.server.primary else None
-            steps.append(ClearFailover(None, keep, after_acquire=True, keep_leader=leader))
+            old_leader = request.leader or (stop.members[0] if stop is not None and len(stop.members) > 1 else None)
+            candidate = successor if immediate and obs.pause and old_leader and not remote.configured(obs) else None
+            keep_leader = old_leader if candidate and not obs.server.primary else None
+            steps.append(ClearFailover(None, candidate, after_acquire=True, keep_leader=keep_leader))
         return ask(*steps, ReloadView())
     if not won and obs.owner and obs.server.primary and obs.now < obs.lease_until:
         # The primary runs in failsafe mode, and the DCS has just carried out one of its requests that had timed out.
@@ -332,10 +331,11 @@ def _backoff(obs: Observation) -> Decision | None:
     That primary takes the lock again at once, because it would otherwise have to stop."""
     if obs.server.primary:
         return None
-    left, limit, before = backoff_left(obs), obs.dynamic.primary_race_backoff, obs.memory.election.previous_position
-    if left is None or before is None:
+    left, limit, last_lsn = backoff_left(obs), obs.dynamic.primary_race_backoff, obs.memory.election.previous_position
+    if left is None or last_lsn is None:
         return None
-    moved = obs.server.replication_state == "streaming" and obs.server.position > before
+    moved = obs.server.replication_state == "streaming" and obs.server.position > last_lsn
+    # During the first `loop_wait`, this member waits even if no WAL has arrived.
     if (left > 0 and moved) or left > limit - obs.dynamic.timing.loop_wait:
         return done(
             f"My ({obs.name}) wal position moved since last heart beat loop, {left:.0f} seconds until leader race"
@@ -374,18 +374,18 @@ def _feature_rows(obs: Observation) -> Decision | None:
 
 
 ROWS = (
-    quorum_barrier.vote,
-    _dcs_unavailable,
-    _action_in_progress,
+    quorum_barrier.vote,  # The winner of an election has asked for a vote. This works without the DCS.
+    _dcs_unavailable,  # The DCS could not be read. Every later row has a current view.
+    _action_in_progress,  # A long action is running. No later row sees one.
     _feature_rows,
-    crash_failover.decide,
-    _unable,
-    _starting,
-    _bootstrapping,
-    _recovery_attempt_ended,
-    _no_data,
-    _system_identifier,
-    _server_down,
-    _unlocked,
-    _leader_known,
+    crash_failover.decide,  # A standby replaces a crashed primary if that is faster than its recovery.
+    _unable,  # The leader steps down if its server cannot serve.
+    _starting,  # The server does not accept connections yet.
+    _bootstrapping,  # This member is creating the cluster.
+    _recovery_attempt_ended,  # A start of the server has just succeeded or failed.
+    _no_data,  # The data directory is empty or unreadable.
+    _system_identifier,  # The data may belong to another cluster.
+    _server_down,  # No postmaster is running.
+    _unlocked,  # The leader lock is free, so an election is held.
+    _leader_known,  # This is the normal case, in which a member holds the lock.
 )

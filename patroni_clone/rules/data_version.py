@@ -25,9 +25,9 @@ def stored(cluster: Cluster, last: Upgrade | None) -> Upgrade | None:
     found = cluster.upgrade
     if found is None or last is None or not last.committed or not last.outdated(cluster.initialize or ""):
         return found
-    unknown = last.new not in (found.old, found.new, *found.earlier)
-    gone_back = last.phase == Phase.ROLLBACK and found.id == last.id and found.stopped < last.stopped
-    return None if unknown or gone_back else found
+    lacks_last_upgrade = last.new not in (found.old, found.new, *found.earlier)
+    predates_rollback = last.phase == Phase.ROLLBACK and found.id == last.id and found.stopped < last.stopped
+    return None if lacks_last_upgrade or predates_rollback else found
 
 
 def newest(cluster: Cluster, last: Upgrade | None) -> Upgrade | None:
@@ -60,8 +60,7 @@ def comparable(answers: Mapping[str, PeerAnswer], upgrade: Upgrade | None) -> di
 
 
 def only_by_basebackup(obs: Observation) -> bool:
-    """Return True while members still get the cluster's version. Methods other than pg_basebackup would restore old
-    data."""
+    """Return True while members still get the cluster's version. Other clone methods would restore old data."""
     upgrade = obs.cluster.upgrade
     if upgrade is None or not upgrade.committed:
         return False

@@ -45,22 +45,22 @@ def action(obs: Observation) -> Decision:
     running = obs.action
     assert running is not None
     if obs.owner and is_renewed(obs):
-        ended = (
+        decision = (
             _abort_for_failover(obs, running)
             or _crash_recovery_overdue(obs, running)
             or unable_primary.end_action(obs, running)
             or _upstream_changed(obs, running)
         )
-        return ended or done(f"updated leader lock during {running.name}")
+        return decision or done(f"updated leader lock during {running.name}")
     if obs.memory.bootstrap.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
         # A member with data of this cluster was quicker. `bootstrap.finish` discards what has been created.
         return done(
             f"cancelling {running.name} because {obs.cluster.leader_name} is already the leader", CancelAction()
         )
-    ended = None if obs.memory.bootstrap.bootstrapping or obs.pause else _without_lock(obs, running)
-    ended = ended or _upstream_changed(obs, running)
-    if ended is not None:
-        return ended
+    decision = None if obs.memory.bootstrap.bootstrapping or obs.pause else _without_lock(obs, running)
+    decision = decision or _upstream_changed(obs, running)
+    if decision is not None:
+        return decision
     reasons: tuple[Reason, ...] = ()
     if obs.cluster.unlocked:
         reasons = (Reason(Code.BUSY, "not healthy enough for leader race", value=running.name),)
@@ -133,12 +133,12 @@ def _abort_for_failover(obs: Observation, running: RunningAction) -> Decision | 
     starts = obs.server.starting and running.kind in (StartPrimary, StartStandby)
     if obs.pause or request is None or request.leader or not (starts or running.is_crash_recovery):
         return None
-    possible = check_candidates(obs)
-    if not possible.ok:
+    verdict = check_candidates(obs)
+    if not verdict.ok:
         return None
-    end = (AbortStart(),) if starts else ()
+    abort = (AbortStart(),) if starts else ()
     return done(
-        "manual failover: demoting myself", CancelAction(), *end, Demote(release=True), reasons=possible.reasons
+        "manual failover: demoting myself", CancelAction(), *abort, Demote(release=True), reasons=verdict.reasons
     )
 
 
@@ -160,9 +160,9 @@ def starting(obs: Observation) -> Decision | None:
     left = limit - (obs.now - obs.server.state_since)
     if left <= 0 and (not obs.memory.faults.read_only or unable_primary.replay_timed_out(obs)):
         return start_timed_out(obs, limit)
-    requested = leader_on_request.process(obs) or _redirect_standby_leader(obs)
-    if requested is not None:
-        return requested
-    if left <= 0:
+    decision = leader_on_request.process(obs) or _redirect_standby_leader(obs)
+    if decision is not None:
+        return decision
+    if left <= 0:  # A read-only server may finish its replay after the timeout; see `replay_timed_out`.
         return done(STARTS_READ_ONLY, recovery_memory.START_BEGUN)
     return done(f"PostgreSQL is still starting up, {left:.0f} seconds until timeout", recovery_memory.START_BEGUN)

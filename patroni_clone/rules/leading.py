@@ -140,8 +140,8 @@ def enforce_primary(obs: Observation, message: str, promote_message: str, *, idl
     if obstacle is not None:
         return obstacle
     if server.primary:
-        kept = sync.maintain(obs)
-        return kept if isinstance(kept, Decision) else done(message, *kept, *_primary_upkeep(obs), idle=idle)
+        outcome = sync.maintain(obs)
+        return outcome if isinstance(outcome, Decision) else done(message, *outcome, *_primary_upkeep(obs), idle=idle)
     if server.role is Role.PROMOTED:
         return done(message, idle=idle)  # Recovery is ending.
     if server.role is Role.PRIMARY:  # The server is shutting down, or an operator has made it a standby by hand.
@@ -194,11 +194,11 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
         # The failover would be repeated when this leader fails, and it may lose commits.
         return _postpone(obs, done("Postponing promotion because the request for it could not be removed from DCS"))
     if obs.memory.promotion.lock_inherited:
-        return _verify_found_lock(obs)
+        return _verify_found_lock(obs)  # This daemon has found the lock in its name, and has won no election.
     waiver = own_failover.waiver_for_promotion(obs)
-    prepared = quorum_barrier.wait_for_promises(obs) or sync.before_promotion(obs)
-    if prepared is not None:
-        return _postpone(obs, prepared)
+    preparation = quorum_barrier.wait_for_promises(obs) or sync.before_promotion(obs)
+    if preparation is not None:
+        return _postpone(obs, preparation)
     if obs.answers.announced is None:
         return ask(AnnouncePromotion(history.next_timeline(obs), protected_commits.lossless_since(obs)))
     if not obs.answers.announced:
@@ -231,10 +231,10 @@ def _verify_found_lock(obs: Observation) -> Decision:
         text = "released leader key voluntarily because the keys in the DCS are outdated"
         return done(text, *sync.restore_previous(obs), sync.release_step(obs))
     ahead = positions.check_lock_holder(obs)
-    replays = ahead is not None and ahead.test == Code.POSITION and obs.server.replaying
-    if ahead is None or (replays and not in_time):
+    may_catch_up = ahead is not None and ahead.test == Code.POSITION and obs.server.replaying
+    if ahead is None or (may_catch_up and not in_time):
         return ask(promotion_memory.LOCK_VERIFIED | promotion_memory.POSTPONEMENT_ENDED)
-    if replays:
+    if may_catch_up:
         return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))
     text = (
         "released leader key voluntarily because another member has more WAL than this one, which the DCS names as "
@@ -244,10 +244,9 @@ def _verify_found_lock(obs: Observation) -> Decision:
 
 
 def _postpone(obs: Observation, decision: Decision) -> Decision:
-    """Postpone the promotion for at most `ttl` seconds. Then release the lock, so that another member can be
-    promoted."""
+    """Postpone the promotion for at most `ttl` seconds, and then release the lock for another member."""
     since, ttl = obs.memory.promotion.postponed_since, obs.dynamic.timing.ttl
-    if decision.message is None:
+    if decision.message is None:  # The decision only fetches an answer, and postpones nothing yet.
         return decision
     if since is None:
         return replace(decision, steps=(promotion_memory.postponed(obs.now), *decision.steps))
@@ -304,9 +303,9 @@ def _primary_upkeep(obs: Observation) -> list[Step]:
 @asks
 def start_timed_out(obs: Observation, timeout: float) -> Decision:
     """Fail over, if possible, because the leader's server has not started within `timeout`."""
-    possible = check_candidates(obs)
-    if possible.ok:
-        return done("stopped PostgreSQL because of startup timeout", Demote(release=True), reasons=possible.reasons)
+    verdict = check_candidates(obs)
+    if verdict.ok:
+        return done("stopped PostgreSQL because of startup timeout", Demote(release=True), reasons=verdict.reasons)
     reason = Reason(Code.START_TIMEOUT, f"PostgreSQL has not started within {timeout:g} s", limit=timeout)
     message = "primary start has timed out, but continuing to wait because failover is not possible"
-    return done(message, reasons=(*possible.reasons, reason))
+    return done(message, reasons=(*verdict.reasons, reason))

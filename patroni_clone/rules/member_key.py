@@ -22,7 +22,7 @@ from .startup import divergence
 from .step_down import assessment, unreachable_primary
 
 LOCAL_COMMITTERS, MOST_LOCAL_COMMITTERS = "local_committers", 20
-_MOST_KEPT = 10  # Every member reads the key in every cycle.
+_MOST_KEPT = 10  # Only the largest kept directories are listed, because every member reads the key in every cycle.
 _WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
 
 
@@ -35,7 +35,7 @@ class Identity(Struct, frozen=True):
     remarks: tuple[str, ...] = ()
     """What the daemon has refused or failed to do."""
     refused_logins: tuple[RefusedLogin, ...] = ()
-    kept: tuple[KeptDirectory, ...] = ()
+    kept: tuple[KeptDirectory, ...] = ()  # These are the old data directories that this member has set aside.
 
 
 def pending_restart(changes: Mapping[str, PendingChange]) -> dict[str, dict[str, str]]:
@@ -96,8 +96,8 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["upgrade"] = outdated
     if obs.scheduled_restart:
         data["scheduled_restart"] = obs.scheduled_restart.published(with_start_time=True)
-    idle = obs.action is None or obs.action.is_promote or obs.memory.handover.replay_wait is not None
-    if idle and server.state in _WITH_POSITION and server.in_recovery is not None:
+    position_is_current = obs.action is None or obs.action.is_promote or obs.memory.handover.replay_wait is not None
+    if position_is_current and server.state in _WITH_POSITION and server.in_recovery is not None:
         _add_position(data, obs)
     if server.progress:
         data["progress"] = server.progress.published()
@@ -131,7 +131,7 @@ def _add_health(data: dict[str, Any], obs: Observation) -> None:
             if health.trouble is Fault.SILENT:
                 problem["late"] = True  # It may only be slow.
         if health.no_room:
-            problem["room"] = True
+            problem["room"] = True  # The published name means that disk space is the problem: a disk is full.
         if obs.owner and obs.memory.faults.outlook.text:
             problem["outlook"] = obs.memory.faults.outlook.text
         data["unable" if health.unable else "doubtful"] = problem
@@ -139,7 +139,7 @@ def _add_health(data: dict[str, Any], obs: Observation) -> None:
         data["crashes"] = list(crashes)
     if assessment.has_stepped_down(obs):
         # Rounded up, the time would briefly be in the future and not count.
-        data["gave_way"] = int(assessment.last_step_down(obs))
+        data["gave_way"] = int(assessment.last_step_down(obs))  # This is the Unix time of the last step-down.
 
 
 def local_committer_fields(committers: Sequence[LocalCommitter]) -> dict[str, object]:

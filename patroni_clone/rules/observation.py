@@ -1,6 +1,7 @@
 """The input of the rules: an `Observation`, which includes the loop's `LoopMemory` and this cycle's `Answers`.
 
-All of these values are frozen. The output of the rules is defined in `steps`.
+All of these values are frozen. The output of the rules is defined in `steps`. The *view* is the content of the DCS as
+last read. The *election note* is what a member saves on its own disk about the last primary; see `ElectionNote`.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class RunningAction(Struct, frozen=True):
 
     @property
     def kind(self) -> type[Procedure]:
-        """The type of its procedure."""
+        """The type of its procedure. For an old recording, the type is derived from the name."""
         return _RECORDED_AS.get(self.name, Procedure) if self.procedure is None else type(self.procedure)
 
     @property
@@ -69,7 +70,9 @@ class RunningAction(Struct, frozen=True):
 
     @property
     def starts_primary(self) -> bool:
-        """True if the action starts or restarts a server in its current role; see `Observation.primary_starts`."""
+        """True if the action starts a primary, or restarts the server in its current role.
+
+        It is also True for the restart of a standby. `Observation.primary_starts` checks the role as well."""
         return self.kind in (RestartServer, StartPrimary) or self.kind.restarts_primary
 
     @property
@@ -108,8 +111,8 @@ class Answers(Struct, frozen=True):
     """Whether this member has won the leader lock or `/initialize`."""
     peers: Mapping[str, PeerAnswer] = field(default_factory=dict)
     """The answers of other members, by name. The answer of an unreachable member contains only an error."""
-    divergence: DivergenceFacts | None = None
-    recovery_change: RecoveryChange | None = None
+    divergence: DivergenceFacts | None = None  # These are this server's and its upstream's WAL positions.
+    recovery_change: RecoveryChange | None = None  # This says whether new recovery settings need a restart.
     timeline_ended: bool | None = None
     """Whether the upstream has left the timeline that this standby is on."""
     history: tuple[HistoryLine, ...] | None = None
@@ -119,6 +122,7 @@ class Answers(Struct, frozen=True):
     announced: bool | None = None
     """Whether `/status` names the timeline that a promotion is about to begin."""
     stopped: bool | None = None
+    """Whether the step `StopNow` has succeeded in stopping the server."""
     cancelled: bool | None = None
     """Whether the long action was cancelled before its point of no return."""
     reloaded: bool = False
@@ -129,7 +133,7 @@ class Answers(Struct, frozen=True):
     """Synchronous replication needs nothing more in this cycle."""
     sync_set: bool = False
     """synchronous_standby_names was set in this cycle."""
-    consent: ConsentRound | None = None
+    consent: ConsentRound | None = None  # These are the answers to the failsafe requests.
     upgrade_settled: bool | None = None
     """Whether the DCS was made consistent with an upgrade that was left unfinished."""
     votes: Mapping[str, PeerAnswer] | None = None
@@ -221,14 +225,14 @@ class Observation(Struct, frozen=True):
 
     @property
     def primary_starts(self) -> bool:
-        """True if the long action is starting a primary or is about to. A lost lock must prevent that."""
+        """True if the long action starts a primary, as a cancelled switchover does too. A lost lock must prevent it."""
         if self.action is None or self.server.role is not Role.PRIMARY:
             return False
         return self.action.starts_primary or self.memory.handover.switchover_cancelled
 
     @property
     def dcs_outdated(self) -> bool:
-        """True if this or another member has found the DCS to be behind its election note."""
+        """True if this or another member has found the keys in the DCS to be older than its own election note."""
         return self.memory.election.dcs_behind or any(member.dcs_outdated for member in self.others)
 
     @property

@@ -33,20 +33,20 @@ def held(obs: Observation) -> tuple[int, int] | None:
     """Return the timeline and position of this member's protected WAL while the cluster has a primary.
 
     The position is always the end of a record, because a promotion discards an incomplete record."""
-    server, sync, known = obs.server, obs.cluster.sync, obs.memory.election.note.protected
+    server, sync, noted_wal = obs.server, obs.cluster.sync, obs.memory.election.note.protected
     if not (server.receiving if server.in_recovery else obs.owner and server.in_recovery is False):
-        return known
+        return noted_wal  # This server neither streams nor leads, so its election note stays as it is.
     if not (obs.sync_active or obs.quorum_active) or sync.leader != obs.cluster.leader_name:
         return None
     if server.in_recovery:
-        if len(sync.voters) == 1 and sync.lists(obs.name):
+        if len(sync.voters) == 1 and sync.lists(obs.name):  # Every commit waits for this standby.
             return server.timeline, server.replay_lsn
         flushed = published_wal(obs)
         if flushed is None or not flushed.protected or flushed.timeline != server.timeline:
             return None
         return server.timeline, min(server.replay_lsn, flushed.protected)
     position = _confirmed(obs)
-    return (server.timeline, position) if position else known
+    return (server.timeline, position) if position else noted_wal
 
 
 def _confirmed(obs: Observation) -> int:
@@ -58,7 +58,7 @@ def _confirmed(obs: Observation) -> int:
         return _record_end(server.flush_lsn)
     replayed = {row.application_name.lower(): row.replay_lsn or 0 for row in server.walsenders}
     positions = sorted(replayed.get(standby_name(name).lower(), 0) for name in sync.voters)
-    return positions[sync.quorum]
+    return positions[sync.quorum]  # Any `quorum` + 1 voters include one that has replayed this far.
 
 
 def published_wal(obs: Observation) -> FlushedWal | None:
@@ -75,22 +75,22 @@ def flushed_wal(obs: Observation) -> FlushedWal | None:
     A standby's position never decreases while `/sync` lists it, although it reports a lower one when it reconnects."""
     server, last = obs.server, obs.cluster.status.flushed
     if obs.dynamic.synchronous_mode == "off" or remote.configured(obs):
-        return last and replace(last, positions={})
+        return last and replace(last, positions={})  # No position is protected any more.
     if server.in_recovery is not False or not server.timeline:
         return None
     if last is None or last.system_identifier != server.system_identifier:
         last = FlushedWal(server.system_identifier, obs.name, server.timeline, server.timeline, {})
     same_primary, promotions = last.primary == obs.name, server.timeline - last.timeline
-    continues = same_primary and not promotions and last.positions.get(obs.name, 0) <= server.flush_lsn
-    before = last.positions if continues else {}
+    same_wal = same_primary and not promotions and last.positions.get(obs.name, 0) <= server.flush_lsn
+    floors = last.positions if same_wal else {}  # These earlier positions remain lower bounds.
     if promotions == 1:  # A rewind may remove the WAL after the switchpoint.
-        before = {name: _record_end(min(lsn, server.timeline_begun)) for name, lsn in last.positions.items()}
+        floors = {name: _record_end(min(lsn, server.timeline_begun)) for name, lsn in last.positions.items()}
     voters = obs.cluster.sync.voters if obs.cluster.sync.leader == obs.name else ()
-    positions = {name: max(before.get(name, 0), _flushed_by(obs, name)) for name in voters}
-    positions[obs.name] = max(before.get(obs.name, 0), _record_end(server.flush_lsn), *positions.values())
-    first = last.first_timeline if same_primary and promotions in (0, 1) else server.timeline
-    protected = (_confirmed(obs) if voters else 0) or (last.protected if continues else 0)
-    return FlushedWal(server.system_identifier, obs.name, server.timeline, first, positions, protected)
+    positions = {name: max(floors.get(name, 0), _flushed_by(obs, name)) for name in voters}
+    positions[obs.name] = max(floors.get(obs.name, 0), _record_end(server.flush_lsn), *positions.values())
+    first_timeline = last.first_timeline if same_primary and promotions in (0, 1) else server.timeline
+    protected = (_confirmed(obs) if voters else 0) or (last.protected if same_wal else 0)
+    return FlushedWal(server.system_identifier, obs.name, server.timeline, first_timeline, positions, protected)
 
 
 def _flushed_by(obs: Observation, name: str) -> int:
@@ -118,9 +118,9 @@ def held_after_shutdown(obs: Observation, stop: CleanStop) -> tuple[int, int] | 
 
 
 def lossless_since(obs: Observation) -> int:
-    """Return the value of `Status.lossless_since` for the promotion of this standby."""
+    """Return `Status.lossless_since` for this promotion: the timeline since which no loss was accepted, or 0."""
     status, timeline = obs.cluster.status, obs.server.timeline
-    stop, forced = status.clean_stop, obs.memory.replication.sync.unproven
+    stop, forced = status.clean_stop, obs.memory.replication.sync.unproven  # `unproven` means a manual failover.
     if obs.dynamic.synchronous_mode == "off":
         protects = covers_clean_stop(obs) and not forced
     elif stop is None or (stop.members[0], stop.timeline) == (obs.name, timeline):
@@ -153,9 +153,11 @@ def lost(obs: Observation, facts: DivergenceFacts) -> bool:
     if protected is None:
         return False
     timeline, position = protected
-    unaccepted = 0 < status.lossless_since <= timeline and (status.announced or 0) >= leader.timeline
+    no_loss_accepted = 0 < status.lossless_since <= timeline and (status.announced or 0) >= leader.timeline
     return (
-        (note.broken or unaccepted) and timeline <= local.timeline and not _contains(leader, local, timeline, position)
+        (note.broken or no_loss_accepted)
+        and timeline <= local.timeline
+        and not _contains(leader, local, timeline, position)
     )
 
 

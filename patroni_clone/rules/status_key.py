@@ -27,23 +27,23 @@ def slots_seen(obs: Observation) -> Mapping[str, float]:
     ttl = obs.dynamic.member_slots_ttl
     if not ttl:
         return {}
-    known, retained = obs.memory.replication.slots_seen, obs.cluster.status.retain_slots
-    elapsed = obs.now - known.get(slot_name(obs.name), obs.now)
+    needed, retained = obs.memory.replication.slots_seen, obs.cluster.status.retain_slots
+    elapsed = obs.now - needed.get(slot_name(obs.name), obs.now)  # This member's slot is stamped in each cycle.
     if elapsed > obs.dynamic.timing.ttl:  # The DCS was unreachable, not the members.
-        known = {name: at + elapsed for name, at in known.items()}
+        needed = {name: at + elapsed for name, at in needed.items()}
     if retained is None:
         present = {slot_name(m.name) for m in obs.cluster.members}
-        found = [name for name, slot in obs.server.slots.items() if slot.type == "physical" and name not in present]
-        known = {**dict.fromkeys(found, obs.memory.observed.started_at), **known}
-    elif obs.owner and known:
+        orphans = [name for name, slot in obs.server.slots.items() if slot.type == "physical" and name not in present]
+        needed = {**dict.fromkeys(orphans, obs.memory.observed.started_at), **needed}
+    elif obs.owner and needed:
         retained = None  # This member has written the list itself.
     elif not obs.cluster.unlocked:
-        known = {name: at for name, at in known.items() if name in retained}  # The leader has dropped the others.
-    seen = {name: at for name, at in known.items() if obs.now - at < ttl}
+        needed = {name: at for name, at in needed.items() if name in retained}  # The leader has dropped the others.
+    seen = {name: at for name, at in needed.items() if obs.now - at < ttl}
     members = [m for m in obs.cluster.members if m.data or slot_name(m.name) in seen]
     names = [slot_name(m.name) for m in members if not m.tags.nostream]
     seen.update(dict.fromkeys([*names, *(retained or ()), slot_name(obs.name)], obs.now))
-    for name in (*obs.dynamic.slots, *(_removed(obs) - set(names))):
+    for name in (*obs.dynamic.slots, *(_removed(obs) - set(names))):  # Permanent and removed slots are left out.
         seen.pop(name, None)
     return seen
 

@@ -153,7 +153,7 @@ class AnnouncePromotion(Step, frozen=True):
     """Write the timeline that is about to begin to `/status`. Sets `announced`."""
 
     timeline: int
-    lossless_since: int = 0
+    lossless_since: int = 0  # No loss of commits has been accepted since this timeline; see `protected_commits`.
 
 
 class CancelAction(Step, frozen=True):
@@ -215,7 +215,7 @@ class ClearFailover(Step, frozen=True):
 
     revision: int | None = None
     keep_candidate: str | None = None
-    after_acquire: bool = False
+    after_acquire: bool = False  # This member has just won the lock. Only the log and the reports use this.
     keep_leader: str | None = None
     keep_site: str | None = None
 

@@ -50,7 +50,7 @@ from .steps import (
 Steps = Sequence[Step]
 
 
-def _pause(obs: Observation) -> Steps:
+def _note_pause(obs: Observation) -> Steps:
     """Note the start or end of a pause. Check for divergence afterwards, because an operator may have promoted a
     server. For a primary whose data were replaced, the pause lasts until the keys describe those data."""
     if obs.pause is obs.memory.observed.was_paused or old_data.replaced_by_hand(obs):
@@ -64,7 +64,7 @@ def _pause(obs: Observation) -> Steps:
     return observed_memory.PAUSE_ENDED, rewind_memory.CHECK_REQUIRED if streaming else divergence.request_check(obs)
 
 
-def _rewind_in_pause(obs: Observation) -> Steps:
+def _end_rewind_in_pause(obs: Observation) -> Steps:
     """Withdraw the permission to rewind while paused once the rewind is settled."""
     memory = obs.memory.divergence
     settled = memory.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.FAILED, Rewind.FOREIGN) or obs.server.primary
@@ -103,25 +103,24 @@ def _may_take_over(obs: Observation) -> bool:
     return obs.cluster.unlocked or asked or (leader is not None and leader.leaving)
 
 
-def _standby_cluster(obs: Observation) -> Steps:
+def _note_cluster_kind(obs: Observation) -> Steps:
     """Note that the cluster has become a standby cluster, or has ceased to be one.
 
-    A standby checks for divergence again, because it now follows another history, even if its upstream server is the
-    same."""
-    now = remote.configured(obs)
-    if obs.memory.observed.was_standby_cluster is now:
+    A standby checks for divergence again, because it now follows another history, even with the same upstream."""
+    is_standby = remote.configured(obs)
+    if obs.memory.observed.was_standby_cluster is is_standby:
         return ()
-    changed = observed_memory.cluster_kind_changed(standby_cluster=now)
-    changed |= bootstrap_memory.cluster_began(as_leader=obs.owner and not now)
-    return (changed,) if obs.server.primary else (changed, divergence.request_check(obs))
+    update = observed_memory.cluster_kind_changed(standby_cluster=is_standby)
+    update |= bootstrap_memory.cluster_began(as_leader=obs.owner and not is_standby)
+    return (update,) if obs.server.primary else (update, divergence.request_check(obs))
 
 
-def _initialize_key(obs: Observation) -> Steps:
+def _note_orphaned_key(obs: Observation) -> Steps:
     """Note since when an empty `/initialize` that this member created has been unused."""
-    orphan = obs.cluster.initialize_revision if bootstrap.may_own_empty_key(obs) else None
-    if orphan == (obs.memory.bootstrap.orphaned_key and obs.memory.bootstrap.orphaned_key[0]):
-        return ()
-    return (bootstrap_memory.orphan_observed(None if orphan is None else (orphan, obs.now)),)
+    revision = obs.cluster.initialize_revision if bootstrap.may_own_empty_key(obs) else None
+    if revision == (obs.memory.bootstrap.orphaned_key and obs.memory.bootstrap.orphaned_key[0]):
+        return ()  # The memory already has this revision, or there is no such key and none is remembered.
+    return (bootstrap_memory.orphan_observed(None if revision is None else (revision, obs.now)),)
 
 
 def _note_free_lock(obs: Observation) -> Steps:
@@ -133,14 +132,14 @@ def _note_free_lock(obs: Observation) -> Steps:
     if not obs.cluster.unlocked:
         return () if memory.election.unlocked_since is None else (election_memory.LOCK_HELD,)
     resumed = memory.observed.was_paused and not obs.pause
-    stopped_at = stop.position if stop is not None else memory.election.unlocked_after
-    if memory.election.unlocked_since is not None and not resumed and stopped_at == memory.election.unlocked_after:
+    stop_lsn = stop.position if stop is not None else memory.election.unlocked_after
+    if memory.election.unlocked_since is not None and not resumed and stop_lsn == memory.election.unlocked_after:
         return ()
-    noted = () if stopped_at == memory.election.unlocked_after else (election_memory.clean_stop_seen(stopped_at),)
-    return (election_memory.lock_found_free(obs.now, resumed=resumed), *noted)
+    stop_seen = () if stop_lsn == memory.election.unlocked_after else (election_memory.clean_stop_seen(stop_lsn),)
+    return (election_memory.lock_found_free(obs.now, resumed=resumed), *stop_seen)
 
 
-def _first_start(obs: Observation) -> Steps:
+def _note_first_start(obs: Observation) -> Steps:
     """Note the server's first accepted connection. A standby may have diverged before this daemon started."""
     if not obs.server.running or obs.memory.recovery.started_once:
         return ()
@@ -154,19 +153,18 @@ def _first_start(obs: Observation) -> Steps:
     return (update,)
 
 
-def _first_failure(obs: Observation) -> Steps:
+def _note_first_failure(obs: Observation) -> Steps:
     """Note the first failed start, after which the standbys no longer wait for a new pod of the primary."""
     first = obs.server.state is PgState.START_FAILED and not obs.memory.recovery.failed_once
     return (recovery_memory.FIRST_FAILURE,) if first else ()
 
 
 def _forget_former_sync(obs: Observation) -> Steps:
-    """Forget the previous content of `/sync` on a primary. It may have acknowledged commits, so that must not be
-    restored."""
-    known = obs.memory.replication.sync
-    if not obs.server.primary or known.former is None:
+    """Forget the previous `/sync` on a primary, which may have acknowledged commits and must not restore it."""
+    memory = obs.memory.replication.sync
+    if not obs.server.primary or memory.former is None:
         return ()
-    return (replication_memory.sync_changed(replace(known, former=None)),)
+    return (replication_memory.sync_changed(replace(memory, former=None)),)
 
 
 def _note_switchover_end(obs: Observation) -> Steps:
@@ -184,25 +182,25 @@ def _note_voter_addresses(obs: Observation) -> Steps:
     sync = obs.cluster.sync
     if sync.leader == obs.name or not obs.quorum_active:
         return ()
-    known, found = obs.memory.election.voter_addresses, {}
-    fallback = {**obs.known_peers, **known, **(obs.cluster.failsafe or {})}
+    remembered, addresses = obs.memory.election.voter_addresses, {}
+    fallback = {**obs.known_peers, **remembered, **(obs.cluster.failsafe or {})}
     for name in filter(None, (*sync.voters, sync.leader)):
         member = obs.cluster.member(name)
         url = (member and member.api_url) or fallback.get(name)
         if isinstance(url, str):
-            found[name] = url
-    return () if found == known else (election_memory.voters_listed(found),)
+            addresses[name] = url
+    return () if addresses == remembered else (election_memory.voters_listed(addresses),)
 
 
 def _note_wal_sources(obs: Observation) -> Steps:
     """Remember the server addresses of the other members that `/failsafe` lists or that vote; see `following`."""
-    known, found = obs.memory.election.wal_sources, {}
+    remembered, addresses = obs.memory.election.wal_sources, {}
     for name in (*(obs.cluster.failsafe or ()), *obs.memory.election.voter_addresses):
         member = obs.cluster.member(name)
-        url = known.get(name) if member is None else None if member.diverged else member.conn_url
+        url = remembered.get(name) if member is None else None if member.diverged else member.conn_url
         if url and name != obs.name:
-            found[name] = url
-    return () if found == known else (election_memory.wal_sources_listed(found),)
+            addresses[name] = url
+    return () if addresses == remembered else (election_memory.wal_sources_listed(addresses),)
 
 
 def _note_streaming(obs: Observation) -> Steps:
@@ -266,12 +264,12 @@ def _note_disk_faults(obs: Observation) -> Steps:
 
 def _log_unreadable_keys(obs: Observation) -> Steps:
     """Log once which DCS keys are ignored because they cannot be parsed."""
-    found, known = obs.cluster.problems, obs.memory.observed.unparsable_keys
-    if found == known:
+    problems, logged = obs.cluster.problems, obs.memory.observed.unparsable_keys
+    if problems == logged:
         return ()
     return (
-        observed_memory.unparsable_keys_logged(found),
-        *(Log(f"DCS key {text}", "warning") for text in found if text not in known),
+        observed_memory.unparsable_keys_logged(problems),
+        *(Log(f"DCS key {text}", "warning") for text in problems if text not in logged),
     )
 
 
@@ -285,13 +283,13 @@ def _log_waits(obs: Observation) -> Steps:
 TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _disarm_watchdog,
     _prepare_watchdog,
-    _pause,
-    _rewind_in_pause,
-    _standby_cluster,
-    _initialize_key,
+    _note_pause,
+    _end_rewind_in_pause,
+    _note_cluster_kind,
+    _note_orphaned_key,
     _note_free_lock,
-    _first_start,
-    _first_failure,
+    _note_first_start,
+    _note_first_failure,
     _forget_former_sync,
     _note_switchover_end,
     sync.note_checkpointer,

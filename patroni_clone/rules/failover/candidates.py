@@ -83,9 +83,9 @@ def limitation(obs: Observation, member: Member) -> str | None:
 
 def left_behind(obs: Observation, answer: PeerAnswer) -> bool:
     """Return True if the member is on an older timeline than this member, so that its timeline has ended."""
-    branch = foreign_timeline.branch_point(obs)
-    mine = branch[0] if branch else obs.server.known_timeline
-    return mine is not None and 0 < answer.timeline < mine and not remote.configured(obs)
+    branch = foreign_timeline.branch_point(obs)  # This is (timeline, LSN) if the archive has led this server astray.
+    own_timeline = branch[0] if branch else obs.server.known_timeline
+    return own_timeline is not None and 0 < answer.timeline < own_timeline and not remote.configured(obs)
 
 
 def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
@@ -129,8 +129,8 @@ def check_candidates(
     if not members:
         return refuse(Code.CANDIDATES, _no_candidates_message(obs), warning=True)
     require_peers(obs, members)
-    found: list[_Exclusion] = []
-    voters, good = [], []
+    exclusions: list[_Exclusion] = []
+    voters, fit = [], []  # The fit members are those that could be promoted.
     for member in members:
         exclusion = _ineligible(obs, member, at_least) or (_not_streaming(obs, member) if planned else None)
         if exclusion is None:
@@ -139,14 +139,14 @@ def check_candidates(
         if site not in (None, member.site):
             continue  # It only votes.
         if exclusion is None:
-            good.append(member)
+            fit.append(member)
         else:
-            found.append(exclusion)
-    reasons, excluded = tuple(reason for reason, _ in found), tuple(short for _, short in found)
-    if _needs_votes(obs, good, exclude) and not _quorum_reachable(obs, voters):
+            exclusions.append(exclusion)
+    reasons, excluded = tuple(reason for reason, _ in exclusions), tuple(short for _, short in exclusions)
+    if _needs_votes(obs, fit, exclude) and not _quorum_reachable(obs, voters):
         text = f"Quorum requirement {obs.cluster.sync.quorum} can not be reached"
-        return Verdict(False, (*reasons, Reason(Code.QUORUM, text, value=len(good), warning=True)), excluded=excluded)
-    return Verdict(bool(good), reasons, excluded=excluded)
+        return Verdict(False, (*reasons, Reason(Code.QUORUM, text, value=len(fit), warning=True)), excluded=excluded)
+    return Verdict(bool(fit), reasons, excluded=excluded)
 
 
 def has_candidate(
@@ -177,11 +177,11 @@ def _no_candidates_message(obs: Observation) -> str:
     return f"{action}: candidates list is empty"
 
 
-def _needs_votes(obs: Observation, good: list[Member], exclude: str | None) -> bool:
+def _needs_votes(obs: Observation, fit: list[Member], exclude: str | None) -> bool:
     """Return True in quorum mode, unless the operator has named the candidate or `/sync` still names it as leader."""
     request, leader = requested(obs.cluster), (obs.cluster.sync.leader or "").lower()
     named = request is not None and request.candidate is not None and request.candidate != exclude
-    return obs.quorum_active and not named and not any(m.name.lower() == leader for m in good)
+    return obs.quorum_active and not named and not any(m.name.lower() == leader for m in fit)
 
 
 def _quorum_reachable(obs: Observation, voters: list[Member]) -> bool:
@@ -192,7 +192,7 @@ def _quorum_reachable(obs: Observation, voters: list[Member]) -> bool:
         votes += 1  # This member holds the lock but was not promoted, so it votes like any standby.
     if votes >= sync.quorum:
         return True
-    barred = barred_voters(obs)
+    barred = barred_voters(obs)  # Members with the tag nofailover are asked only if their votes are needed.
     require_peers(obs, barred)
     answers = [obs.answers.peers.get(m.name) for m in barred]
     return votes + sum(a is not None and not a.error and not a.replaying for a in answers) >= sync.quorum
@@ -232,7 +232,7 @@ def _unhealthy_or_diverged(
     step-down is ignored."""
     request = requested(obs.cluster)
     if request is not None and request.candidate == member.name:
-        if not request.leader:
+        if not request.leader:  # A request without a leader is a failover, and one with a leader is a switchover.
             return None
         last_resort = True
     if member.diverged:
@@ -263,8 +263,8 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> _Excl
     else:
         lag, limit = obs.cluster.status.optime - answer.position, obs.dynamic.maximum_lag_on_failover
         # In any mode, a request must not stop the primary for a standby that still has to catch up.
-        asked = obs.server.primary and requested(obs.cluster) is not None
-        if eligibility.lags_too_far(obs, lag) or (asked and lag > limit):
+        on_request = obs.server.primary and requested(obs.cluster) is not None
+        if eligibility.lags_too_far(obs, lag) or (on_request and lag > limit):
             text = f"Member {member.name} exceeds maximum replication lag"
             reason = Reason(Code.LAG, text, member.name, lag, limit, warning=True, age=obs.optime_age)
             return reason, f"{member.name} exceeds maximum replication lag"

@@ -1,7 +1,8 @@
 """Decide which standby may be promoted after the primary has shut down cleanly.
 
 A primary that shuts down for a switchover, with its daemon, or for the demotion of its cluster publishes a `CleanStop`
-in `/status` before it releases the leader lock. It contains the end of the last commit.
+in `/status` before it releases the leader lock. It contains the end of the last commit (`needed`), and the
+`members` that had it, of which the first is the primary itself.
 
 * A standby that has the last commit may be promoted at once.
 * Any other standby waits, and meanwhile streams from a member that has more WAL; see `following`.
@@ -32,8 +33,8 @@ def published(obs: Observation) -> CleanStop | None:
 
     A standby cluster waits for `ttl` only, because every member can get the WAL of the remote primary."""
     waited = _unlocked_for(obs) >= obs.dynamic.timing.ttl
-    elsewhere = obs.sync_active or obs.quorum_active or (remote.configured(obs) and waited)
-    return None if elsewhere else obs.cluster.status.clean_stop
+    other_rule_decides = obs.sync_active or obs.quorum_active or (remote.configured(obs) and waited)
+    return None if other_rule_decides else obs.cluster.status.clean_stop
 
 
 def last(obs: Observation) -> CleanStop | None:
@@ -41,11 +42,11 @@ def last(obs: Observation) -> CleanStop | None:
     status = obs.cluster.status
     stop, announced = status.clean_stop, status.announced or 0
     # This member's own promotion has not taken place, because its server is a standby.
-    own = announced == obs.memory.promotion.promoting_timeline
+    never_promoted = announced == obs.memory.promotion.promoting_timeline
     if (obs.sync_active or obs.quorum_active) and status.announced_by:
         # A member writes its name to /sync before it announces a promotion, and takes it back if that fails.
-        own = own or (obs.cluster.sync.leader or "").lower() != status.announced_by.lower()
-    return None if stop is None or (announced > stop.timeline and not own) else stop
+        never_promoted = never_promoted or (obs.cluster.sync.leader or "").lower() != status.announced_by.lower()
+    return None if stop is None or (announced > stop.timeline and not never_promoted) else stop
 
 
 def of_sync_leader(obs: Observation) -> CleanStop | None:
@@ -87,13 +88,13 @@ def check_commits(obs: Observation) -> Verdict | None:
     holders = [m.name for m in others if _may_have_commits(obs, stop, m.name, obs.answers.peers.get(m.name))]
     if server.replaying:
         holders.append(obs.name)  # the rest may be in its own pg_wal
-    value, limit, lacking = format_lsn(server.position), format_lsn(stop.needed), stop.needed - server.position
-    if lacking > 0:
+    value, limit, missing_bytes = format_lsn(server.position), format_lsn(stop.needed), stop.needed - server.position
+    if missing_bytes > 0:
         behind = wording.position_behind(obs, value, limit)
     else:
         behind = wording.either(obs, "My", f"{obs.name}'s") + f" timeline {server.timeline} does not lead to {limit}"
     behind += f", the last commit before {stop.members[0]} stopped cleanly"
-    loss = f"{lacking} bytes of WAL" if lacking > 0 else "that WAL"
+    loss = f"{missing_bytes} bytes of WAL" if missing_bytes > 0 else "that WAL"
     left = seconds_left(obs)
     if holders and left > 0:
         how_long = "" if left == float("inf") else f" for up to {left:.0f} seconds"
@@ -124,8 +125,8 @@ def _has_all(obs: Observation, stop: CleanStop, timeline: int, position: int, be
 
     A later timeline normally continues from there. The exception is one that began earlier and was never announced,
     because a standby was promoted by hand while the primary ran."""
-    aside = stop.timeline < timeline and 0 < begun < stop.needed and timeline > (obs.cluster.status.announced or 0)
-    return stop.within(timeline, position, begun) and (not aside or remote.configured(obs))
+    by_hand = stop.timeline < timeline and 0 < begun < stop.needed and timeline > (obs.cluster.status.announced or 0)
+    return stop.within(timeline, position, begun) and (not by_hand or remote.configured(obs))
 
 
 def _may_have_commits(obs: Observation, stop: CleanStop, name: str, answer: PeerAnswer | None) -> bool:

@@ -67,7 +67,7 @@ def _check_witnesses(obs: Observation, verdict: Verdict) -> Verdict:
     """Withdraw a yes that relies on a member which has lost WAL, unless the operator accepts the loss."""
     request = requested(obs.cluster)
     named = request is not None and request.candidate == obs.name
-    if request is not None and named and not request.leader:
+    if request is not None and named and not request.leader:  # This is a manual failover to this member.
         return replace(verdict, unproven=True) if lost_wal.missing_witnesses(obs) else verdict
     if (obs.server.primary and obs.pause) or old_data.replaced_by_hand(obs):
         return verdict
@@ -77,10 +77,10 @@ def _check_witnesses(obs: Observation, verdict: Verdict) -> Verdict:
 
 def _other_primary(obs: Observation) -> Verdict | None:
     """Refuse the promotion while the last primary still runs. This overrides every row, even an operator's request."""
-    alive, request = still_writing.check_last_leader(obs), obs.cluster.failover
-    if alive is not None and obs.pause and request is not None and request.candidate == obs.name:
-        return replace(alive, clear_failover=not still_writing.about_to_end(obs))
-    return alive or still_writing.check_unsupervised_server(obs)
+    veto, request = still_writing.check_last_leader(obs), obs.cluster.failover
+    if veto is not None and obs.pause and request is not None and request.candidate == obs.name:
+        return replace(veto, clear_failover=not still_writing.about_to_end(obs))
+    return veto or still_writing.check_unsupervised_server(obs)
 
 
 # ------------------------------------------------------------------------------------------------- rows
@@ -95,10 +95,10 @@ def _pre_promote_failed(obs: Observation) -> Verdict | None:
 
 
 def _just_released_lock(obs: Observation) -> Verdict | None:
-    released_at = obs.memory.election.yielded_at
-    if released_at is None or obs.now >= released_at + obs.dynamic.timing.ttl:
+    yielded_at = obs.memory.election.yielded_at
+    if yielded_at is None or obs.now >= yielded_at + obs.dynamic.timing.ttl:
         return None
-    if not check_candidates(obs, last_resort=True).ok:
+    if not check_candidates(obs, last_resort=True).ok:  # No other member could be promoted, so this one races again.
         return None
     text = f"backoff: skip leader race after releasing the lock because {obs.subject} could not serve as the primary"
     return refuse(Code.PROMOTION, text)

@@ -25,8 +25,8 @@ def evaluate(obs: Observation, request: Failover) -> Verdict | None:
     """Return whether the request lets this member take the free leader lock.
 
     Return None if the request is obsolete, because it names a leader that another member has replaced since."""
-    last = precedence.former_leader(obs)
-    if request.leader and last and last.lower() != request.leader.lower():
+    former_leader = precedence.former_leader(obs)
+    if request.leader and former_leader and former_leader.lower() != request.leader.lower():
         return None
     if request.candidate == obs.name:
         return _as_candidate(obs, request)
@@ -73,8 +73,8 @@ def _open_race(obs: Observation, request: Failover, exclude: str | None) -> Verd
     if precedence.former_leader(obs) and request.leader == obs.name and not _lock_untaken(obs):
         # The former leader takes the lock back only if no other member can take it.
         stop = clean_stop.published(obs)
-        possible = check_candidates(obs, exclude=exclude, at_least=stop.needed if stop else None)
-        return Verdict(not possible.ok, possible.reasons)
+        others_verdict = check_candidates(obs, exclude=exclude, at_least=stop.needed if stop else None)
+        return Verdict(not others_verdict.ok, others_verdict.reasons)
     members = _without_leader(obs, request)
     if obs.sync_active:
         members = [m for m in members if obs.cluster.sync.lists(m.name)]
@@ -104,7 +104,7 @@ def _as_candidate(obs: Observation, request: Failover) -> Verdict:
     if obs.cluster.initialize not in (None, "", obs.server.system_identifier):
         text = f"{action}: the system identifier of the data directory does not match /initialize"
         return refuse(Code.SYSTEM_IDENTIFIER, text)
-    veto = _switchover_veto(obs, request) if request.leader else None
+    veto = _switchover_veto(obs, request) if request.leader else None  # A failover has no leader, and no veto.
     proven = bool(request.leader) or (obs.sync_active and obs.cluster.sync.lists(obs.name, with_leader=True))
     text = f"{action}: {wording.either(obs, 'I am', f'{obs.name} is')} the requested candidate"
     return veto or Verdict(True, (Reason(Code.CANDIDATE, text),), unproven=not proven)
@@ -116,9 +116,9 @@ def _switchover_veto(obs: Observation, request: Failover) -> Verdict | None:
     It needs the WAL from before the leader's clean stop, and every commit that synchronous replication has confirmed.
     A candidate that cannot prove this removes the request, and all members race."""
     if obs.pause and _leader_crashed(obs, request):
-        alive = still_writing.check_switchover_leader(obs, str(request.leader))
-        if alive is not None:
-            return alive
+        veto = still_writing.check_switchover_leader(obs, str(request.leader))
+        if veto is not None:
+            return veto
     elif _leader_crashed(obs, request) and _was_awaited(obs):
         text = f"switchover: {request.leader} failed while it waited for the replay on {obs.name}"
         return Verdict(False, (Reason(Code.CANDIDATE, text, warning=True),), clear_failover=True)

@@ -76,9 +76,9 @@ def keep_leading(obs: Observation) -> Decision | tuple[Reason, ...]:
         published = status.publishable(obs)
         slots = published.slots if published and published.slots else {}
         return ask(AskConsent(needed, slots, try_seconds(obs)))
-    against = [a for a in consent.answers.values() if a.error is not None and a.name in listed]
-    if against:
-        return tuple(_refusal(f"{a.name} has not agreed: {a.error}", a.name) for a in against)
+    refusals = [a for a in consent.answers.values() if a.error is not None and a.name in listed]
+    if refusals:
+        return tuple(_refusal(f"{a.name} has not agreed: {a.error}", a.name) for a in refusals)
     if consent.ended >= obs.lease_until:
         # Another member may have been promoted in between, and its commits must not be lost.
         return (_refusal("the lease ended before all members had agreed", obs.name),)
@@ -115,11 +115,11 @@ def veto(obs: Observation) -> Verdict | None:
     until = earlier_consent_ends(obs)
     if obs.name not in listed:
         why = f"failsafe mode is on and {obs.subject} is not in /failsafe"
-        complete = clean_stop.has_commits(obs, stop) if stop else obs.server.position >= obs.cluster.status.optime
-        if not (request and request.candidate == obs.name) and (wait_left(obs) > 0 or not complete):
-            detail = f"{wait_left(obs):.0f} seconds left" if complete else "and it lacks WAL of the last primary"
+        caught_up = clean_stop.has_commits(obs, stop) if stop else obs.server.position >= obs.cluster.status.optime
+        if not (request and request.candidate == obs.name) and (wait_left(obs) > 0 or not caught_up):
+            detail = f"{wait_left(obs):.0f} seconds left" if caught_up else "and it lacks WAL of the last primary"
             return refuse(Code.FAILSAFE, f"{why}, {detail}")
-    elif obs.now < until:
+    elif obs.now < until:  # This member is listed, but its daemon has just started.
         why = (
             f"{obs.subject} may have consented to a failsafe leader before its daemon started ({until - obs.now:.0f} "
             "seconds left)"
@@ -172,14 +172,14 @@ def led_by(view: Cluster, ping: FailsafePing | None) -> Cluster:
 def slots_view(obs: Observation, ping: FailsafePing | None) -> Observation | None:
     """Return the observation to maintain slots by while the DCS is unreachable, or None to leave them unchanged."""
     cluster = obs.cluster
-    if obs.answers.consent is not None:
+    if obs.answers.consent is not None:  # This is the leader, which has the members' positions from their consents.
         positions = {slot_name(a.name): a.position for a in obs.answers.consent.answers.values() if a.position}
         return replace(obs, cluster=replace(cluster, members=_with_positions(cluster, positions)))
     if ping is None or cluster.leader_name != ping.name:
         return None
-    slots = {**(cluster.status.slots or {}), **ping.slots}
-    known = replace(cluster.status, optime=max(cluster.status.optime, *ping.slots.values(), 0), slots=slots)
-    return replace(obs, cluster=replace(cluster, status=known, members=_with_positions(cluster, ping.slots)))
+    slots = {**(cluster.status.slots or {}), **ping.slots}  # A standby has the positions from the leader's request.
+    newer_status = replace(cluster.status, optime=max(cluster.status.optime, *ping.slots.values(), 0), slots=slots)
+    return replace(obs, cluster=replace(cluster, status=newer_status, members=_with_positions(cluster, ping.slots)))
 
 
 def _with_positions(cluster: Cluster, positions: Mapping[str, int]) -> tuple[Member, ...]:

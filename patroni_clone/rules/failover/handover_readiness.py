@@ -87,13 +87,13 @@ def is_ready(obs: Observation, member: Member, recent_lsn: int) -> bool:
 
     `recent_lsn` is the primary's position of at most that long ago. A replay that stands still never reaches it,
     however small its backlog is."""
-    answer, left = obs.answers.peers[member.name], backlog(obs, member)
-    if not answer.replayed or not left:
+    answer, backlog_bytes = obs.answers.peers[member.name], backlog(obs, member)
+    if not answer.replayed or not backlog_bytes:
         return True
     if answer.replay_blocked or answer.replay_paused:
         return False
     keeps_up = member.tags.nostream or answer.replayed >= recent_lsn
-    return keeps_up and replay_time(left, answer.replay_rate) < READY_SECONDS
+    return keeps_up and replay_time(backlog_bytes, answer.replay_rate) < READY_SECONDS
 
 
 def obstacle(obs: Observation) -> str:

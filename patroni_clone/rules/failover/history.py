@@ -1,4 +1,7 @@
-"""The `/history` key, which records the timelines, why each of them ended, and which member was promoted next."""
+"""The `/history` key, which records the timelines, why each of them ended, and which member was promoted next.
+
+A row is [ended timeline, LSN, reason, time, new leader]. The last two fields may be missing.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,7 @@ STANDBY_CLUSTER_PROMOTED, PROMOTED_AGAIN = "promotion of the standby cluster", "
 
 
 def newest(cluster: Cluster) -> int:
-    """Return the newest known timeline. A leader announces it before its promotion, and may fail before it writes
-    `/history`."""
+    """Return the newest known timeline. A leader announces it first, and may fail before it writes `/history`."""
     return max(cluster.timeline, cluster.status.announced or 0)
 
 
@@ -52,15 +54,15 @@ def rows(lines: Sequence[HistoryLine], stored: History | None, me: str, keep: in
     and the new leader, and older ones keep those that were stored for them. Only the last `keep` rows are returned, or
     all if `keep` is 0."""
     lines = _without_gaps(lines, timeline)
-    known = {(parse_int(r[0]), parse_int(r[1])): r for r in stored.rows} if stored else {}
+    stored_rows = {(parse_int(r[0]), parse_int(r[1])): r for r in stored.rows} if stored else {}
     result: list[list[Any]] = []
     for index, line in enumerate(lines):
         row: list[Any] = [line.timeline, line.lsn, line.reason]
-        before = known.get((line.timeline, line.lsn))
+        stored_row = stored_rows.get((line.timeline, line.lsn))
         if index == len(lines) - 1:
-            row += [line.time, me] if before is None or len(before) < 5 else list(before[3:5])
-        elif before is not None:
-            row += list(before[3:5])
+            row += [line.time, me] if stored_row is None or len(stored_row) < 5 else list(stored_row[3:5])
+        elif stored_row is not None:
+            row += list(stored_row[3:5])
         result.append(row)
     return result[-keep:] if keep else result
 
@@ -76,7 +78,7 @@ def used_timelines(obs: Observation) -> tuple[HistoryLine, ...]:
     announced = obs.cluster.status.announced or 0
     newest = max((line.timeline for line in lines), default=0)
     if announced > max(newest + 1, mine) and announced != obs.memory.promotion.promoting_timeline:
-        lines.append(HistoryLine(announced - 1, 1, "announced for a promotion"))
+        lines.append(HistoryLine(announced - 1, 1, "announced for a promotion"))  # The LSN 1 is a placeholder.
     return tuple(lines) if any(line.timeline >= mine for line in lines) else ()
 
 

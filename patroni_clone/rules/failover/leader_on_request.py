@@ -79,21 +79,21 @@ def _activate_if_due(obs: Observation, request: Failover, at: datetime) -> Decis
 
 def _carry_out(obs: Observation, request: Failover) -> Decision:
     """Begin the demotion for an immediate request, or remove the request if it cannot be met."""
-    action, bare = request_name(request), "switchover" if request.leader else "failover"
+    action, short_name = request_name(request), "switchover" if request.leader else "failover"
     if request.leader and request.leader != obs.name:
         return reject(request, f"{action}: leader name does not match: {request.leader} != {obs.name}")
     if request.candidate == obs.name:
-        return reject(request, f"{action}: I am already the leader, no need to {bare}")
+        return reject(request, f"{action}: I am already the leader, no need to {short_name}")
     if obs.pause and not request.candidate:
         return reject(request, f"{action.capitalize()} is possible only to a specific candidate in a paused state")
-    possible = check_candidates(obs, planned=request.leader is not None)
-    if not possible.ok:
-        decision = reject(request, f"{action}: no healthy members found, {bare} is not possible")
-        return replace(decision, reasons=possible.reasons)
+    verdict = check_candidates(obs, planned=request.leader is not None)
+    if not verdict.ok:
+        decision = reject(request, f"{action}: no healthy members found, {short_name} is not possible")
+        return replace(decision, reasons=verdict.reasons)
     return done(
         f"{action}: demoting myself",
         Begin(f"{action}: demote", GracefulDemote(request.candidate, may_lose=not request.leader)),
-        reasons=possible.reasons,
+        reasons=verdict.reasons,
     )
 
 
@@ -104,14 +104,14 @@ def reject(request: Failover, text: str) -> Decision:
 
 def schedule_messages(obs: Observation) -> list[str]:
     """Return a log message for each future action that is scheduled for this member."""
-    found, request, restart = [], obs.cluster.failover, obs.scheduled_restart
+    scheduled, request, restart = [], obs.cluster.failover, obs.scheduled_restart
     if obs.pause:
         return []
     if request and request.scheduled_at and obs.owner and obs.server.primary:
-        found.append((request_name(request), request.scheduled_at))
+        scheduled.append((request_name(request), request.scheduled_at))
     if restart and obs.cluster.leader_name and obs.action is None:
-        found.append(("restart", restart.at))
-    times = [(action, at, (at - obs.wall).total_seconds()) for action, at in found]
+        scheduled.append(("restart", restart.at))
+    times = [(action, at, (at - obs.wall).total_seconds()) for action, at in scheduled]
     return [f"Awaiting {action} at {at.isoformat()} (in {left:.0f} seconds)" for action, at, left in times if left > 0]
 
 

@@ -7,6 +7,8 @@
 3. The standby asks the other members. It loses if one of them is a primary, has more WAL, or goes first according to
    `precedence.PREFERENCES`.
 4. In quorum mode it needs enough `votes`. In the other modes it waits a while for `missing_peers`.
+
+`wait_left` counts down the first `ttl` seconds after the lock became free, in which a member lets others go first.
 """
 
 from __future__ import annotations
@@ -52,13 +54,13 @@ class _Race(Struct, frozen=True):
 
 def run(obs: Observation, members: Iterable[Member], *, lag_test: bool = True) -> Verdict:
     """Compare this member's WAL with that of `members` and, if `lag_test`, with the leader's published position."""
-    others, lacking = list(members), clean_stop.check_commits(obs)
-    if lacking is None:  # If there was a clean stop, this member has every commit, so its lag does not matter.
+    others, commit_check = list(members), clean_stop.check_commits(obs)
+    if commit_check is None:  # If there was a clean stop, this member has every commit, so its lag does not matter.
         return _run(obs, _Race(others, lag_test and clean_stop.published(obs) is None))
-    if not lacking.ok:
-        return lacking
-    verdict = _run(obs, _Race(others, lag_test=True))
-    return replace(verdict, reasons=lacking.reasons + verdict.reasons)
+    if not commit_check.ok:
+        return commit_check
+    verdict = _run(obs, _Race(others, lag_test=True))  # It lacks commits, but may race without them.
+    return replace(verdict, reasons=commit_check.reasons + verdict.reasons)
 
 
 def _run(obs: Observation, race: _Race) -> Verdict:
@@ -98,12 +100,12 @@ def _lagging(obs: Observation, race: _Race) -> Verdict | None:
 
 
 def _old_timeline(obs: Observation, race: _Race) -> Verdict | None:
-    mine = obs.server.known_timeline
-    if not eligibility.has_missed_promotion(obs, mine or 0):
+    own_timeline = obs.server.known_timeline
+    if not eligibility.has_missed_promotion(obs, own_timeline or 0):
         return None
-    if mine is None:
+    if own_timeline is None:
         return refuse(Code.TIMELINE, wording.unknown_timeline(obs))
-    return refuse(Code.TIMELINE, wording.timeline_behind(obs, mine, obs.cluster.timeline))
+    return refuse(Code.TIMELINE, wording.timeline_behind(obs, own_timeline, obs.cluster.timeline))
 
 
 VETOES: tuple[Callable[[Observation, _Race], Verdict | None], ...] = (
@@ -125,8 +127,8 @@ def _lag(obs: Observation) -> int:
     if not (remote.configured(obs) and server.receiving):
         optime = _published_position(obs, server.timeline, obs.memory.election.dcs_behind)
         return max(optime, obs.memory.election.failsafe_lsn) - server.position
-    last = status.followed
-    return last.position - server.position if last is not None and server.timeline <= last.timeline else 0
+    followed = status.followed  # This is how far the last standby leader had followed the remote server.
+    return followed.position - server.position if followed is not None and server.timeline <= followed.timeline else 0
 
 
 def _published_position(obs: Observation, timeline: int, dcs_behind: bool) -> int:
@@ -163,11 +165,11 @@ class _Comparison(Struct, frozen=True):
 
 def _poll(obs: Observation, members: Iterable[Member]) -> list[Member]:
     """Require the answers of the members that could be promoted or have a vote, and return those members."""
-    voters = obs.cluster.sync if obs.quorum_active else None
-    polled = [m for m in members if not m.tags.nofailover or (voters and voters.lists(m.name, with_leader=True))]
+    sync = obs.cluster.sync if obs.quorum_active else None
+    polled = [m for m in members if not m.tags.nofailover or (sync and sync.lists(m.name, with_leader=True))]
     require_peers(obs, polled)
-    if voters and obs.answers.history is None and any(left_behind(obs, a) for a in obs.answers.peers.values()):
-        raise AnswersNeeded(ReadHistory())
+    if sync and obs.answers.history is None and any(left_behind(obs, a) for a in obs.answers.peers.values()):
+        raise AnswersNeeded(ReadHistory())  # The vote of a member on an older timeline depends on where that ended.
     return polled
 
 
@@ -216,12 +218,12 @@ def is_rival(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
 
 def _compare_standby(obs: Observation, member: Member, answer: PeerAnswer) -> _Comparison:
     """Compare one standby's WAL position and precedence with this member's."""
-    ahead = positions.ahead_reason(obs, member.name, answer)
-    if ahead is not None:
-        ignored = _reason_to_ignore(obs, member, answer)
-        if ignored is None:
-            return _Comparison((ahead,), ahead=True)
-        return _Comparison((ahead, ignored), vote=obs.quorum_active and votes.for_this_member(obs, answer))
+    why_ahead = positions.ahead_reason(obs, member.name, answer)
+    if why_ahead is not None:
+        why_ignored = _reason_to_ignore(obs, member, answer)
+        if why_ignored is None:
+            return _Comparison((why_ahead,), ahead=True)
+        return _Comparison((why_ahead, why_ignored), vote=obs.quorum_active and votes.for_this_member(obs, answer))
     reasons, preferred = precedence.compare(obs, member, answer)
     if preferred or not obs.quorum_active:
         return _Comparison(reasons, preferred=preferred)
@@ -273,8 +275,8 @@ def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | 
 
     They may be unreachable only from here. One of them is then promoted in a moment. That does not apply to the
     leader whose failure has caused this election."""
-    mine, answers = assessment.own_rank(obs), obs.answers.peers
-    if mine is assessment.Rank.HEALTHY or obs.memory.election.unlocked_since is None or wait_left(obs) <= 0:
+    own_rank, answers = assessment.own_rank(obs), obs.answers.peers
+    if own_rank is assessment.Rank.HEALTHY or obs.memory.election.unlocked_since is None or wait_left(obs) <= 0:
         return None
     standbys = [m for m in polled if obs.last_leader is None or m.name != obs.last_leader.name]
     unanswered = [
@@ -282,7 +284,7 @@ def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | 
     ]
     if not unanswered:
         return None
-    text = f"{' and '.join(unanswered)} may be healthier than {obs.subject} ({precedence.WORSE[mine]})"
+    text = f"{' and '.join(unanswered)} may be healthier than {obs.subject} ({precedence.WORSE[own_rank]})"
     return Reason(Code.ABLE, f"{text}. Waiting for up to {wait_left(obs):.0f} seconds", unanswered[0])
 
 

@@ -54,8 +54,8 @@ def update_note(obs: Observation) -> tuple[Step, ...]:
     """Note that this member has lost WAL, or that it has caught up with a primary since."""
     server, note, leader = obs.server, obs.memory.election.note, obs.cluster.leader_member
     if behind_here(obs):
-        found = not (note.lost_wal or server.replaying)
-        return (election_memory.noted_lost_wal(note, lost=True),) if found else ()
+        newly_found = not (note.lost_wal or server.replaying)
+        return (election_memory.noted_lost_wal(note, lost=True),) if newly_found else ()
     if not note.lost_wal or leader is None:
         return ()
     follows = server.receiving and leader.is_primary and server.timeline >= history.newest(obs.cluster)
@@ -96,7 +96,7 @@ def _is_covered(obs: Observation, name: str) -> bool:
     """Return True if the member has reported the end of its WAL, and this member has all of that WAL."""
     answer = obs.answers.peers.get(name)
     if answer is None or answer.error or answer.replaying:
-        return name == obs.name
+        return name == obs.name  # This member never asks itself.
     return left_behind(obs, answer) or positions.ahead_reason(obs, name, answer) is None
 
 
@@ -117,18 +117,18 @@ def wait_reason(obs: Observation) -> Reason | None:
         return Reason(Code.LOST_WAL, text)
     if not missing_witnesses(obs):
         return None
-    known = {name: Member(name) for name in _listed(obs)} | {m.name: m for m in outdated_dcs.possible_holders(obs)}
-    others = [m for m in known.values() if m.name not in (obs.name, *obs.options.removed_members)]
+    by_name = {name: Member(name) for name in _listed(obs)} | {m.name: m for m in outdated_dcs.possible_holders(obs)}
+    others = [m for m in by_name.values() if m.name not in (obs.name, *obs.options.removed_members)]
     require_peers(obs, others)
-    holders = [member.name for member in others if _may_have_more(obs, member)]
-    affected = missing_witnesses(obs)
-    if not (holders and affected):
+    maybe_ahead = [member.name for member in others if _may_have_more(obs, member)]
+    affected = missing_witnesses(obs)  # The answers that have just been required may change the result.
+    if not (maybe_ahead and affected):
         return None
     text = (
-        f"{describe(affected)}, so {' and '.join(holders)} may have acknowledged commits that {obs.subject} lacks. "
-        f"Waiting. {advice.manual_failover(obs, holders, 'their loss')}"
+        f"{describe(affected)}, so {' and '.join(maybe_ahead)} may have acknowledged commits that {obs.subject} lacks. "
+        f"Waiting. {advice.manual_failover(obs, maybe_ahead, 'their loss')}"
     )
-    return Reason(Code.LOST_WAL, text, holders[0], warning=True)
+    return Reason(Code.LOST_WAL, text, maybe_ahead[0], warning=True)
 
 
 def _files_lack_wal(obs: Observation) -> bool:

@@ -33,11 +33,11 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
             return Reason(Code.POSITION, text, member.name)
     if left <= 0:
         return None
-    late = _seconds_for_late_members(obs, since, left) if _has_followed_no_leader(obs) else 0.0
-    if late <= 0:
+    late_left = _seconds_for_late_members(obs, since, left) if _has_followed_no_leader(obs) else 0.0
+    if late_left <= 0:
         return _wait_for_known_wal(obs, polled, left)
     text = "This server was a standby, and has not followed a leader since its start. Waiting for up to"
-    return Reason(Code.POSITION, f"{text} {late:.0f} seconds for members that may have more WAL")
+    return Reason(Code.POSITION, f"{text} {late_left:.0f} seconds for members that may have more WAL")
 
 
 def _seconds_for_late_members(obs: Observation, unlocked_since: float, left: float) -> float:
@@ -86,8 +86,8 @@ def _has_followed_no_leader(obs: Observation) -> bool:
     cleanly. Outdated keys show neither."""
     if outdated_dcs.may_hide_last_leader(obs):
         return not obs.memory.election.in_touch
-    led = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
-    if not obs.memory.recovery.was_standby or led or clean_stop.last(obs) is not None:
+    led_last = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
+    if not obs.memory.recovery.was_standby or led_last or clean_stop.last(obs) is not None:
         return False
     return obs.memory.election.last_led_view is None or not obs.tags.nostream
 
@@ -112,16 +112,16 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
     down = may_report_position(answer) and (member.role == Role.DEMOTED or not member.running)
     recovers = was_primary and not member.trouble and (down or answer.replaying)
     timeout: float = obs.dynamic.primary_start_timeout
-    minimum = _LEASES_AFTER_POWER_FAILURE * obs.dynamic.timing.ttl
+    power_failure_wait = _LEASES_AFTER_POWER_FAILURE * obs.dynamic.timing.ttl
     if answer.unreadable:  # A volume may be mounted late, but on a broken one no start is tried, so none fails.
-        timeout = min(timeout, minimum)
-    if not _has_followed_no_leader(obs):
+        timeout = min(timeout, power_failure_wait)
+    if not _has_followed_no_leader(obs):  # This standby has followed the last primary.
         if has_more and not was_primary:
             return min(timeout, obs.dynamic.timing.ttl)
         in_new_pod = member.replaced_pod and (answer.server_down or answer.replaying)
         return timeout if recovers and (memory.free_after_pause or in_new_pod) and clean_stop.last(obs) is None else 0.0
-    if recovers and not answer.replaying:
-        return max(timeout, minimum)
+    if recovers and not answer.replaying:  # The former primary's server is still down.
+        return max(timeout, power_failure_wait)
     return timeout if answer.replaying or has_more else 0.0
 
 

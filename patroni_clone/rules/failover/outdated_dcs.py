@@ -3,12 +3,14 @@
 A DCS that runs on the members stops with them, so it can miss the clean stop of the primary. It can also return with
 old keys or with none, and then name a standby that lacks commits. The keys are in doubt in two cases:
 
-* They are older than a member's `ElectionNote`. That member reports this in its member key.
+* They are older than a member's *note* (`ElectionNote`), which it saves on its disk. It reports this in its member key.
 * The DCS runs on the members, this member has been out of touch, and no majority of the members answers with its data.
 
 The election then compares the WAL of all members instead of relying on `/sync`, and waits for members that may have
 more. These rules apply only in the synchronous modes, and if `primary_return_timeout` is longer than `ttl`. Otherwise
 the configuration permits the loss, and the wait in `missing_peers` is enough.
+
+A member is *in touch* once it has been the primary or streamed under one since its daemon started or regained the DCS.
 """
 
 from __future__ import annotations
@@ -43,9 +45,9 @@ def update_note(obs: Observation) -> tuple[Step, ...]:
 
     That finding lasts until there is a primary, because a member that finds its old lock publishes its position."""
     memory, server, leader = obs.memory.election, obs.server, obs.cluster.leader_member
-    before = memory.note
+    previous = memory.note
     if server.data_dir is DataDir.EMPTY or remote.configured(obs) or data_version.published_state(obs):
-        note = ElectionNote()
+        note = ElectionNote()  # The note no longer applies to these data.
     elif leader is not None and _describes_cluster(obs, leader):
         protected = protected_commits.held(obs)
         note = ElectionNote(
@@ -55,12 +57,12 @@ def update_note(obs: Observation) -> tuple[Step, ...]:
             max(obs.cluster.timeline, 1),
             obs.cluster.status.optime,
             protected,
-            before.broken and protected == before.protected,
-            lost_wal=before.lost_wal,
+            previous.broken and protected == previous.protected,  # `broken` ends with the position that it was set for.
+            lost_wal=previous.lost_wal,
         )
-    else:
+    else:  # The DCS shows no primary that can be trusted, so the note stays as it is.
         return (election_memory.DCS_BEHIND,) if not memory.dcs_behind and _behind_note(obs) else ()
-    return () if note == before and not memory.dcs_behind else (election_memory.noted(note),)
+    return () if note == previous and not memory.dcs_behind else (election_memory.noted(note),)
 
 
 def _leads(obs: Observation) -> bool:
@@ -123,18 +125,18 @@ def wait_reason(obs: Observation) -> Reason | None:
         require_peers(obs, members)
     else:
         return None
-    holders = [m.name for m in members if _is_ahead(obs, m) or (m in awaited and _may_return(obs, m))]
+    maybe_ahead = [m.name for m in members if _is_ahead(obs, m) or (m in awaited and _may_return(obs, m))]
     left = float("inf") if _synchronous(obs) else clean_stop.seconds_left(obs)
-    if not holders or left <= 0:
+    if not maybe_ahead or left <= 0:
         return None
     how_long = "" if left == float("inf") else f" for up to {left:.0f} seconds"
     text = (
-        f"{cause}, and {' and '.join(holders)} may have commits that {obs.subject} lacks. Waiting{how_long}. "
-        f"{advice.manual_failover(obs, holders, 'their loss')}"
+        f"{cause}, and {' and '.join(maybe_ahead)} may have commits that {obs.subject} lacks. Waiting{how_long}. "
+        f"{advice.manual_failover(obs, maybe_ahead, 'their loss')}"
     )
     if _synchronous(obs) and obs.options.dcs_on_members is None and not (obs.quorum_store or obs.dcs_outdated):
         text += ". If the DCS runs on other machines, set postgresql.dcs_on_members to false instead"
-    return Reason(Code.OUTDATED_DCS, text, holders[0], warning=True)
+    return Reason(Code.OUTDATED_DCS, text, maybe_ahead[0], warning=True)
 
 
 def may_hide_last_leader(obs: Observation) -> bool:
@@ -151,11 +153,11 @@ def without_outdated_sync(obs: Observation) -> Observation | None:
     sync = obs.cluster.sync
     if not (_applies(obs) and sync.active and _in_doubt(obs)):
         return None
-    listed_answers = any(
+    sync_member_answered = any(
         sync.lists(m.name, with_leader=True) and _complete_answer(obs, m.name) for m in possible_holders(obs)
     )
-    outranked = listed_answers or _all_commits_seen(obs)
-    return replace(obs, cluster=replace(obs.cluster, sync=SyncState())) if outranked else None
+    wal_decides = sync_member_answered or _all_commits_seen(obs)
+    return replace(obs, cluster=replace(obs.cluster, sync=SyncState())) if wal_decides else None
 
 
 def _synchronous(obs: Observation) -> bool:
@@ -171,18 +173,18 @@ def _on_members(obs: Observation) -> bool:
     """Return True if the DCS may have been lost with the members' disks.
 
     Release 1.2.0 of `patronictl setup` wrote only the founding members, wherever the DCS ran."""
-    stated = obs.options.dcs_on_members
-    return obs.quorum_store or (bool(obs.options.founding_members) if stated is None else stated)
+    configured = obs.options.dcs_on_members
+    return obs.quorum_store or (bool(obs.options.founding_members) if configured is None else configured)
 
 
 def _in_doubt(obs: Observation) -> bool:
     """Return True if the keys may be outdated. All other members have then been asked."""
-    known = obs.dcs_outdated
-    if not known and (obs.memory.election.in_touch or not _on_members(obs)):
+    known_outdated = obs.dcs_outdated
+    if not known_outdated and (obs.memory.election.in_touch or not _on_members(obs)):
         return False
     others = possible_holders(obs)
     require_peers(obs, others)
-    return known or _majority_lost(obs, others)
+    return known_outdated or _majority_lost(obs, others)
 
 
 def _majority_lost(obs: Observation, others: list[Member]) -> bool:
@@ -200,8 +202,8 @@ def _majority_lost(obs: Observation, others: list[Member]) -> bool:
 def possible_holders(obs: Observation) -> list[Member]:
     """Return every other member that may have the cluster's data, whether or not the DCS lists it."""
     saved = [Member(name, {"api_url": url}) for name, url in obs.known_peers.items() if name != obs.name]
-    known = {m.name: m for m in (*(founding_members(obs) or saved), *positions.other_members(obs))}
-    return [m for m in known.values() if not _ruled_out(obs, m.name)]
+    by_name = {m.name: m for m in (*(founding_members(obs) or saved), *positions.other_members(obs))}
+    return [m for m in by_name.values() if not _ruled_out(obs, m.name)]
 
 
 def _ruled_out(obs: Observation, name: str) -> bool:
@@ -226,7 +228,7 @@ def _missing(obs: Observation) -> set[str]:
 def _all_commits_seen(obs: Observation) -> bool:
     """Return True if each protected commit is on this member or on one that has answered."""
     memory, missing = obs.memory.election, _missing(obs)
-    if not missing or not _synchronous(obs):
+    if not missing or not _synchronous(obs):  # Without synchronous standbys, any missing member may have commits.
         return not missing
     if obs.dynamic.synchronous_mode_strict and len(missing) == 1:
         return True  # Each commit is on two members.

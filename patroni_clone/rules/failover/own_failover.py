@@ -34,16 +34,16 @@ def update_memory(obs: Observation) -> tuple[Step, ...]:
         timeline, contenders = 0, None
     elif obs.server.in_recovery is False and obs.action is None:
         timeline, contenders = obs.server.timeline, None
-    elif cluster.timeline > timeline:
+    elif cluster.timeline > timeline:  # Another member has been promoted.
         timeline, contenders = 0, None
-    elif contenders is not None:
+    elif contenders is not None:  # This member has stepped down. The contenders are those that have had the lock since.
         announced_by = cluster.status.announced_by if (cluster.status.announced or 0) > timeline else None
         contenders |= {name for name in (cluster.leader_name, announced_by) if name and name != obs.name}
     if (timeline, contenders) == (memory.primary_timeline, memory.contenders):
         return ()
-    noted = promotion_memory.succession_noted(timeline, contenders)
-    returned = memory.contenders and contenders is None and timeline
-    return (noted | promotion_memory.returned(obs.now) if returned else noted,)
+    update = promotion_memory.succession_noted(timeline, contenders)
+    returned = memory.contenders and contenders is None and timeline  # Others have tried, and it leads again.
+    return (update | promotion_memory.returned(obs.now) if returned else update,)
 
 
 def has_returned(obs: Observation) -> bool:
@@ -65,18 +65,18 @@ def waiver_for_promotion(obs: Observation) -> Waiver:
         return Waiver.ARCHIVE
     stop = clean_stop.last(obs)
     complete = stop is not None and stop.timeline == obs.server.timeline and clean_stop.has_commits(obs, stop)
-    return Waiver.ARCHIVE if complete and _step_down(obs) else Waiver.NONE
+    return Waiver.ARCHIVE if complete and _published_step_down(obs) else Waiver.NONE
 
 
 def waiver_for_start(obs: Observation) -> Waiver:
     """Return whether this member starts its server without the archive while it has no upstream."""
-    stop = _step_down(obs) and clean_stop.last(obs)
+    stop = _published_step_down(obs) and clean_stop.last(obs)
     successor = obs.owner and bool(stop and obs.name in stop.members)
     complete = successor or obs.memory.promotion.contenders == frozenset()
     return Waiver.ARCHIVE if complete and not (obs.pause or obs.memory.election.note.lost_wal) else Waiver.NONE
 
 
-def _step_down(obs: Observation) -> CleanStop | None:
+def _published_step_down(obs: Observation) -> CleanStop | None:
     """Return what the last primary has published if it has stepped down by itself."""
     stop = obs.cluster.status.clean_stop
     return stop if stop is not None and stop.stepped_down else None

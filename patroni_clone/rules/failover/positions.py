@@ -63,19 +63,19 @@ def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | No
     The timeline is compared before the position, because WAL that a former primary wrote past the end of its timeline
     is no longer part of the cluster. A standby on a foreign timeline counts only its WAL up to that timeline, unless
     the member lags too far to be promoted instead."""
-    mine, branch = obs.server, foreign_timeline.branch_point(obs)
+    server, branch = obs.server, foreign_timeline.branch_point(obs)
     continues = branch is not None and answer.timeline == branch[0] and answer.position >= branch[1]
     if continues and not eligibility.lags_too_far(obs, obs.cluster.status.optime - answer.position):
-        text = f"{name} is on the cluster's timeline, and {obs.subject} is on the foreign timeline {mine.timeline}"
-        return Reason(Code.TIMELINE, text, name, answer.timeline, mine.timeline)
-    if 0 < mine.timeline < answer.timeline and not remote.configured(obs):
+        text = f"{name} is on the cluster's timeline, and {obs.subject} is on the foreign timeline {server.timeline}"
+        return Reason(Code.TIMELINE, text, name, answer.timeline, server.timeline)
+    if 0 < server.timeline < answer.timeline and not remote.configured(obs):
         whose = wording.either(obs, "my", f"{obs.name}'s")
-        text = f"Timeline {answer.timeline} of {name} is ahead of {whose} timeline {mine.timeline}"
-        return Reason(Code.TIMELINE, text, name, answer.timeline, mine.timeline)
-    if answer.position > mine.position:
+        text = f"Timeline {answer.timeline} of {name} is ahead of {whose} timeline {server.timeline}"
+        return Reason(Code.TIMELINE, text, name, answer.timeline, server.timeline)
+    if answer.position > server.position:
         by_name = f"WAL position of {name} is ahead of {obs.name}'s WAL position"
         text = wording.either(obs, f"Wal position of {name} is ahead of my wal position", by_name)
-        return Reason(Code.POSITION, text, name, format_lsn(answer.position), format_lsn(mine.position))
+        return Reason(Code.POSITION, text, name, format_lsn(answer.position), format_lsn(server.position))
     return None
 
 
@@ -92,7 +92,7 @@ def check_lock_holder(obs: Observation) -> Reason | None:
     """Return why this standby, which holds the leader lock, may lack commits, or None if no reachable member has more.
 
     While the standby replays its own WAL, its position proves nothing, so any other reason is returned first."""
-    members, position = other_members(obs), None
+    members, position_reason = other_members(obs), None
     require_peers(obs, members)
     for member in members:
         answer = obs.answers.peers.get(member.name)
@@ -103,5 +103,5 @@ def check_lock_holder(obs: Observation) -> Reason | None:
         ahead = None if member.tags.nofailover or diverged(obs, member) else ahead_reason(obs, member.name, answer)
         if ahead is not None and (ahead.test == Code.TIMELINE or not obs.server.replaying):
             return replace(ahead, warning=True)
-        position = position or ahead
-    return position
+        position_reason = position_reason or ahead
+    return position_reason

@@ -5,6 +5,7 @@ much WAL, so that no commit is lost for convenience. If it has much less to repl
 more logical slots, it first streams the WAL that it lacks from this member; see `following`.
 
 No member waits longer than `ttl` seconds, because the preferred member may be unable to take the leader lock.
+A row returns `_NO_WAIT` if this member wins by its criterion, and None to leave the choice to the next row.
 """
 
 from __future__ import annotations
@@ -76,14 +77,14 @@ class _Rival(Struct, frozen=True):
 
 def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
     """Return whether the other standby, which is not ahead of this member, goes first."""
-    wanted = answer.site is not None and answer.site == _target_site(obs)
-    if wait_left(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not wanted):
+    in_requested_site = answer.site is not None and answer.site == _target_site(obs)
+    if wait_left(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not in_requested_site):
         return _NO_WAIT
     if own_failover.has_tried(obs, member.name):
         return _NO_WAIT  # It would win again, and fail again.
     held_lock = obs.last_leader is not None and obs.last_leader.name == member.name
-    near = obs.cluster.status.optime - answer.position <= obs.dynamic.maximum_lag_on_failover
-    can_catch_up = not held_lock and answer.timeline == obs.server.timeline and near
+    within_lag = obs.cluster.status.optime - answer.position <= obs.dynamic.maximum_lag_on_failover
+    can_catch_up = not held_lock and answer.timeline == obs.server.timeline and within_lag
     rival = _Rival(member, answer, answer.position == obs.server.position, held_lock, can_catch_up)
     for row in PREFERENCES:
         preference = row(obs, rival)
@@ -93,7 +94,9 @@ def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
 
 
 def _health(obs: Observation, rival: _Rival) -> Preference | None:
-    mine, theirs = assessment.own_rank(obs), assessment.rank(obs, rival.member, rival.answer)
+    """The healthier member goes first if it is `ready`. This member also waits for one with less WAL if it is unable
+    itself, or if it has the wrong collation versions and the other can catch up."""
+    mine, theirs = assessment.own_rank(obs), assessment.rank(obs, rival.member, rival.answer)  # Lower is better.
     unable = mine is assessment.Rank.UNABLE and not _not_promoted(obs, rival.member)
     if theirs < mine and (unable or rival.ready or (mine is assessment.Rank.COLLATION and rival.can_catch_up)):
         return _wait_for(obs, rival, Code.ABLE, f"is healthier than {obs.subject} ({WORSE[mine]})")
@@ -169,13 +172,13 @@ def _logical_slots(obs: Observation, rival: _Rival) -> Preference | None:
 
 
 def _slot_advantage(obs: Observation, first: str, second: str) -> list[str]:
-    """Return the slots for which one member now goes before another. The operator's choice of a member prevails."""
-    ahead, behind, request = obs.cluster.member(first), obs.cluster.member(second), requested(obs.cluster)
-    if ahead is None or behind is None or obs.dynamic.timing.ttl - wait_left(obs) >= _SLOT_SECONDS:
+    """Return the slots for which `first` now goes before `second`. The operator's choice of a member prevails."""
+    preferred, other, request = obs.cluster.member(first), obs.cluster.member(second), requested(obs.cluster)
+    if preferred is None or other is None or obs.dynamic.timing.ttl - wait_left(obs) >= _SLOT_SECONDS:
         return []
-    if ahead.tags.failover_priority < behind.tags.failover_priority or (request and request.candidate == second):
+    if preferred.tags.failover_priority < other.tags.failover_priority or (request and request.candidate == second):
         return []
-    return slot_copies.additional_copies(ahead, behind, obs.dynamic)
+    return slot_copies.additional_copies(preferred, other, obs.dynamic)
 
 
 def slots_decide(obs: Observation) -> bool:
@@ -227,7 +230,6 @@ def former_leader(obs: Observation) -> str | None:
 
 
 def _not_promoted(obs: Observation, member: Member) -> bool:
-    """Return True if the member held the lock last and was not promoted. Waiting for it would let it win again and
-    again."""
+    """Return True if the member held the lock last and was not promoted. If awaited, it would win again and again."""
     last = obs.last_leader
     return last is not None and last.name == member.name and last.role not in (Role.PRIMARY, Role.STANDBY_LEADER)

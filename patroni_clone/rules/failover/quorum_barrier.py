@@ -72,7 +72,7 @@ def _answers_awaited(obs: Observation, members: tuple[Member, ...], needed: int)
     The first ones normally suffice. If they did not, the slower members are awaited too. With a short `ttl`, that
     excludes the former primary for a while, because it has probably failed and would use up the request's timeout."""
     since = obs.memory.promotion.postponed_since
-    if since is None:
+    if since is None:  # This is the first request, because the promotion has not been postponed yet.
         return needed
     if obs.dynamic.timing.short and obs.now < since + VOTER_TIMEOUT_SECONDS:
         return max(needed, sum(member.name != obs.cluster.sync.leader for member in members))
@@ -80,6 +80,7 @@ def _answers_awaited(obs: Observation, members: tuple[Member, ...], needed: int)
 
 
 def _release_if_overtaken(obs: Observation, final: list[PeerAnswer]) -> Decision | None:
+    """Release the lock if a voter's final position is beyond this server's. The former primary does not count."""
     for answer in final:
         ahead = answer.timeline == obs.server.timeline and answer.position > obs.server.position
         if ahead and answer.name != obs.cluster.sync.leader:
@@ -111,9 +112,9 @@ def _votes_needed(obs: Observation) -> int:
     sync, memory = obs.cluster.sync, obs.memory.replication.sync
     if not obs.quorum_active or sync.leader == obs.name or memory.unproven or clean_stop.of_sync_leader(obs):
         return 0
-    if memory.raced != sync.revision:
+    if memory.raced != sync.revision:  # `/sync` has changed since the election.
         return 0  # `sync.before_promotion` releases the lock
-    return sync.quorum + (not sync.lists(obs.name))
+    return sync.quorum + (not sync.lists(obs.name))  # A winner outside `/sync` has no vote of its own.
 
 
 def _member(obs: Observation, name: str) -> Member | None:
@@ -130,10 +131,10 @@ def _is_final(obs: Observation, answer: PeerAnswer) -> bool:
     if answer.error or not answer.in_recovery or answer.replaying:
         return False
     since = obs.memory.promotion.postponed_since
-    here = (s.application_name.lower() for s in obs.server.walsenders if s.state in ("catchup", "streaming"))
+    attached_here = (s.application_name.lower() for s in obs.server.walsenders if s.state in ("catchup", "streaming"))
     return (
         answer.detached
-        or answer.name.lower() in here
+        or answer.name.lower() in attached_here
         or (since is not None and obs.now >= since + VOTER_TIMEOUT_SECONDS)
     )
 
@@ -146,10 +147,10 @@ def vote(obs: Observation) -> Decision | None:
 
     A voter that can read the DCS votes only for the lock holder, and follows it. Otherwise it has to believe the
     request, and follows no server."""
-    request, given, server = obs.memory.election.vote_request, obs.memory.election.vote, obs.server
+    request, given_vote, server = obs.memory.election.vote_request, obs.memory.election.vote, obs.server
     if request is None or obs.now >= request.at + _REQUEST_SECONDS:
         return None
-    if obs.answers.detached is not None or (given is not None and given.candidate == request.candidate):
+    if obs.answers.detached is not None or (given_vote is not None and given_vote.candidate == request.candidate):
         return None
     standby = server.running and server.in_recovery and server.role not in PRIMARY_ROLES
     if not standby or server.replaying or obs.action is not None:
@@ -163,8 +164,8 @@ def vote(obs: Observation) -> Decision | None:
 def forget_expired_vote(obs: Observation) -> tuple[Step, ...]:
     """Forget a vote as soon as this member may follow a server other than the candidate, the election is over, or
     this member has won it after all."""
-    given = obs.memory.election.vote
-    if given is None or (obs.now < given.binding_until and not obs.owner):
+    given_vote = obs.memory.election.vote
+    if given_vote is None or (obs.now < given_vote.binding_until and not obs.owner):
         return ()
-    over = obs.cluster.leader_name != given.candidate or obs.cluster.sync.leader == given.candidate
+    over = obs.cluster.leader_name != given_vote.candidate or obs.cluster.sync.leader == given_vote.candidate
     return (election_memory.VOTE_ENDED,) if over else ()

@@ -25,14 +25,14 @@ def evaluate(obs: Observation) -> Verdict:
 
 def _while_paused(obs: Observation) -> Verdict:
     """Accept the primary that the operator has left running, unless its member has missed a promotion."""
-    ours, theirs, former = obs.server.system_identifier, obs.cluster.initialize, obs.memory.election.last_led_view
+    ours, theirs, last_view = obs.server.system_identifier, obs.cluster.initialize, obs.memory.election.last_led_view
     if theirs not in (None, "", ours):
         return refuse(Code.SYSTEM_IDENTIFIER, "this primary belongs to another cluster", value=ours, limit=theirs)
-    mine, stored = obs.server.known_timeline or 1, history.newest(obs.cluster)
-    newest = stored if old_data.missed_promotion(obs, mine) else 0
-    if former is not None and former.leader_name != obs.name and history.newest(former) > stored:
-        newest = history.newest(former)  # The DCS has lost its keys since.
-    veto = _old_timeline(obs, newest) or (None if 0 < stored <= mine else _newer_primary(obs))
+    own_timeline, in_dcs = obs.server.known_timeline or 1, history.newest(obs.cluster)
+    newest = in_dcs if old_data.missed_promotion(obs, own_timeline) else 0
+    if last_view is not None and last_view.leader_name != obs.name and history.newest(last_view) > in_dcs:
+        newest = history.newest(last_view)  # The DCS has lost its keys since.
+    veto = _old_timeline(obs, newest) or (None if 0 < in_dcs <= own_timeline else _newer_primary(obs))
     return veto or Verdict(True, (Reason(Code.PRIMARY, "PostgreSQL is a running primary"),))
 
 

@@ -38,16 +38,16 @@ def check_unsupervised_server(obs: Observation) -> Verdict | None:
         return None
     if obs.answers.divergence is None:
         raise AnswersNeeded(CheckDivergence(server))
-    found = obs.answers.divergence.remote
-    if found is None or found.in_recovery or found.system_identifier not in ("", obs.server.system_identifier):
+    remote = obs.answers.divergence.remote
+    if remote is None or remote.in_recovery or remote.system_identifier not in ("", obs.server.system_identifier):
         return None
     text = (
         f"PostgreSQL of {server.name} is still a primary, and its daemon does not answer. "
         "Start that daemon, or stop that server"
     )
     request = obs.cluster.failover
-    refused = request is not None and request.candidate == obs.name and obs.cluster.status.clean_stop is None
-    return Verdict(False, (Reason(Code.PRIMARY, text, server.name, warning=True),), clear_failover=refused)
+    drop_request = request is not None and request.candidate == obs.name and obs.cluster.status.clean_stop is None
+    return Verdict(False, (Reason(Code.PRIMARY, text, server.name, warning=True),), clear_failover=drop_request)
 
 
 def _unsupervised_server(obs: Observation) -> Upstream | None:
@@ -95,8 +95,8 @@ def switchover_under_way(obs: Observation) -> bool:
     if obs.memory.handover.handing_over and obs.cluster.unlocked:
         # Another member may have become the primary unseen, but then it has announced a timeline and replaced `stop`.
         return stop is not None or (obs.cluster.status.announced or 0) <= obs.server.timeline
-    now = request is None or (request.leader is None and request.scheduled_at is None)
-    if now and obs.cluster.unlocked and stop is not None and len(stop.members) > 1:
+    no_switchover = request is None or (request.leader is None and request.scheduled_at is None)
+    if no_switchover and obs.cluster.unlocked and stop is not None and len(stop.members) > 1:
         # The leader has handed over, because its daemon stopped cleanly or for a failover. That does not count if it
         # happened before a reboot, after which the operator starts the servers.
         return obs.last_leader is not None and obs.last_leader.name == stop.members[0]

@@ -26,12 +26,12 @@ def apply_veto(obs: Observation, decision: Decision) -> Decision:
     """Return `decision`, unless it acquires the lock while an unlisted member is, or may be, the primary."""
     if not _applies(obs) or not any(isinstance(step, Acquire) for step in decision.steps):
         return decision
-    listed, before = obs.cluster.by_name, obs.memory.election.unlisted_primary
+    listed, found_earlier = obs.cluster.by_name, obs.memory.election.unlisted_primary
     members = unlisted_members(obs.known_peers, listed)
     if members and obs.answers.unlisted is None:
         return ask(AskUnlistedPeers(members))
-    primary = find_primary(before, listed, obs.answers.unlisted or {}, obs.server.system_identifier)
-    if primary != before:
+    primary = find_primary(found_earlier, listed, obs.answers.unlisted or {}, obs.server.system_identifier)
+    if primary != found_earlier:
         decision = replace(decision, steps=(election_memory.unlisted_primary_checked(primary), *decision.steps))
     if primary is None:
         return decision

@@ -43,14 +43,14 @@ def tally(obs: Observation, votes: int, other_ahead: bool, reasons: tuple[Reason
     if votes >= sync.quorum:
         return Verdict(True, reasons)
     text = f"{obs.subject} has {votes} of {sync.quorum} required votes"
-    short = Reason(Code.QUORUM, text, value=votes, limit=sync.quorum)
+    shortfall = Reason(Code.QUORUM, text, value=votes, limit=sync.quorum)
     if votes < 0:
         listed = [name for name in (sync.leader, *sync.voters) if name]
         text = f"{obs.subject} is not in /sync, and no member in /sync has voted for it ({', '.join(listed)})"
         down = ", ".join(name for name in listed if _is_down(obs, name))
-        short = Reason(Code.QUORUM, f"{text}. Start {down}" if down else text)
-    complete = (sync.leader is not None and sync.leader.lower() == obs.name.lower()) or clean_stop.complete(obs)
-    return Verdict(not other_ahead and complete, (*reasons, short))
+        shortfall = Reason(Code.QUORUM, f"{text}. Start {down}" if down else text)
+    has_all_wal = (sync.leader is not None and sync.leader.lower() == obs.name.lower()) or clean_stop.complete(obs)
+    return Verdict(not other_ahead and has_all_wal, (*reasons, shortfall))
 
 
 def _is_down(obs: Observation, name: str) -> bool:
@@ -88,7 +88,8 @@ def _never_followed(obs: Observation, answer: PeerAnswer) -> bool:
         return True  # This member has followed the last successor, which may have failed before it updated /sync.
     leader = (obs.cluster.sync.leader or "").lower()
     rows = obs.cluster.history.rows if obs.cluster.history else ()
-    begun = [parse_int(row[0]) or 0 for row in rows if len(row) >= 5 and str(row[4]).lower() == leader]
+    # A row of /history is [ended timeline, LSN, reason, time, the member that was promoted].
+    ended_timelines = [parse_int(row[0]) or 0 for row in rows if len(row) >= 5 and str(row[4]).lower() == leader]
     if leader and (status.announced_by or "").lower() == leader and (status.announced or 0) > answer.timeline:
         return True  # The leader failed before it wrote its row to /history.
-    return bool(leader) and any(ended >= answer.timeline for ended in begun)
+    return bool(leader) and any(ended >= answer.timeline for ended in ended_timelines)

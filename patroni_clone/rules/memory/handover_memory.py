@@ -23,8 +23,7 @@ class HandoverMemory(Struct, frozen=True):
     """This daemon has stopped its primary for a switchover, and has seen no primary since. It restores one even if the
     cluster is paused."""
     switchover_cancelled: bool = False
-    """The current switchover was cancelled after it had stopped this primary, and is starting it as the
-    primary again."""
+    """The current switchover was cancelled after it had stopped this primary, and is restarting it as the primary."""
     planned_demotion: bool = False
     """`patronictl demote-cluster` has made this cluster a standby cluster; see `demotion`."""
     replay_wait: ReplayWait | None = None

@@ -23,7 +23,7 @@ class LastPrimary(Struct, frozen=True):
     crashed_at: float | None = None
     """When the server crashed, or None if it has not."""
     insufficient: int = 0
-    """The WAL was read, and may contain a commit beyond this position."""
+    """The standbys' position at the last failover attempt. The crashed server's WAL may contain a commit beyond it."""
     obstacle: str = ""
     """The last logged reason against a failover."""
     foreign_receivers: tuple[str, ...] = ()
@@ -43,8 +43,7 @@ class RecoveryMemory(Struct, frozen=True):
     """The number of consecutive failed starts. It is reset when their cause may have been removed: the configuration
     has changed, a disk works again or has free space, a restart was requested, or pg_rewind has run."""
     start_timeout: float | None = None
-    """The timeout in seconds that a restart request gave for the current start. Otherwise `primary_start_timeout`
-    applies."""
+    """The timeout in seconds that a restart request gave for this start, instead of `primary_start_timeout`."""
     was_standby: bool | None = None
     """The server was a standby when it was last started, and has not streamed from a leader since. None means that
     another daemon started it."""

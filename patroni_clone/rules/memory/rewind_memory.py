@@ -13,12 +13,12 @@ from .assignment import assigner
 class Rewind(Enum):
     """What is known about this server's divergence from the leader."""
 
-    INITIAL = "initial"
-    CHECK = "check"
-    NEED = "need"
+    INITIAL = "initial"  # No comparison has been requested.
+    CHECK = "check"  # The WAL must be compared with the leader's.
+    NEED = "need"  # The WAL has diverged, and a rewind or clone is due.
     NOT_NEED = "not needed"
-    SUCCESS = "success"
-    FAILED = "failed"
+    SUCCESS = "success"  # pg_rewind has repaired the data.
+    FAILED = "failed"  # The WAL has diverged, and a repair has failed, or is impossible or not allowed.
     FOREIGN = "foreign"
     """The data have run as a separate server. They are no longer the cluster's, and pg_rewind cannot repair them."""
 
@@ -29,13 +29,10 @@ class RewindMemory(Struct, frozen=True):
     `rewind` changes only through the transitions of this module. `recheck` has an effect only in the state `FAILED`."""
 
     rewind: Rewind = Rewind.INITIAL
-    """What is known about this server's divergence from the leader."""
     recheck: bool = False
-    """Although `rewind` is `FAILED`, compare the WAL with the next leader that answers, because pg_rewind may
-    work now."""
+    """Although `rewind` is `FAILED`, compare the WAL with the next leader that answers, as pg_rewind may work now."""
     rewind_in_pause: bool = False
-    """A pause does not postpone the rewind, because the operator has had this leader replaced or the rewind
-    has begun."""
+    """A pause does not postpone the rewind, because it has begun or the operator has had this leader replaced."""
 
 
 _assign = assigner(RewindMemory)
@@ -55,9 +52,7 @@ WAL_UNREPAIRABLE = _assign(rewind=Rewind.FAILED, recheck=False)
 WAL_FOREIGN = _assign(rewind=Rewind.FOREIGN)
 """The data have run as a separate server."""
 REWIND_SUCCEEDED = _assign(rewind=Rewind.SUCCESS)
-"""pg_rewind has repaired the data."""
 REWIND_FAILED = _assign(rewind=Rewind.FAILED)
-"""pg_rewind has failed."""
 ALLOWED_IN_PAUSE = _assign(rewind_in_pause=True)
 FORBIDDEN_IN_PAUSE = _assign(rewind_in_pause=False)
 

@@ -30,18 +30,18 @@ def current(obs: Observation) -> Demotion | None:
     """Return the demotion of this standby cluster, or None if its last primary did not stop in a planned way.
 
     A clean stop counts even if the configuration was changed afterwards, while the daemons were stopped."""
-    known, stop, server = obs.cluster.status.demotion, obs.cluster.status.clean_stop, obs.server
-    if known is not None and known.phase != "stopping":
-        return known
+    recorded, stop, server = obs.cluster.status.demotion, obs.cluster.status.clean_stop, obs.server
+    if recorded is not None and recorded.phase != "stopping":
+        return recorded
     if stop is not None and stop.timeline:
-        own = server.timeline_begun if server.timeline == stop.timeline else 0
-        begun = stop.begun or (known.begun if known else own)
-        return Demotion(stop.timeline, stop.needed, begun, planned=known is not None and known.planned)
-    if known is not None and server.in_recovery and server.timeline == known.timeline:
+        own_begun = server.timeline_begun if server.timeline == stop.timeline else 0
+        begun = stop.begun or (recorded.begun if recorded else own_begun)
+        return Demotion(stop.timeline, stop.needed, begun, planned=recorded is not None and recorded.planned)
+    if recorded is not None and server.in_recovery and server.timeline == recorded.timeline:
         # The shutdown was interrupted, so any WAL that this member has may hold commits.
-        phase = "stopped" if obs.owner and not server.replaying else known.phase
-        return replace(known, position=max(known.position, server.replay_lsn), phase=phase)
-    return known
+        phase = "stopped" if obs.owner and not server.replaying else recorded.phase
+        return replace(recorded, position=max(recorded.position, server.replay_lsn), phase=phase)
+    return recorded
 
 
 def publishable(obs: Observation) -> Demotion | None:
@@ -56,20 +56,23 @@ def publishable(obs: Observation) -> Demotion | None:
 
 
 def compare(obs: Observation, demotion: Demotion, theirs: RemotePosition) -> Demotion:
-    """Return the record, updated with the remote server's answer."""
+    """Return the record, updated with how much of the demoted primary's WAL the remote server has `received`.
+
+    The phase stays `stopped` while that server is in recovery. Once it is a primary, the phase is `blocked` if it lacks
+    commits that must be kept, and otherwise `closed`."""
     ends = {line.timeline: line.lsn for line in theirs.history} | {theirs.timeline: theirs.position}
     begun = max((lsn for timeline, lsn in ends.items() if timeline < demotion.timeline), default=0)
     # Two clusters can give the same number to different timelines.
     followed = demotion.timeline in ends and demotion.begun in (0, begun)
     received = ends[demotion.timeline] if followed else min(begun, demotion.begun or begun)
     received = min(received, theirs.switchpoint(demotion.timeline) or received)
-    found = replace(demotion, received=min(max(received, 1), demotion.position))
+    updated = replace(demotion, received=min(max(received, 1), demotion.position))
     if theirs.in_recovery:
-        return replace(found, phase="stopped", was_standby=True)
+        return replace(updated, phase="stopped", was_standby=True)
     discard = is_true((obs.dynamic.standby_cluster or {}).get(DISCARD_KEY))
-    lacks = bool(found.missing) or demotion.phase == "stopping"
-    planned = found.was_standby or (followed and found.planned)
-    return replace(found, phase="blocked" if lacks and planned and not discard else "closed")
+    lacks = bool(updated.missing) or demotion.phase == "stopping"
+    planned = updated.was_standby or (followed and updated.planned)
+    return replace(updated, phase="blocked" if lacks and planned and not discard else "closed")
 
 
 def forbids_rewind(obs: Observation, theirs: RemotePosition | None) -> bool:

@@ -31,8 +31,7 @@ NO_PRIMARY = "cannot be a real primary in standby cluster"
 
 
 def lead(obs: Observation, message: str, *, idle: bool = False) -> Decision:
-    """Decide for the holder of the lock. `message` is used if there is nothing to do, and `idle` marks it as
-    routine."""
+    """Decide for the lock holder. `message` is used if there is nothing to do, and `idle` marks it as routine."""
     server = obs.server
     if server.primary and obs.pause:
         return done(NO_PRIMARY)  # It is demoted when the pause ends.
@@ -48,20 +47,20 @@ def lead(obs: Observation, message: str, *, idle: bool = False) -> Decision:
 
 def _compare_with_remote(obs: Observation, decision: Decision) -> Decision:
     """After a demotion, add to the decision that `/status` reports how much WAL the remote server has received."""
-    known, source, published = demotion.current(obs), remote.member(obs), status.publishable(obs)
-    if known is None or known.phase in ("stopping", "closed") or not source.conn_kwargs or published is None:
+    recorded, source, published = demotion.current(obs), remote.member(obs), status.publishable(obs)
+    if recorded is None or recorded.phase in ("stopping", "closed") or not source.conn_kwargs or published is None:
         return decision
     facts = obs.answers.divergence
     if facts is None:
         return ask(CheckDivergence(source))
-    found = known if facts.remote is None else demotion.compare(obs, known, facts.remote)
-    steps = () if found == obs.cluster.status.demotion else (Renew(replace(published, demotion=found)),)
+    updated = recorded if facts.remote is None else demotion.compare(obs, recorded, facts.remote)
+    steps = () if updated == obs.cluster.status.demotion else (Renew(replace(published, demotion=updated)),)
     reasons: tuple[Reason, ...] = ()
-    if found.phase == "blocked":
-        reasons = (Reason(Code.DEMOTION, found.blocked_message, warning=True),)
-    elif found.missing:
-        remedy = "That WAL is discarded" if found.phase == "closed" else "Do not promote the remote server"
-        text = f"The remote server lacks {found.shortfall} that this cluster wrote before it was demoted. {remedy}"
+    if updated.phase == "blocked":
+        reasons = (Reason(Code.DEMOTION, updated.blocked_message, warning=True),)
+    elif updated.missing:
+        remedy = "That WAL is discarded" if updated.phase == "closed" else "Do not promote the remote server"
+        text = f"The remote server lacks {updated.shortfall} that this cluster wrote before it was demoted. {remedy}"
         reasons = (Reason(Code.DEMOTION, text, warning=True),)
     return replace(decision, steps=(*decision.steps, *steps), reasons=(*decision.reasons, *reasons))
 

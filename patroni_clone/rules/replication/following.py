@@ -52,19 +52,19 @@ def role_for(obs: Observation, target: Upstream | None) -> Role:
 
 
 def _member_to_follow(obs: Observation) -> Upstream | None:
-    named = cascade.source(obs.cluster, obs.name, upstream_choice.own_tags(obs)) or obs.cluster.leader_member
+    preferred = cascade.source(obs.cluster, obs.name, upstream_choice.own_tags(obs)) or obs.cluster.leader_member
     if obs.cluster.sync.lists(obs.name):  # Commits wait for this member until the leader has replaced it in `/sync`.
-        named = obs.cluster.leader_member or named
+        preferred = obs.cluster.leader_member or preferred
     if upstream_choice.has_choice(obs) and _furthest(obs) is not None:
-        named = None  # The chosen member may lack the WAL that the election waits for.
+        preferred = None  # The chosen member may lack the WAL that the election waits for.
     vote = obs.memory.election.vote
     if vote is not None and obs.now < vote.binding_until and obs.cluster.leader_name != vote.candidate:
-        named = None  # The view may still show the former primary.
-    source = named or _furthest(obs)
+        preferred = None  # The view may still show the former primary.
+    source = preferred or _furthest(obs)
     if source is None or source.name == obs.name or not source.conn_kwargs:
         return None
     # The source may have no slots for others.
-    return replace(upstream_of(source), slotless=True) if named is None else upstream_of(source)
+    return replace(upstream_of(source), slotless=True) if preferred is None else upstream_of(source)
 
 
 def _furthest(obs: Observation) -> Member | None:
@@ -75,18 +75,18 @@ def _furthest(obs: Observation) -> Member | None:
     for it; see `precedence`."""
     if not obs.cluster.unlocked or obs.pause or obs.memory.election.unlocked_since is None or not obs.server.position:
         return None
-    mine = obs.server
-    waited = precedence.wait_left(obs) <= 0 or (clean_stop.lacks_commits(obs) and not mine.replaying)
-    newest = max(mine.timeline, history.newest(obs.cluster))  # Any later timeline was begun by a manual promotion.
+    server = obs.server
+    waited = precedence.wait_left(obs) <= 0 or (clean_stop.lacks_commits(obs) and not server.replaying)
+    newest = max(server.timeline, history.newest(obs.cluster))  # Any later timeline was begun by a manual promotion.
     sources = []
     for name, answer in obs.answers.peers.items():
         member = _last_known(obs, name)
         if member is None or member.diverged or answer.error or not answer.in_recovery:
             continue
-        ahead = mine.timeline <= answer.timeline <= newest and answer.position > mine.position
+        ahead = server.timeline <= answer.timeline <= newest and answer.position > server.position
         if ahead and (waited or failsafe.unlisted(obs, name) or precedence.should_catch_up(obs, member, answer)):
             sources.append((answer.timeline, answer.position, name, member))
-    return max(sources)[-1] if sources else None
+    return max(sources)[-1] if sources else None  # The newest timeline wins, and then the furthest position.
 
 
 def _last_known(obs: Observation, name: str) -> Member | None:
@@ -115,14 +115,14 @@ def follow(
             steps.append(SetRole(Role.REPLICA))
         if target is None:
             return done(f"no action. I am ({obs.name})", *steps, idle=True)
-    left_behind = _check_ended_timeline(obs)
-    if left_behind is not None:
-        return left_behind
+    timeline_check = _check_ended_timeline(obs)
+    if timeline_check is not None:
+        return timeline_check
     if server.held_by_operator and obs.memory.divergence.rewind is Rewind.NEED:
         return done("this member has diverged, but is not rewound while WAL replay is paused", *steps)
-    diverged = divergence.resolve(obs)
-    if diverged is not None:
-        return diverged
+    repair = divergence.resolve(obs)
+    if repair is not None:
+        return repair
     if server.limits_too_low and not obs.pause:
         text = f"Restarting PostgreSQL, because the primary's WAL requires a higher {', '.join(server.limits_too_low)}"
         steps += [Log(text, "warning"), ResumeReplay()]  # The server shuts down, and the next start raises the limits.
@@ -172,8 +172,7 @@ def _check_ended_timeline(obs: Observation) -> Decision | None:
     """Request a divergence check if this standby is not on the leader's timeline and receives nothing.
 
     The standby may have WAL past the switchpoint, possibly from a member that has been rewound since, or may have found
-    a foreign timeline in the archive. Every upstream server then refuses it, and there is no other local sign of the
-    problem."""
+    a foreign timeline in the archive. Every upstream server then refuses it, which is the only local sign."""
     leader = obs.cluster.leader_member
     timeline = (obs.server.timeline if obs.owner else leader.timeline if leader else None) or 0
     if obs.memory.divergence.rewind is Rewind.FAILED and obs.server.receiving and obs.server.timeline == timeline:
@@ -184,8 +183,8 @@ def _check_ended_timeline(obs: Observation) -> Decision | None:
     if not (timeline and settled) or obs.answers.divergence is not None:  # The check has just been made.
         return None
     if not remote.configured(obs):
-        apart = obs.server.known_timeline not in (None, timeline) and not obs.server.receiving
-        return ask(divergence.request_check(obs)) if apart else None
+        stuck_on_other_timeline = obs.server.known_timeline not in (None, timeline) and not obs.server.receiving
+        return ask(divergence.request_check(obs)) if stuck_on_other_timeline else None
     return _remote_timeline_ended(obs, timeline)
 
 

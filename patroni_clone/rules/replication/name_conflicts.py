@@ -55,19 +55,19 @@ def _expected_walsenders(obs: Observation, name: str) -> tuple[int, bool]:
 
 
 def _examine(obs: Observation, name: str, rows: Sequence[WalSender]) -> NameConflict | None:
-    before, member = obs.memory.replication.sync.conflicts.get(name), obs.cluster.member(name)
+    previous, member = obs.memory.replication.sync.conflicts.get(name), obs.cluster.member(name)
     expected, by_slot = _expected_walsenders(obs, name)
     suspicious, pids = len(rows) > expected, tuple(sorted(row.pid for row in rows))
-    if not suspicious and (by_slot or not rows or before is None or not before.confirmed):
+    if not suspicious and (by_slot or not rows or previous is None or not previous.confirmed):
         return None
-    if before is None or before.pids != pids:
-        confirmed = before is not None and before.confirmed
+    if previous is None or previous.pids != pids:  # The walsenders have changed, so the observation starts again.
+        confirmed = previous is not None and previous.confirmed
         return NameConflict(pids, obs.now, obs.server.flush_lsn, confirmed)
-    if not suspicious:
-        return None if _streams(member) and obs.now >= before.since + obs.dynamic.timing.ttl else before
-    alive = sum((row.flush_lsn or 0) > before.position for row in rows)
-    proved = alive > 1 or (by_slot and obs.now >= before.since + _SETTLE_SECONDS)
-    return replace(before, confirmed=True) if proved else before
+    if not suspicious:  # The conflict is confirmed, and no slot shows which server the remaining walsender serves.
+        return None if _streams(member) and obs.now >= previous.since + obs.dynamic.timing.ttl else previous
+    confirming = sum((row.flush_lsn or 0) > previous.position for row in rows)
+    proved = confirming > 1 or (by_slot and obs.now >= previous.since + _SETTLE_SECONDS)
+    return replace(previous, confirmed=True) if proved else previous
 
 
 def _streams(member: Member | None) -> bool:

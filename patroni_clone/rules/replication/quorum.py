@@ -45,7 +45,7 @@ class Wait(Struct, frozen=True):
 
 
 BLOCKING = Required(frozenset({STRICT_SYNC_PLACEHOLDER}), 1)
-Move = Published | Required | Wait | None
+Move = Published | Required | Wait | None  # The move writes `/sync`, writes the setting, waits, or is not needed.
 
 
 def counts(published: Published, required: Required | None) -> bool:
@@ -76,13 +76,13 @@ def next_move(published: Published, required: Required | None, wanted: Required,
     goal = settled(wanted)
     if counts(published, wanted):
         if required != wanted:
-            return wanted
+            return wanted  # This is the switch.
         if published == goal:
             return None
-        return goal if len(confirmed & wanted.names) >= wanted.count else Wait()
+        return goal if len(confirmed & wanted.names) >= wanted.count else Wait()  # This narrows V after the gate.
     voters = published.voters | wanted.names | (required.names if required and not required.blocking else frozenset())
-    together = max(min(len(published.voters) - published.quorum, wanted.count), 0)
-    return Published(voters, len(voters) - together)
+    copies = max(min(len(published.voters) - published.quorum, wanted.count), 0)
+    return Published(voters, len(voters) - copies)  # This widens V, so that both requirements satisfy the counting.
 
 
 def taken_over(published: Published, former: str | None, me: str) -> tuple[Published, Required]:

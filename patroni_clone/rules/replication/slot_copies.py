@@ -57,11 +57,11 @@ def failover_slots(member: Member | None) -> frozenset[str]:
 
 def additional_copies(member: Member, other: Member, dynamic: Dynamic) -> list[str]:
     """Return the failover slots and permanent slots that only `member` has, provided that it has all of the other's."""
-    more, fewer = (
+    on_member, on_other = (
         {name for name, failover in (_published(m) or {}).items() if failover or name in dynamic.slots}
         for m in (member, other)
     )
-    return sorted(more - fewer) if more > fewer and _published(other) is not None else []
+    return sorted(on_member - on_other) if on_member > on_other and _published(other) is not None else []
 
 
 def _published(member: Member | None) -> Mapping[str, object] | None:
@@ -116,14 +116,14 @@ def before_promotion(cluster: Cluster, dynamic: Dynamic, candidate: str | None, 
     slots = _published(cluster.leader_member)
     if slots is None:
         slots = _on_standbys(cluster, dynamic)
-    found = [f"{result.text}. {result.remedy}" for result in _missing_copies(slots, candidates, dynamic)]
+    warnings = [f"{result.text}. {result.remedy}" for result in _missing_copies(slots, candidates, dynamic)]
     if slots and (unknown := ", ".join(m.name for m in candidates if m.running and _published(m) is None)):
-        found.append(f"the copies of {', '.join(slots)} on {unknown} are unknown. Check pg_replication_slots there")
+        warnings.append(f"the copies of {', '.join(slots)} on {unknown} are unknown. Check pg_replication_slots there")
     members = (slot_name(m.name) for m in cluster.members)
-    known = {*slots, *dynamic.slots, *(cluster.status.retain_slots or ()), *members}
-    return found + [
+    accounted_for = {*slots, *dynamic.slots, *(cluster.status.retain_slots or ()), *members}
+    return warnings + [
         f"replication slot {name} is not listed in the setting slots, so the daemon does not move it to the new primary"
-        for name in sorted((cluster.status.slots or {}).keys() - known)
+        for name in sorted((cluster.status.slots or {}).keys() - accounted_for)
     ]
 
 

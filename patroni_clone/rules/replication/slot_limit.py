@@ -83,7 +83,7 @@ def invalidated(cluster: Cluster) -> Iterator[CheckResult]:
             result = INVALIDATED(subject=name, details=", so its consumer cannot continue")
             yield replace(result, degrades=name in permanent)
     for name, timeline in (cluster.status.invalidated_slots or {}).items():
-        if not timeline:
+        if not timeline:  # The leader publishes timeline 0 for a slot that was lost with an earlier primary.
             holders = " or ".join(member.name for member in cluster.members if name in names_on(member))
             alternative = holders and f". To keep its unread changes instead, switch over to {holders}"
             yield _MISSING(subject=name, alternative=alternative)
@@ -93,8 +93,8 @@ def lost_wal_remedy(cluster: Cluster, member: Member) -> str | None:
     """Return the remedy for a standby that does not stream and requests WAL from before its slot, or None.
 
     A standby has no `receive_lsn` while it still replays its own WAL."""
-    begins = (cluster.status.slots or {}).get(slot_name(member.name), 0)
-    if not (member.receive_lsn and member.lsn and member.lsn < begins):
+    slot_lsn = (cluster.status.slots or {}).get(slot_name(member.name), 0)
+    if not (member.receive_lsn and member.lsn and member.lsn < slot_lsn):
         return None
     return (
         "Its slot no longer retains the WAL that it needs; see max_slot_wal_keep_size and member_slots_ttl. Read its "

@@ -1,4 +1,8 @@
-"""Decide which replication slots this server should have."""
+"""Decide which replication slots this server should have. `plan` is the entry point.
+
+*Permanent* slots are those in the setting `slots`. Each member also has a physical slot on its upstream server, and on
+the standbys that may be promoted. Those standbys advance their unused slots to the positions that others publish.
+"""
 
 from __future__ import annotations
 
@@ -52,8 +56,7 @@ def _path(obs: Observation, name: str, tags: Tags) -> list[tuple[str, Tags]]:
 
 
 def _keeps_logical(path: list[tuple[str, Tags]]) -> bool:
-    """Return True if the first member of the path keeps logical slots. Its feedback must be able to reach the
-    leader."""
+    """Return True if the path's first member keeps logical slots. Its feedback must be able to reach the leader."""
     return bool(path) and not path[0][1].nofailover and not any(tags.nostream for _, tags in path)
 
 
@@ -78,7 +81,7 @@ def _permanent(obs: Observation) -> _Permanent:
     found = _Permanent()
     members = {slot_name(m.name): m.name for m in obs.cluster.members}
     withheld = withheld_slots(obs)
-    elsewhere = "primary" if remote.configured(obs) else "standby"
+    other_cluster_type = "primary" if remote.configured(obs) else "standby"
     for name, value in obs.dynamic.slots.items():
         content = value if isinstance(value, Mapping) else {}
         kind = kind_of_slot(content)
@@ -88,11 +91,11 @@ def _permanent(obs: Observation) -> _Permanent:
         elif (value and not content) or kind not in ("physical", "logical"):
             found.errors.append(f"{what} must be a mapping with the type physical or logical. {_CORRECT}")
             _keep_existing(obs, name, found)
-        elif content.get("cluster_type") == elsewhere:
+        elif content.get("cluster_type") == other_cluster_type:
             continue
         elif kind == "physical":
             found.physical.append(name)
-        elif remote.configured(obs):
+        elif remote.configured(obs):  # A standby cluster has no logical slots.
             continue
         elif not content.get("database") or not content.get("plugin"):
             found.errors.append(f"{what} is logical and needs a database and a plugin. {_CORRECT}")
@@ -151,12 +154,12 @@ def _stale_copies(obs: Observation) -> list[str]:
 
 def idle_slots(obs: Observation) -> Mapping[str, tuple[int, float]]:
     """Return the new `ReplicationMemory.slots_idle`. A slot that has moved was in use, or this daemon advanced it."""
-    found = {}
+    idle = {}
     for name, slot in obs.server.slots.items():
         if slot.type == "physical" and slot.restart_lsn and not slot.active:
-            before = obs.memory.replication.slots_idle.get(name)
-            found[name] = before if before and before[0] == slot.restart_lsn else (slot.restart_lsn, obs.now)
-    return found
+            previous = obs.memory.replication.slots_idle.get(name)
+            idle[name] = previous if previous and previous[0] == slot.restart_lsn else (slot.restart_lsn, obs.now)
+    return idle
 
 
 def _slots_to_drop(obs: Observation) -> list[SlotInfo]:
@@ -164,29 +167,30 @@ def _slots_to_drop(obs: Observation) -> list[SlotInfo]:
 
     If a member's daemon runs but its server does not start, all members retain WAL for it without limit, which would
     eventually stop the whole cluster. A member that restarts or is briefly cut off keeps its slot for 10 `ttl`, or for
-    one `ttl` when less than half of the share is free.
+    one `ttl` when less than half of `low_space` is free.
 
     On a standby that the member does not stream from, its slot only serves a failover. That slot is also dropped if the
     member streams too slowly. Otherwise the disks of all members would fill at once, and none could be promoted."""
     disk_space, end = obs.vitals.rooms.get("wal"), obs.server.position
-    if disk_space is None or obs.pause or disk_space.free >= (share := disk_space.total // _DISK_SPACE_SHARE):
+    if disk_space is None or obs.pause or disk_space.free >= (low_space := disk_space.total // _DISK_SPACE_SHARE):
         return []
-    since = obs.now - obs.dynamic.timing.ttl * (1 if disk_space.free < share // 2 else 10)
+    idle_before = obs.now - obs.dynamic.timing.ttl * (1 if disk_space.free < low_space // 2 else 10)
     members = {*obs.memory.replication.slots_seen, *(slot_name(m.name) for m in obs.cluster.members)}
     members -= obs.dynamic.slots.keys()
     failover_only = members & _failover_only(obs)
     unused = [
-        name for name, (_, at) in idle_slots(obs).items() if name in failover_only or (at <= since and name in members)
+        name
+        for name, (_, at) in idle_slots(obs).items()
+        if name in failover_only or (at <= idle_before and name in members)
     ]
-    threshold = min(
-        share, max(disk_space.free, share // _NEGLIGIBLE_SHARE)
-    )  # A disk may normally have less than the share free.
-    found = [obs.server.slots[name] for name in unused]
-    kept = [
+    # A disk may normally have less than `low_space` free, so only a slot that retains a significant amount is dropped.
+    threshold = min(low_space, max(disk_space.free, low_space // _NEGLIGIBLE_SHARE))
+    droppable = [obs.server.slots[name] for name in unused]
+    retained_bytes = [
         _retained_after_advance(obs, slot) if slot.name in failover_only else end - (slot.restart_lsn or 0)
-        for slot in found
+        for slot in droppable
     ]
-    return [slot for slot, size in zip(found, kept, strict=True) if size > threshold]
+    return [slot for slot, size in zip(droppable, retained_bytes, strict=True) if size > threshold]
 
 
 def _failover_only(obs: Observation) -> set[str]:
@@ -254,7 +258,7 @@ def invalidated_slots(obs: Observation) -> dict[str, int] | None:
         permanent = _permanent(obs).logical
         present = [name for name, slot in server.slots.items() if slot.type == "logical" or name in permanent]
         found = dict.fromkeys(present if server.timeline else (), server.timeline)
-        found |= dict.fromkeys(sorted(_lost_with_primary(obs) & permanent.keys()), 0)
+        found |= dict.fromkeys(sorted(_lost_with_primary(obs) & permanent.keys()), 0)  # Timeline 0 marks it as lost.
     return found if found or obs.cluster.status.invalidated_slots else None
 
 
@@ -286,8 +290,8 @@ def _last_copies(obs: Observation) -> frozenset[str]:
 
     From version 16, a standby invalidates a slot whose catalog rows are removed, so a valid slot is usable. Without
     `max_slot_wal_keep_size`, it would fill the disk."""
-    chosen = obs.dynamic.data.get("keep_former_primary_slots") is not None
-    if chosen or obs.server.server_version < pg.STANDBY_DECODING or remote.configured(obs):
+    operator_has_chosen = obs.dynamic.data.get("keep_former_primary_slots") is not None
+    if operator_has_chosen or obs.server.server_version < pg.STANDBY_DECODING or remote.configured(obs):
         return frozenset()
     only_here = slot_copies.usable_slots(obs.server).keys() - slot_copies.names_on(obs.cluster.leader_member)
     return frozenset(name for name in only_here if obs.server.slots[name].safe_wal_size is not None)
@@ -296,51 +300,51 @@ def _last_copies(obs: Observation) -> frozenset[str]:
 def _slot_users(obs: Observation) -> list[Member]:
     """Return the other members that stream WAL. A member that is kept for a rollback may stay down for days."""
     upgrade = obs.cluster.upgrade
-    kept = upgrade.reserve if upgrade and upgrade.committed else ""
-    return [m for m in obs.cluster.members if m.name not in (obs.name, kept) and not m.tags.nostream]
+    rollback_member = upgrade.reserve if upgrade and upgrade.committed else ""
+    return [m for m in obs.cluster.members if m.name not in (obs.name, rollback_member) and not m.tags.nostream]
 
 
 def _member_slots(
     obs: Observation, others: list[Member], followers: set[str], permanent: Container[str]
 ) -> dict[str, int | None]:
     """Return the members' slots, each with the position to advance it to, or None if it is not to be advanced."""
-    leads_soon = obs.owner or obs.cluster.unlocked or not obs.tags.nofailover
-    everywhere = obs.dynamic.member_slots_ttl > 0 and leads_soon
+    may_lead = obs.owner or obs.cluster.unlocked or not obs.tags.nofailover
+    for_all_members = obs.dynamic.member_slots_ttl > 0 and may_lead
     found = {}
     for member in others:
         name = slot_name(member.name)
         if name != slot_name(obs.name) and (
-            name in followers or (can_advance(obs) and (everywhere or name in permanent))
+            name in followers or (can_advance(obs) and (for_all_members or name in permanent))
         ):
             found[name] = member.clone_lsn or (None if name in followers else _position(obs, member, name))
     return found
 
 
-def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent) -> SlotPlan:
+def _with_member_slots(obs: Observation, base: SlotPlan, permanent: _Permanent) -> SlotPlan:
     """Add the members' slots to a plan that contains the permanent slots."""
     mine, others = slot_name(obs.name), _slot_users(obs)
     followers = {slot_name(m.name) for m in _followers(obs, others)} - {mine}
-    of_members = _member_slots(obs, others, followers, found.physical)
-    physical = {**found.physical, **of_members}
-    living = {mine, *(slot_name(m.name) for m in others)}
+    of_members = _member_slots(obs, others, followers, base.physical)
+    physical = {**base.physical, **of_members}
+    current_members = {mine, *(slot_name(m.name) for m in others)}
     given_up = {slot.name for slot in _slots_to_drop(obs)}
     for name in given_up:
         physical.pop(name, None)
-    absent = obs.memory.replication.slots_seen.keys() - physical.keys() - living - given_up
-    expected = set(permanent.physical) if obs.owner else set()
-    if expected:
-        expected -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}
+    absent = obs.memory.replication.slots_seen.keys() - physical.keys() - current_members - given_up
+    expected_active = set(permanent.physical) if obs.owner else set()
+    if expected_active:
+        expected_active -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}
     leader, path = obs.cluster.leader_member, _path(obs, obs.name, upstream_choice.own_tags(obs))
     return replace(
-        found,
+        base,
         physical=physical,
-        active=frozenset(followers | expected),
+        active=frozenset(followers | expected_active),
         cloning=frozenset(slot_name(m.name) for m in others if m.clone_lsn),
         members=frozenset(of_members),
         retained=frozenset(absent if can_advance(obs) else ()),
         feedback=_feedback(obs, permanent.logical),
         leader=upstream_of(leader) if leader and leader.conn_kwargs and not obs.owner else None,
-        tether=slot_name(path[-1][0]) if path else None,
+        tether=slot_name(path[-1][0]) if path else None,  # This is the slot on the leader that carries the feedback.
     )
 
 
@@ -365,25 +369,23 @@ def _permanent_physical(obs: Observation, names: list[str]) -> dict[str, int | N
     leads = obs.owner or obs.server.role is Role.STANDBY_LEADER
     if not leads and (obs.tags.nofailover or not can_advance(obs)):
         return {}
-    known = obs.cluster.status.slots or {}
-    return {name: None if obs.owner else known.get(name) for name in names if name != slot_name(obs.name)}
+    published = obs.cluster.status.slots or {}
+    return {name: None if obs.owner else published.get(name) for name in names if name != slot_name(obs.name)}
 
 
 def _logical(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
-    """Return the logical slots. A standby's copies are useful only if it has a slot that makes the leader keep their
-    rows."""
+    """Return the logical slots. A standby keeps copies only if its own slot makes the leader keep their rows."""
     if not configured:
         return {}
     ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, upstream_choice.own_tags(obs)))
     if not obs.owner and not ready:
         return {}
-    known, withheld = obs.cluster.status.slots or {}, _lost_with_primary(obs)
-    return {name: {**content, "lsn": known.get(name)} for name, content in configured.items() if name not in withheld}
+    published, lost = obs.cluster.status.slots or {}, _lost_with_primary(obs)
+    return {name: {**content, "lsn": published.get(name)} for name, content in configured.items() if name not in lost}
 
 
 def _feedback(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> bool:
-    """Return True if this member keeps logical slots, or if a member that streams from it directly or
-    indirectly does."""
+    """Return True if this member, or one that streams from it directly or indirectly, keeps logical slots."""
     if not configured or remote.configured(obs):
         return False
     others = [(m.name, m.tags) for m in obs.others]
@@ -398,13 +400,13 @@ def _position(obs: Observation, member: Member, name: str) -> int | None:
     was down, and the member may have reported a position on a timeline that it had to leave."""
     if member.upgrade:
         return None  # Its position belongs to another major version, or is about to be discarded.
-    known, leader = (obs.cluster.status.slots or {}).get(name), obs.cluster.leader_member
+    leader_slot_lsn, leader = (obs.cluster.status.slots or {}).get(name), obs.cluster.leader_member
     if not member.lsn:
-        return known if member.running else None  # It streams, but its daemon cannot query the position.
+        return leader_slot_lsn if member.running else None  # It streams, but its daemon cannot query the position.
     # Slots do not move on a leader before version 4.0, or if their member streams from another standby.
-    old = leader is not None and leader.version is not None and leader.version < (4, 0)
-    moving = known and not (obs.owner or old or member.tags.replicatefrom)
-    return min(known, member.lsn) if known and moving else member.lsn
+    old_leader = leader is not None and leader.version is not None and leader.version < (4, 0)
+    slot_moves = leader_slot_lsn and not (obs.owner or old_leader or member.tags.replicatefrom)
+    return min(leader_slot_lsn, member.lsn) if leader_slot_lsn and slot_moves else member.lsn
 
 
 # -- copies of logical slots

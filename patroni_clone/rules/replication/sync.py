@@ -4,6 +4,9 @@
 is therefore added to synchronous_standby_names before it is added to `/sync`, and is removed from `/sync` first. Quorum
 mode weakens "each" to "enough of them"; see `quorum`. This module decides one step at a time from the observed state,
 so nothing depends on how far an earlier leader or an earlier cycle got.
+
+A *move* is one such step: a `Published` is written to `/sync`, a `Required` to synchronous_standby_names, `Wait` waits
+for the standbys, and None means that nothing is left to do. The *voters* are the standbys in `/sync`.
 """
 
 from __future__ import annotations
@@ -114,31 +117,31 @@ def next_change(obs: Observation) -> Plan:
     sync, me = obs.cluster.sync, obs.name
     if obs.now < obs.memory.replication.sync.retry_at:
         return Plan(obs.memory.replication.sync, waiting=True)
-    if not sync.active or sync.leader != me:
+    if not sync.active or sync.leader != me:  # This primary first claims `/sync`, with no voters.
         return Plan(obs.memory.replication.sync, WriteSync(me, (), 0, sync.revision))
     published = Published(sync_standbys.canonical(obs, sync.voters), sync.quorum)
     required = in_force(obs)
-    counting = (published.voters | (required.names if required else frozenset())) - BLOCKING.names
+    in_use = (published.voters | (required.names if required else frozenset())) - BLOCKING.names
     conflicts = name_conflicts.update(obs)
     if conflicts != obs.memory.replication.sync.conflicts:
         update = replication_memory.sync_changed(replace(obs.memory.replication.sync, conflicts=conflicts))
         obs = replace(obs, memory=obs.memory.updated(update.values))
     senders = sync_standbys.Senders(obs)
-    memory = sync_standbys.update_memory(obs, senders, counting)
-    probe = sync_standbys.to_probe(obs, memory, counting)
+    memory = sync_standbys.update_memory(obs, senders, in_use)
+    probe = sync_standbys.to_probe(obs, memory, in_use)
     if probe:
         return Plan(memory, AskPeers(probe))
-    wanted = _wanted(obs, senders, memory, counting)
+    wanted = _wanted(obs, senders, memory, in_use)
     log = None
     blocked = not wanted.names and obs.dynamic.synchronous_mode_strict
-    expected = blocked and sync_standbys.expects_connection(obs, memory)
-    strict = blocked and not expected
-    if strict and not memory.warned:
+    standby_expected = blocked and sync_standbys.expects_connection(obs, memory)
+    must_warn = blocked and not standby_expected
+    if must_warn and not memory.warned:
         log = Log(DELAYED, "warning")
-    if memory.warned is not strict:
-        memory = replace(memory, warned=strict)
+    if memory.warned is not must_warn:
+        memory = replace(memory, warned=must_warn)
     move = _move(obs, senders, memory, published, required, wanted)
-    return _plan_for(obs, memory, published, Wait() if move is None and expected else move, log)
+    return _plan_for(obs, memory, published, Wait() if move is None and standby_expected else move, log)
 
 
 def commits_are_replicated(obs: Observation) -> bool:
@@ -156,18 +159,18 @@ def in_force(obs: Observation) -> Required | None:
     return Required(sync_standbys.canonical(obs, names.names), names.count) if names.names else Required()
 
 
-def _wanted(obs: Observation, senders: sync_standbys.Senders, memory: SyncMemory, counting: Set[str]) -> Required:
+def _wanted(obs: Observation, senders: sync_standbys.Senders, memory: SyncMemory, in_use: Set[str]) -> Required:
     """Return the standbys that commits should wait for now."""
     count, by_quorum = obs.dynamic.synchronous_node_count, obs.dynamic.synchronous_mode == "quorum"
     if count <= 0:
         return Required()
-    found = sync_standbys.candidates(obs, senders, memory, counting)
+    best_first = sync_standbys.candidates(obs, senders, memory, in_use)
     if not by_quorum:
-        chosen = [s.name for s in found[:count]]
+        chosen = [s.name for s in best_first[:count]]
     else:
         chosen = []
-        for standby in found:
-            if not standby.nofailover or len(chosen) < count:
+        for standby in best_first:
+            if not standby.nofailover or len(chosen) < count:  # Those with nofailover only fill up the count.
                 chosen.append(standby.name)
     return Required(frozenset(chosen), min(count, len(chosen))) if chosen else Required()
 
@@ -180,6 +183,7 @@ def _move(
     required: Required | None,
     wanted: Required,
 ) -> Move:
+    """Return the next move toward `wanted`. Voters without data or with a name conflict leave `/sync` first."""
     by_quorum = obs.dynamic.synchronous_mode == "quorum" or published.quorum > 0
     voters = frozenset([name for name in published.voters if not _without_data(obs.cluster.member(name))])
     voters -= name_conflicts.confirmed(obs)
@@ -187,8 +191,9 @@ def _move(
         # The remaining voters need as many votes as before.
         return Published(voters, published.quorum if voters else 0)
     if not wanted.names and (obs.dynamic.synchronous_mode_strict or _just_upgraded(obs)):
-        stand_ins = Required(name_conflicts.stand_ins(obs), 1)
+        stand_ins = Required(name_conflicts.stand_ins(obs), 1)  # Commits must wait, but no standby qualifies.
         if stand_ins.names:
+            # `/sync` is emptied first, because a foreign server may confirm commits under these names.
             return Published() if voters else None if required == stand_ins else stand_ins
         permitted = voters - cross_site.excluded(obs, voters)
         if permitted != voters:
@@ -196,8 +201,8 @@ def _move(
         return _hold(published, required, by_quorum)
     if not by_quorum:
         wanted = _with_predecessors(obs, senders, memory, published, wanted)
-    have = sync_standbys.confirmed(senders, memory, wanted.names)
-    move = (quorum.next_move if by_quorum else one_by_one)(published, required, wanted, have)
+    confirmed = sync_standbys.confirmed(senders, memory, wanted.names)
+    move = (quorum.next_move if by_quorum else one_by_one)(published, required, wanted, confirmed)
     if move is None and obs.server.synchronous_standby_names != (_setting_for(obs, wanted) or ""):
         return wanted  # The setting is equivalent, but is spelled differently.
     return move
@@ -227,15 +232,15 @@ def _just_upgraded(obs: Observation) -> bool:
 
     The leader is alone for some seconds after the upgrade, and any commit it acknowledged then would be lost with it.
     """
-    key, began = obs.cluster.upgrade, obs.server.postmaster_start_time
-    if key is None or not key.committed or not began or obs.dynamic.synchronous_node_count <= 0:
+    upgrade, start_time = obs.cluster.upgrade, obs.server.postmaster_start_time
+    if upgrade is None or not upgrade.committed or not start_time or obs.dynamic.synchronous_node_count <= 0:
         return False
-    others = [m for m in obs.cluster.members if m.name not in (obs.name, key.reserve)]
-    coming = [m for m in others if not (m.tags.nosync or m.tags.nostream)]
-    if not (coming and key.phase == Phase.FOLLOW) and not any(m.upgrade for m in coming):
+    others = [m for m in obs.cluster.members if m.name not in (obs.name, upgrade.reserve)]
+    future_standbys = [m for m in others if not (m.tags.nosync or m.tags.nostream)]
+    if not (future_standbys and upgrade.phase == Phase.FOLLOW) and not any(m.upgrade for m in future_standbys):
         return False
     try:
-        age = (obs.wall - datetime.fromisoformat(began)).total_seconds()
+        age = (obs.wall - datetime.fromisoformat(start_time)).total_seconds()
         return 0 <= age < UPGRADED_SECONDS  # A clock that was set back must not block commits.
     except (ValueError, TypeError):
         return False
@@ -247,10 +252,10 @@ def one_by_one(published: Published, required: Required | None, wanted: Required
     The goal is that every standby in `wanted` is required, and is published as soon as it is known to have all commits.
     """
     voters = published.voters
-    sure = _all_required(published, required)
-    if not voters <= sure:
+    always_required = _all_required(published, required)
+    if not voters <= always_required:
         # The setting was changed by hand, so trust only the standbys that were required all the time.
-        return Published(voters & sure)
+        return Published(voters & always_required)
     if not voters <= wanted.names:
         return Published(voters & wanted.names)
     if required != wanted:
@@ -264,7 +269,7 @@ def _all_required(published: Published, required: Required | None) -> frozenset[
     """Return the standbys without which no commit is acknowledged."""
     if required is None:
         return frozenset()
-    if required.blocking:
+    if required.blocking:  # No commit is acknowledged at all, so no voter can miss one.
         return published.voters
     return required.names if required.count >= len(required.names) else frozenset()
 
@@ -273,9 +278,9 @@ def _hold(published: Published, required: Required | None, by_quorum: bool) -> M
     """Return the move for strict mode without a standby: `/sync` is kept, and commits wait for the members in it."""
     if by_quorum and not quorum.counts(published, required):
         return Published()
-    sure = _all_required(published, required)
-    if not by_quorum and not published.voters <= sure:
-        return Published(published.voters & sure)
+    always_required = _all_required(published, required)
+    if not by_quorum and not published.voters <= always_required:
+        return Published(published.voters & always_required)
     count = max(1, len(published.voters) - published.quorum)
     wanted = Required(published.voters, count) if published.voters else BLOCKING
     return None if required == wanted else wanted
@@ -285,7 +290,7 @@ def _plan_for(obs: Observation, memory: SyncMemory, published: Published, move: 
     """Convert a move to a step for the loop."""
     sync = obs.cluster.sync
     if move is None and sync.cross_site_mode != cross_site.mode(obs):
-        move = published
+        move = published  # `/sync` is written again only to record the new mode.
     if move is None:
         return Plan(memory, log=log)
     if isinstance(move, Wait):
@@ -294,8 +299,8 @@ def _plan_for(obs: Observation, memory: SyncMemory, published: Published, move: 
         return Plan(memory, WriteSync(obs.name, tuple(sorted(move.voters)), move.quorum, sync.revision), log=log)
     if sync.revision is None or sync.revision != memory.proven:
         # The server's setting may change only if `/sync` is known to be what the view shows.
-        same = tuple(sorted(published.voters))
-        return Plan(memory, WriteSync(obs.name, same, published.quorum, sync.revision), log=log)
+        same_voters = tuple(sorted(published.voters))
+        return Plan(memory, WriteSync(obs.name, same_voters, published.quorum, sync.revision), log=log)
     text = _setting_for(obs, move)
     if memory.asked is not None and memory.asked[0] == text and obs.now < memory.asked[1] + RETRY_SECONDS:
         return Plan(memory, waiting=True, log=log)  # The setting was written, but the server has not applied it yet.
@@ -315,7 +320,9 @@ def _setting_for(obs: Observation, required: Required) -> str | None:
 
 
 def before_promotion(obs: Observation) -> Decision | None:
-    """Prepare `/sync` and synchronous_standby_names for a promotion. Return None when both are ready."""
+    """Prepare `/sync` and synchronous_standby_names for a promotion. Return None when both are ready.
+
+    `sync_done` means that this cycle has already tried a change, so the promotion waits for the next cycle."""
     if obs.dynamic.synchronous_mode == "off":
         if not obs.cluster.sync.active:
             return None
@@ -332,7 +339,7 @@ def before_promotion(obs: Observation) -> Decision | None:
         return _require(obs, BLOCKING)
     published, required = _taking_over(obs)
     up_to_date = Published(frozenset(sync.voters), sync.quorum) == published
-    settled = mine and sync.revision == memory.proven and up_to_date
+    settled = mine and sync.revision == memory.proven and up_to_date  # `proven` is the last own write.
     if not settled:
         if sync.active and not mine and memory.raced != sync.revision:
             # The election was based on other standbys than those the former leader relied on last.
@@ -360,8 +367,8 @@ def restore_previous(obs: Observation) -> tuple[Step, ...]:
     former = memory.former
     if former is None or not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
         return ()
-    ordered = server.role in PRIMARY_ROLES
-    if ordered or server.in_recovery is not True or server.postmaster_start_time != former.server:
+    promotion_begun = server.role in PRIMARY_ROLES
+    if promotion_begun or server.in_recovery is not True or server.postmaster_start_time != former.server:
         return ()
     return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)
 
@@ -433,8 +440,8 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
         names = obs.memory.replication.sync.next_standbys if _postponed_for(obs) < WATCH_SECONDS else frozenset()
         return Published(), Required(names, len(names))
     me = next((v for v in (*sync.voters, sync.leader or "") if v.lower() == obs.name.lower()), obs.name)
-    former = sync.leader if sync.active and sync.leader != me else None
-    published, required = quorum.taken_over(Published(frozenset(sync.voters), sync.quorum), former, me)
+    former_leader = sync.leader if sync.active and sync.leader != me else None
+    published, required = quorum.taken_over(Published(frozenset(sync.voters), sync.quorum), former_leader, me)
     if strict and (running := _replacements(obs, published)):
         return Published(), Required(running, len(running))
     if strict and cross_site.excluded(obs, published.voters):
@@ -452,8 +459,8 @@ def _replacements(obs: Observation, published: Published) -> frozenset[str]:
     names = obs.memory.replication.sync.next_standbys
     voters = filter(None, map(obs.cluster.member, published.voters))
     # A former leader with the tag nosync could not be chosen again if these standbys failed to connect.
-    kept = any(member.tags.nosync or (member.running and member.role == Role.REPLICA) for member in voters)
-    return frozenset() if kept or cross_site.excluded(obs, names) else names
+    keeps_voters = any(member.tags.nosync or (member.running and member.role == Role.REPLICA) for member in voters)
+    return frozenset() if keeps_voters or cross_site.excluded(obs, names) else names
 
 
 # ------------------------------------------------------------------------------------------- other moments
@@ -513,8 +520,7 @@ def must_leave(obs: Observation, view: Cluster) -> bool:
 
 
 def stop_timeout(obs: Observation | None) -> float | None:
-    """Return the seconds after which a fast stop becomes an immediate one. This applies only in the
-    synchronous modes."""
+    """Return the seconds after which a fast stop becomes immediate. Only the synchronous modes have this limit."""
     if obs is None or obs.dynamic.synchronous_mode == "off" or obs.dynamic.primary_stop_timeout <= 0:
         return None
     return float(obs.dynamic.primary_stop_timeout)

@@ -91,8 +91,7 @@ class SyncMemory(Struct, frozen=True):
     """Since when each standby has streamed without interruption. It is kept only if sites affect the choice."""
 
     def written(self, before: SyncState, new: SyncState, me: str, server: str | None) -> SyncMemory:
-        """Return the memory after this member has replaced `before` with `new`. `server` is its postmaster's start
-        time."""
+        """Return the memory after this member has replaced `before` with `new`. See `Former` for `server`."""
         former = self.former if new.leader == me else None
         if new.leader == me and before.leader not in (None, me):
             former = Former(before, server)

@@ -1,4 +1,8 @@
-"""Decide which standbys may confirm commits, in which order they are preferred, and which must be given up."""
+"""Decide which standbys may confirm commits, in which order they are preferred, and which must be given up.
+
+A standby is *absent* while it does not stream, *owing* while it has not confirmed all WAL, and *silent* if it owes WAL
+and does not reply. The *mark* is the end of the WAL when the current setting took effect. `sync_memory` defines them.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ ABSENT_SECONDS = 2.0  # A synchronous standby may be disconnected for this long,
 SILENT_SECONDS = 1.0  # If a standby does not confirm WAL for this long, its daemon is asked.
 _MAX_LSN = 2**64
 _UNTAGGED = Tags()
-_COLUMNS = {"remote_apply": "replay_lsn", "remote_write": "write_lsn"}
+_COLUMNS = {"remote_apply": "replay_lsn", "remote_write": "write_lsn"}  # synchronous_commit selects the column.
 
 
 class Standby(Struct, frozen=True):
@@ -35,8 +39,7 @@ class Standby(Struct, frozen=True):
 
 
 class Sender(Struct, frozen=True):
-    """A streaming standby: its confirmed position if it has one, its sync_state, and the seconds since its
-    last reply."""
+    """A streaming standby: its confirmed position, if any, its sync_state, and the seconds since its last reply."""
 
     lsn: int | None
     state: str
@@ -122,11 +125,12 @@ def _present(obs: Observation, senders: Senders, name: str) -> bool:
 
 
 def _mark(obs: Observation) -> Mark:
+    """Return the mark of the current setting. It gets its position once all processes must have read the setting."""
     mark, server = obs.memory.replication.sync.mark, obs.server
     text, start_time = server.synchronous_standby_names, server.postmaster_start_time or ""
     if mark is None or (mark.text, mark.server) != (text, start_time):
-        bound = mark is not None and mark.server == start_time and bool(mark.text) and mark.flushed is not None
-        return Mark(text, start_time, obs.now, bound=bound)
+        already_waited = mark is not None and mark.server == start_time and bool(mark.text) and mark.flushed is not None
+        return Mark(text, start_time, obs.now, bound=already_waited)
     if mark.flushed is None and obs.now >= mark.since + SETTLE_SECONDS and (mark.bound or not unread(obs)):
         return replace(mark, flushed=obs.server.flush_lsn)
     return mark
@@ -135,7 +139,8 @@ def _mark(obs: Observation) -> Mark:
 def unread(obs: Observation) -> bool:
     """Return True if commits may not wait for a standby yet, because the checkpointer has not read the setting.
 
-    Only the change from an empty synchronous_standby_names to a non-empty one needs the checkpointer."""
+    Only the change from an empty synchronous_standby_names to a non-empty one needs the checkpointer. The server
+    is `deaf` while a running checkpoint keeps that process from reloading the configuration."""
     return obs.server.deaf and obs.memory.replication.names_read_by != obs.server.postmaster_start_time
 
 
@@ -147,17 +152,17 @@ def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
         lsn, age = sender.lsn, sender.age
         if lsn is None or lsn >= obs.server.flush_lsn:
             continue
-        before = obs.memory.replication.sync.owing.get(member.name)
-        if before is None or before.lsn != lsn or _replied(before, age, obs.now):
-            result[member.name] = Owing(obs.now, lsn, age)
+        previous = obs.memory.replication.sync.owing.get(member.name)
+        if previous is None or previous.lsn != lsn or _replied(previous, age, obs.now):
+            result[member.name] = Owing(obs.now, lsn, age)  # It has just fallen behind, advanced or replied.
             continue
         answer = obs.answers.peers.get(member.name)
-        if answer is None or not reply_is_overdue(before, obs.now):
-            result[member.name] = before
+        if answer is None or not reply_is_overdue(previous, obs.now):
+            result[member.name] = previous
         elif answer.error:
-            result[member.name] = replace(before, silent=True)
-        else:
-            since = before.since if before.unanswered_since is None else before.unanswered_since
+            result[member.name] = replace(previous, silent=True)  # Its daemon does not answer either.
+        else:  # Its daemon answers, so the timer restarts, but `unanswered_since` keeps the first time.
+            since = previous.since if previous.unanswered_since is None else previous.unanswered_since
             result[member.name] = Owing(obs.now, lsn, age, unanswered_since=since)
     return result
 
@@ -219,8 +224,8 @@ def _by_site(obs: Observation, found: list[Standby], memory: SyncMemory, counted
 
     A standby replaces another one only after it has streamed for `loop_wait`. Otherwise commits would wait each time
     that an unstable link between the sites fails again."""
-    standbys, began = {s.name: s for s in found}, obs.now - obs.dynamic.timing.loop_wait
-    steady = {name for name, since in memory.streaming_since.items() if since <= began}
+    standbys, steady_since = {s.name: s for s in found}, obs.now - obs.dynamic.timing.loop_wait
+    steady = {name for name, since in memory.streaming_since.items() if since <= steady_since}
     proven = [name for name in standbys if name in steady or name in counted]
     order = cross_site.arrange(obs, proven) + cross_site.arrange(obs, [n for n in standbys if n not in proven])
     found = _without_lagging(obs, [standbys[name] for name in order])
@@ -265,10 +270,10 @@ def joining(last: Observation, server: ServerSnapshot) -> frozenset[str]:
     A key that was read during the same connection and says that the member runs is final. Otherwise a standby with the
     tag nosync and a busy key would wake the leader, whose new position wakes the standby again."""
     obs = replace(last, server=server)
-    senders, known = Senders(obs), {row.pid for row in last.server.walsenders}
-    new = {row.application_name.lower() for row in server.walsenders if row.pid not in known}
+    senders, known_pids = Senders(obs), {row.pid for row in last.server.walsenders}
+    newly_connected = {row.application_name.lower() for row in server.walsenders if row.pid not in known_pids}
     excluded = [m for m in obs.cluster.members if m.name in senders and not _is_eligible(obs, m, senders)]
-    return frozenset([m.name for m in excluded if not m.running or standby_name(m.name).lower() in new])
+    return frozenset([m.name for m in excluded if not m.running or standby_name(m.name).lower() in newly_connected])
 
 
 def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
@@ -282,7 +287,7 @@ def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
         upstream = obs.cluster.member(source)
         if upstream is None or upstream.name == obs.name:
             return True
-        if upstream.name in senders:
+        if upstream.name in senders:  # That upstream streams from here, so the member should stream from it.
             return False
         seen.add(source)
         source = upstream.tags.replicatefrom

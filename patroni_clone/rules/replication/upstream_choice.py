@@ -39,8 +39,8 @@ def update_choice(obs: Observation) -> tuple[Step, ...]:
     if entries is None or (obs.cluster.unlocked and obs.server.running):
         return ()
     returning = _returning(obs, entries)
-    first = None if obs.owner else _first_usable(obs, entries, returning)
-    chosen = None if first == obs.cluster.leader_name else first
+    usable = None if obs.owner else _first_usable(obs, entries, returning)
+    chosen = None if usable == obs.cluster.leader_name else usable
     if (chosen, returning) == (memory.chosen_upstream, memory.returning_upstreams):
         return ()
     update = replication_memory.upstream_chosen(chosen, returning)
@@ -63,23 +63,23 @@ def _expand(obs: Observation, entry: str) -> list[str]:
     """Return the names that an entry stands for. Within the site the leader comes first, then the current choice."""
     if entry != OWN_SITE or not obs.site:
         return [entry]
-    first = (obs.cluster.leader_name, obs.memory.replication.chosen_upstream)
+    leader, chosen = obs.cluster.leader_name, obs.memory.replication.chosen_upstream
     names = [m.name for m in obs.cluster.members if m.site == obs.site]
-    return sorted(names, key=lambda name: (name != first[0], name != first[1], name))
+    return sorted(names, key=lambda name: (name != leader, name != chosen, name))
 
 
 def _returning(obs: Observation, entries: tuple[str, ...]) -> Mapping[str, float | None]:
     """Return the listed members that are down (None), or have been running again for less than `ttl` (since when)."""
-    before, found = obs.memory.replication.returning_upstreams, dict[str, float | None]()
+    previous, returning = obs.memory.replication.returning_upstreams, dict[str, float | None]()
     for name in (name for entry in entries for name in _expand(obs, entry) if name != obs.name):
         member = obs.cluster.member(name)
         if member is None or not member.running:
-            found[name] = None
-        elif name in before:
-            since = before[name]
+            returning[name] = None
+        elif name in previous:
+            since = previous[name]
             if since is None or obs.now < since + obs.dynamic.timing.ttl:
-                found[name] = obs.now if since is None else since
-    return found
+                returning[name] = obs.now if since is None else since
+    return returning
 
 
 def _first_usable(obs: Observation, entries: tuple[str, ...], returning: Mapping[str, float | None]) -> str | None:
@@ -95,10 +95,10 @@ def _can_feed(obs: Observation, name: str) -> bool:
     """Return True if the member can send WAL, and neither it nor a member above it names this one as its upstream.
 
     `cascade` does not see that circle while this member's key is missing, as after a restart of its machine."""
-    member = first = cascade.source(obs.cluster, obs.name, Tags({"replicatefrom": name}))
+    member = source = cascade.source(obs.cluster, obs.name, Tags({"replicatefrom": name}))
     while member is not None and member.tags.replicatefrom != obs.name:
         member = cascade.source(obs.cluster, member.name, member.tags)
-    return first is not None and member is None
+    return source is not None and member is None
 
 
 def _keeps_in_cycle(obs: Observation, name: str) -> bool:

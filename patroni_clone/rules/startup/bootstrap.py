@@ -1,4 +1,7 @@
-"""Decide for a member without data: win the right to create the cluster and finish it, or clone an existing one."""
+"""Decide for a member without data: win the right to create the cluster and finish it, or clone an existing one.
+
+`/initialize` is missing before the cluster exists, empty while a member creates it, and then has the system identifier.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +49,7 @@ NOT_PUBLISHED = "waiting for PostgreSQL to apply synchronous_standby_names befor
 
 
 def _listed_in_sync(obs: Observation) -> bool:
-    """Return True if `/sync` lists this member, so that it could be promoted on the assumption that it has every
-    commit."""
+    """Return True if `/sync` lists this member, so that an election would assume that it has every commit."""
     return obs.dynamic.synchronous_mode != "off" and obs.cluster.sync.lists(obs.name, with_leader=True)
 
 
@@ -146,8 +148,8 @@ def create(obs: Observation) -> Decision:
             bootstrap_memory.BEGUN,
             Begin("bootstrap", Bootstrap()),
         )
-    without = obs.options.can_create_replica_without_leader and not data_version.only_by_basebackup(obs)
-    if without and obs.cluster.initialize != "":
+    from_backup = obs.options.can_create_replica_without_leader and not data_version.only_by_basebackup(obs)
+    if from_backup and obs.cluster.initialize != "":
         if _listed_in_sync(obs):
             text = (
                 "This member is not restored from the archive, which may lack acknowledged commits, because "
@@ -189,14 +191,14 @@ def _may_exist(obs: Observation) -> Reason | None:
     founders = founding_members(obs)
     require_peers(obs, founders)
     answers = obs.answers.peers
-    others = [m.name for m in founders if m.name not in answers or not answers[m.name].uninitialized]
-    if not others:
+    may_have_data = [m.name for m in founders if m.name not in answers or not answers[m.name].uninitialized]
+    if not may_have_data:
         return None
     text = (
         "A new cluster is created only when all members in bootstrap.founding_members have reported that they have no "
-        f"data. Waiting for {' and '.join(others)}"
+        f"data. Waiting for {' and '.join(may_have_data)}"
     )
-    return Reason(Code.INITIALIZE_KEY, text, others[0])
+    return Reason(Code.INITIALIZE_KEY, text, may_have_data[0])
 
 
 def founding_members(obs: Observation) -> list[Member]:
@@ -223,8 +225,8 @@ def _remove_orphaned_key(obs: Observation, revision: int, since: float) -> Decis
         )
         return done(_waiting_message(obs), reasons=(Reason(Code.INITIALIZE_KEY, text, limit=ttl),))
     text = "removing the initialize key, which this member left behind when its bootstrap was interrupted"
-    begun = bootstrap_memory.ORPHAN_REMOVED
-    return done("starting the interrupted bootstrap again", Log(text, "warning"), begun, DropInitialize(revision))
+    update = bootstrap_memory.ORPHAN_REMOVED
+    return done("starting the interrupted bootstrap again", Log(text, "warning"), update, DropInitialize(revision))
 
 
 def may_own_empty_key(obs: Observation) -> bool:
@@ -263,7 +265,7 @@ def finish(obs: Observation) -> Decision:
         return done(
             "cancelled the bootstrap because the cluster exists already", Log(text, "error"), AbandonBootstrap()
         )
-    if server.limits_too_low and state is PostBootstrap.NOT_BEGUN:
+    if server.limits_too_low and state is PostBootstrap.NOT_BEGUN:  # Its WAL needs higher settings.
         name = f"restarting the restore with a higher {', '.join(server.limits_too_low)}"
         return done(name, Begin(name, ContinueRestore()))
     if not server.postmaster_alive or state in (PostBootstrap.FAILED, PostBootstrap.RUNNING):
@@ -313,16 +315,15 @@ def interrupted(obs: Observation) -> tuple[Step, ...]:
 def _already_published(obs: Observation) -> bool:
     """Return True if the cluster is already published, but its server has stopped or has no watchdog.
 
-    That happens if the reply to taking the lock was lost. The data may contain commits, so they are treated like those
-    of any member."""
+    That happens if the reply to taking the lock was lost. The data may contain commits, so they must be kept."""
     mine = obs.server.system_identifier
-    known = obs.owner or (valid_system_identifier(mine) and obs.cluster.initialize == mine)
-    ended = not obs.server.postmaster_alive or obs.answers.watchdog is False
-    return known and ended and obs.memory.bootstrap.post_bootstrap is PostBootstrap.DONE
+    is_published = obs.owner or (valid_system_identifier(mine) and obs.cluster.initialize == mine)
+    cannot_finish = not obs.server.postmaster_alive or obs.answers.watchdog is False
+    return is_published and cannot_finish and obs.memory.bootstrap.post_bootstrap is PostBootstrap.DONE
 
 
 def _lost_lock_race(obs: Observation) -> bool:
     """Return True if a member with data of this cluster has taken the lock first, as after the DCS was wiped."""
     theirs, mine = obs.cluster.initialize, obs.server.system_identifier
-    other = obs.cluster.initialized and valid_system_identifier(mine) and theirs != mine
-    return other or obs.cluster.leader_name not in (None, obs.name)
+    other_cluster = obs.cluster.initialized and valid_system_identifier(mine) and theirs != mine
+    return other_cluster or obs.cluster.leader_name not in (None, obs.name)

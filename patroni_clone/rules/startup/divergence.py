@@ -1,4 +1,8 @@
-"""Find out whether the local WAL has diverged from the leader's history, and decide what to do about it."""
+"""Find out whether the local WAL has diverged from the leader's history, and decide what to do about it.
+
+`resolve` advances the state `Rewind`: CHECK leads to NOT_NEED, or to NEED and a rewind or clone. FAILED means that no
+repair is possible or allowed, and FOREIGN that the data have run as a separate server.
+"""
 
 from __future__ import annotations
 
@@ -54,8 +58,8 @@ def has_left_history(obs: Observation) -> bool:
         return True
     primary = obs.cluster.status.primary  # On the first timeline, `/history` is missing.
     newest = max(history.newest(obs.cluster), primary.timeline if primary else 0)
-    unknown = 0 < newest < obs.server.timeline and not remote.configured(obs)
-    return obs.memory.divergence.rewind is Rewind.NEED and unknown
+    timeline_is_unknown = 0 < newest < obs.server.timeline and not remote.configured(obs)
+    return obs.memory.divergence.rewind is Rewind.NEED and timeline_is_unknown
 
 
 def keeps_commits(obs: Observation) -> bool:
@@ -116,11 +120,9 @@ def _fork(local: LocalPosition, remote: RemotePosition) -> str | None:
 
 
 def _rewindable_fork(facts: DivergenceFacts) -> bool:
-    """Return True if the WAL differs because both servers used one timeline number, and the leader has left that
-    timeline.
+    """Return True if the WAL differs because both servers used one timeline number, which the leader has left.
 
-    pg_rewind can then find the divergence point in the history files. For the current timelines it compares only the
-    numbers."""
+    pg_rewind then finds the divergence point in the history files. For current timelines it compares only numbers."""
     local, remote = facts.local, facts.remote
     if local is None or remote is None or local.timeline == remote.timeline:
         return False
@@ -165,7 +167,7 @@ def resolve(obs: Observation) -> Decision | None:
         if found is Rewind.NEED and protected_commits.lost(obs, facts):
             return _keep_protected_commits(obs, facts, why)
         return _conclude(obs, found, why, _checkpoint_warning(facts))
-    return _repair(obs, source)
+    return _repair(obs, source)  # The state is NEED.
 
 
 def replace_damaged(obs: Observation) -> Decision | None:
@@ -244,8 +246,8 @@ def _checkpoint_warning(facts: DivergenceFacts) -> str:
     In a copy of the stopped leader, the leader has the same record. Otherwise crash recovery has added it, in
     preparation for a rewind that did not take place. Only the attempt to stream shows which is the case."""
     local, remote = facts.local, facts.remote
-    own = local is not None and local.was_primary and not facts.same_wal
-    if local is None or remote is None or not own or local.timeline != remote.timeline:
+    unverified = local is not None and local.was_primary and not facts.same_wal
+    if local is None or remote is None or not unverified or local.timeline != remote.timeline:
         return ""
     return (
         f"The local WAL ends with a shutdown checkpoint at {format_lsn(local.lsn)}, on the leader's timeline "
@@ -263,24 +265,24 @@ def _conclude(obs: Observation, found: Rewind, why: str, warning: str) -> Decisi
     diverged = Log(f"Diverged from the leader: {why}", "warning")
     if not obs.rewind_support.known:
         return _wait_for_rewind_support(obs)
-    removal = obs.options.remove_on_diverged_timelines and not remote.configured(obs)
-    if not obs.rewind_support.usable and not removal:
+    may_reclone = obs.options.remove_on_diverged_timelines and not remote.configured(obs)
+    if not obs.rewind_support.usable and not may_reclone:
         text = (
             f"this member has diverged and needs pg_rewind, which cannot be used: {obs.rewind_support.reason}. "
             "This member will not follow the leader until it is reinitialized (patronictl reinit)"
         )
         return Decision((diverged, Log(text, "error"), rewind_memory.WAL_UNREPAIRABLE))
-    later = (Log("This member does not follow the leader until the cluster is resumed", "warning"),)
-    steps = (diverged, *(later if _postponed_by_pause(obs) else ()), rewind_memory.WAL_DIVERGED)
+    pause_warning = (Log("This member does not follow the leader until the cluster is resumed", "warning"),)
+    steps = (diverged, *(pause_warning if _postponed_by_pause(obs) else ()), rewind_memory.WAL_DIVERGED)
     return Decision(steps, reasons=(Reason(Code.DIVERGENCE, why),))
 
 
 def _keep_protected_commits(obs: Observation, facts: DivergenceFacts, why: str) -> Decision:
     """Leave the data as they are, because a rewind would destroy commits that no failover should have lost."""
     protected = protected_commits.protected_wal(obs, facts)
-    noted = election_memory.noted(replace(obs.memory.election.note, protected=protected, broken=True))
+    note_update = election_memory.noted(replace(obs.memory.election.note, protected=protected, broken=True))
     steps = (Log(f"Diverged from the leader: {why}", "warning"), Log(COMMITS_KEPT, "error"))
-    return Decision((*steps, noted | rewind_memory.WAL_UNREPAIRABLE), reasons=(Reason(Code.DIVERGENCE, why),))
+    return Decision((*steps, note_update | rewind_memory.WAL_UNREPAIRABLE), reasons=(Reason(Code.DIVERGENCE, why),))
 
 
 def _handle_foreign_wal(obs: Observation, source: Upstream, *, standby: bool) -> Decision:
@@ -322,8 +324,7 @@ def replace_foreign(obs: Observation) -> Decision | None:
 
 
 def _wait_for_rewind_support(obs: Observation) -> Decision:
-    """Wait until it is known whether pg_rewind can be used. A temporary read error must not cause data to be
-    removed."""
+    """Wait until it is known whether pg_rewind is usable. A temporary read error must not remove any data."""
     return done(f"waiting until it is known whether pg_rewind can be used: {obs.rewind_support.reason}")
 
 

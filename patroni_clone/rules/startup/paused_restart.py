@@ -47,8 +47,8 @@ def reason_for_standby(obs: Observation, answers: Iterable[PeerAnswer]) -> str:
     newest = history.newest(cluster)
     for answer in answers:
         member = cluster.member(answer.name)
-        published = member is not None and member.running and member.is_primary
-        if published if answer.error else not answer.in_recovery:
+        key_says_primary = member is not None and member.running and member.is_primary
+        if key_says_primary if answer.error else not answer.in_recovery:  # Without an answer, its key decides.
             return f"{answer.name} is running as a primary"
         newest = max(newest, 0 if answer.error else answer.timeline)
     missed = old_data.missed_promotion(obs, timeline) or max(timeline, history.newest(cluster)) < newest

@@ -71,8 +71,8 @@ def reason_to_protect(obs: Observation, control: ControlData, facts: DivergenceF
     healthy = remote is not None and (not remote.in_recovery or is_standby_cluster(obs))
     if remote is None or not healthy or not identifier or remote.system_identifier != identifier:
         return "no healthy primary is known to have the same database"
-    promised = obs.dynamic.synchronous_mode != "off" or note.protected is not None
-    if promised and not half_rewound and not loss_is_ruled_out(obs, facts):
+    loss_is_forbidden = obs.dynamic.synchronous_mode != "off" or note.protected is not None
+    if loss_is_forbidden and not half_rewound and not loss_is_ruled_out(obs, facts):
         return "the primary may lack acknowledged commits"
     return ""
 
@@ -108,7 +108,7 @@ def loss_is_ruled_out(obs: Observation, facts: DivergenceFacts) -> bool:
 
 
 def shared_wal(facts: DivergenceFacts, *, foreign: bool) -> tuple[tuple[int, int], ...]:
-    """Return the value of `Disposal.shared_wal`. `foreign` means that the WAL differs within one timeline."""
+    """Return up to where the leader has the WAL of each timeline. `foreign` WAL differs within one timeline."""
     local, remote = facts.local, facts.remote
     if remote is None or (local is not None and not remote.continues(local.history)):
         return ()

@@ -34,7 +34,7 @@ from ..steps import (
 )
 from . import divergence
 
-_PAUSES = (10.0, 20.0, 40.0, 60.0)
+_DELAYS = (10.0, 20.0, 40.0, 60.0)
 """The seconds between consecutive failed starts, after the first retry."""
 _CRASHED_PRIMARY = ("in production", "in crash recovery", "shutting down", "shut down", "")
 """The empty state means that pg_control cannot be read at the moment, for example because the disk is slow."""
@@ -53,18 +53,18 @@ def attempt_ended(obs: Observation) -> Decision | None:
         return ask(*steps)
     diverged = obs.memory.divergence.rewind is Rewind.NEED
     if diverged and divergence.may_need_rewind(obs) and divergence.compared_with(obs) is not None:
-        return ask(recovery_memory.START_WITHDRAWN)
-    no_disk_space = unable_primary.start_failed(obs)
-    if no_disk_space is not None:
-        return no_disk_space
-    failed = obs.memory.recovery.failed_starts + 1
-    steps = [recovery_memory.start_failed(failed), WatchdogOff()]
+        return ask(recovery_memory.START_WITHDRAWN)  # The failure does not count, because a rewind comes next.
+    disk_decision = unable_primary.start_failed(obs)
+    if disk_decision is not None:
+        return disk_decision
+    failures = obs.memory.recovery.failed_starts + 1
+    steps = [recovery_memory.start_failed(failures), WatchdogOff()]
     if obs.owner:
         if obs.server.role in (Role.PRIMARY, Role.PROMOTED, Role.STANDBY_LEADER):
             steps.append(SetRole(Role.DEMOTED))
         return done("removed leader key after trying and failing to start postgres", *steps, ReleaseLock())
     text = (
-        f"PostgreSQL did not start. Trying again in {_retry_delay(obs, failed):.0f} s, or at once after "
+        f"PostgreSQL did not start. Trying again in {_retry_delay(obs, failures):.0f} s, or at once after "
         "`patronictl reload`"
     )
     if obs.memory.divergence.rewind is Rewind.FAILED:
@@ -72,7 +72,7 @@ def attempt_ended(obs: Observation) -> Decision | None:
     elif obs.memory.divergence.rewind in (Rewind.SUCCESS, Rewind.NOT_NEED) and not obs.pause:
         # The leader may have been replaced since the rewind or the last check, by one that lacks some of its WAL.
         steps.append(rewind_memory.CHECK_REQUIRED)
-    return done("failed to start postgres", *steps, reasons=(Reason(Code.START, text, value=failed),))
+    return done("failed to start postgres", *steps, reasons=(Reason(Code.START, text, value=failures),))
 
 
 @asks
@@ -99,18 +99,18 @@ def recover(obs: Observation) -> Decision:
     reasons: tuple[Reason, ...] = ()
     if timeout == 0 and _found_shut_down(obs):
         timeout = 300  # The lock has outlived a clean stop, and the other members may lack the last commits.
-    elif timeout == 0:
-        possible = check_candidates(obs)
-        if possible.ok:
+    elif timeout == 0:  # A `primary_start_timeout` of 0 asks for an immediate failover.
+        verdict = check_candidates(obs)
+        if verdict.ok:
             return done(
                 "stopped PostgreSQL to fail over after a crash",
                 WatchdogOff(),
                 Log("Primary crashed. Failing over.", "warning"),
                 Demote(release=True),
-                reasons=possible.reasons,
+                reasons=verdict.reasons,
             )
         # No member can be promoted, so the fastest remedy is to start the server again.
-        timeout, reasons = 300, possible.reasons
+        timeout, reasons = 300, verdict.reasons
     return _start(obs, timeout, leads, reasons)
 
 
@@ -129,11 +129,11 @@ def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[
         name = "starting primary after failure"
         start = StartPrimary(crash_failover.start_timeout(obs, timeout))
         return done(name, recovery_memory.START_BEGUN, Begin(name, start), reasons=reasons)
-    recoverable = obs.cluster.unlocked or obs.rewind_support.usable
+    recovery_is_useful = obs.cluster.unlocked or obs.rewind_support.usable
     # Crash recovery on a snapshot of the leader's disk would write a record of its own and switch to the next segment.
     # This member could then no longer stream, and would seem to have the most WAL if the leader failed.
-    copied = divergence.on_timeline_of_leader(obs)
-    if state in _UNCLEAN and not obs.memory.recovery.crash_recovery_done and recoverable and not copied:
+    may_be_snapshot = divergence.on_timeline_of_leader(obs)
+    if state in _UNCLEAN and not obs.memory.recovery.crash_recovery_done and recovery_is_useful and not may_be_snapshot:
         begin = Begin(CRASH_RECOVERY, RecoverCrash())
         return done(CRASH_RECOVERY, WatchdogOff(), recovery_memory.CRASH_RECOVERY_TRIED, begin)
     if _recovery_failed_after_pause(obs, state):
@@ -154,25 +154,25 @@ def _recovery_failed_after_pause(obs: Observation, state: str) -> bool:
 def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> Decision:
     if not obs.answers.reloaded:
         return ask(WatchdogOff(), ReloadView())
-    if obs.owner and leads and not remote.configured(obs):
+    if obs.owner and leads and not remote.configured(obs):  # A later cycle promotes the server.
         if _retry_pending(obs):
             return done("failed to start postgres")
         message, target = "starting as readonly because i had the session lock", None
-        first: Step = rewind_memory.RESET
+        update: Step = rewind_memory.RESET
     else:
         if obs.memory.divergence.rewind is Rewind.INITIAL:
             return ask(divergence.request_check(obs))
-        diverged = divergence.resolve(obs)
-        if diverged is not None:
-            return diverged
+        repair = divergence.resolve(obs)
+        if repair is not None:
+            return repair
         if _retry_pending(obs):
             return done("failed to start postgres")
         message, target = _start_message(obs, leads), choose_upstream(obs)
-        first = recovery_memory.START_BEGUN
+        update = recovery_memory.START_BEGUN
     name, control = "restarting after failure", obs.server.control
     return done(
         message,
-        first,
+        update,
         recovery_memory.standby_start_begun(was_standby=control is not None and control.of_standby),
         Begin(name, StartStandby(target, role_for(obs, target) if leads else Role.REPLICA, timeout)),
     )
@@ -196,7 +196,7 @@ def _retry_delay(obs: Observation, failed: int) -> float:
     """
     if failed == 1:
         return 0.0 if obs.owner else obs.dynamic.timing.loop_wait / 2
-    return _PAUSES[0] if obs.owner or obs.cluster.unlocked else _PAUSES[min(failed - 2, len(_PAUSES) - 1)]
+    return _DELAYS[0] if obs.owner or obs.cluster.unlocked else _DELAYS[min(failed - 2, len(_DELAYS) - 1)]
 
 
 def _retry_pending(obs: Observation) -> bool:

@@ -10,6 +10,8 @@ checkpoint may crash it.
 
 Too many crashes within `unable_primary.within` also make the server unable, and so does a port that no
 standby can reach (see `unreachable_primary`).
+
+The last section ranks the members as successors. `gave_way` in a member key is the time of a recent step-down.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _SUCCESSES, _SUCCESS_SECONDS = 3, 30.0  # A server is able again after this many
 LOW_RANK_SECONDS = 600.0  # For this long after stepping down, a member is promoted only if no other can be.
 # The successor of a primary with a full disk needs this much free space on each disk.
 _AMPLE_SEGMENTS, _AMPLE_SHARE = 8, 0.02
-_RESERVE_SEGMENTS = 2
+_RESERVE_SEGMENTS = 2  # This is the largest size of the ballast file, which is deleted when the disk is full.
 _RETENTION = ("max_slot_wal_keep_size", "max_wal_size", "wal_keep_segments", "wal_keep_size")
 _FIRST_PROBE_SECONDS = 5.0
 
@@ -61,7 +63,7 @@ def watch(obs: Observation) -> Watch | None:
     dynamic = obs.dynamic
     if dynamic.unable_mode == "off":
         return None
-    members = obs.cluster.members if obs.owner and obs.server.error else ()
+    members = obs.cluster.members if obs.owner and obs.server.error else ()  # See `Watch.replicated`.
     replicated = max((m.lsn or 0 for m in members if m.replication_state == "streaming"), default=0)
     return Watch(obs.owner, probe_timeout(obs), dynamic.unable_reserve, probes_often(dynamic), replicated)
 
@@ -69,19 +71,18 @@ def watch(obs: Observation) -> Watch | None:
 # ------------------------------------------------------------------------------------------- timeouts
 
 
-def _changes(obs: Observation) -> int:
+def _leader_changes(obs: Observation) -> int:
     first = obs.name if obs.memory.bootstrap.sole_leader else None
     return leader_changes.count(obs.cluster, obs.dynamic, obs.wall, first_leader=first)
 
 
 def probe_timeout(obs: Observation) -> float:
-    """Return the seconds without a successful probe after which the server is unable. Each recent leader change doubles
-    them."""
-    return leader_changes.doubled_timeout(obs.dynamic, _changes(obs))
+    """Return the seconds of failed probes after which the server is unable. Recent leader changes double them."""
+    return leader_changes.doubled_timeout(obs.dynamic, _leader_changes(obs))
 
 
 def crashes_allowed(obs: Observation) -> int:
-    return int(obs.dynamic.unable_crashes * 2 ** _changes(obs))
+    return int(obs.dynamic.unable_crashes * 2 ** _leader_changes(obs))
 
 
 def crashes(obs: Observation) -> tuple[float, ...]:
@@ -90,32 +91,31 @@ def crashes(obs: Observation) -> tuple[float, ...]:
     Crashes from before the end of a pause are omitted, because an operator may have caused them."""
     member = obs.cluster.member(obs.name)
     published = member.data.get("crashes") if member is not None else None
-    earlier = [t for t in published if isinstance(t, int | float)] if isinstance(published, list) else []
-    if not earlier and not obs.vitals.crashes:
+    published_times = [t for t in published if isinstance(t, int | float)] if isinstance(published, list) else []
+    if not published_times and not obs.vitals.crashes:
         return ()
     now = obs.wall.timestamp()
-    known = {round(t, 1) for t in (*earlier, *obs.vitals.crashes)}
+    all_times = {round(t, 1) for t in (*published_times, *obs.vitals.crashes)}
     since = max(obs.memory.faults.crashes_ignored_until, now - obs.dynamic.unable_within)
-    return tuple(sorted(t for t in known if since < t <= now))
+    return tuple(sorted(t for t in all_times if since < t <= now))
 
 
 # ------------------------------------------------------------------------------------------ the verdict
 
 
 def health(obs: Observation) -> Health:
-    """Return the server's current health. An unable server stays unable until enough probes succeed, but may be
-    healing."""
+    """Return the server's health. An unable server stays unable, but may be healing, until enough probes succeed."""
     if obs.dynamic.unable_mode == "off":
         return Health()
-    found = [_assess_probe(obs, probe, tried) for probe, tried in obs.vitals.tried.items() if _applies(obs, probe)]
-    worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
+    by_probe = [_assess_probe(obs, probe, tried) for probe, tried in obs.vitals.tried.items() if _applies(obs, probe)]
+    worst = min((h for h in (*by_probe, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
     if worst.proof is None and obs.dynamic.unable_unreachable:  # Another fault may be what has closed the port.
         worst = unreachable_primary.health(obs, probe_timeout(obs))
-    before = obs.memory.faults.health
-    explained = before.no_room and worst.trouble is Fault.CRASHES
-    if before.unable and (explained or not worst.unable) and not _has_recovered(obs, before):
-        holders = {*before.wal_holders, *_wal_holders(obs)} if before.no_room else ()
-        return replace(before, healing=not before.no_room, wal_holders=tuple(sorted(holders)))
+    previous = obs.memory.faults.health
+    crashes_from_full_disk = previous.no_room and worst.trouble is Fault.CRASHES
+    if previous.unable and (crashes_from_full_disk or not worst.unable) and not _has_recovered(obs, previous):
+        holders = {*previous.wal_holders, *_wal_holders(obs)} if previous.no_room else ()
+        return replace(previous, healing=not previous.no_room, wal_holders=tuple(sorted(holders)))
     return worst
 
 
@@ -135,57 +135,57 @@ def _assess_probe(obs: Observation, probe: Probe, tried: ProbeState) -> Health:
     since = tried.failing_since
     if since is None or tried.trouble is None:
         return Health()
-    seconds = probe_timeout(obs) * (0.5 if tried.certain else 1.0)
+    seconds = probe_timeout(obs) * (0.5 if tried.certain else 1.0)  # Load cannot cause a `certain` failure.
     if tried.trouble is Fault.NO_ROOM:
         # The timeout is not doubled. Only a member with free space is promoted, so failovers cannot go back and forth.
         seconds = min(seconds, obs.dynamic.unable_after)
-    at = since + seconds
-    health_state = Ability.UNABLE if obs.now >= at else Ability.DOUBTFUL
-    return Health(health_state, probe, tried.trouble, since, at, tried.error)
+    unable_at = since + seconds
+    ability = Ability.UNABLE if obs.now >= unable_at else Ability.DOUBTFUL
+    return Health(ability, probe, tried.trouble, since, unable_at, tried.error)
 
 
 def _crash_loop(obs: Observation) -> Health:
-    seen, allowed = crashes(obs), crashes_allowed(obs)
-    explained = obs.memory.recovery.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
-    if len(seen) < allowed or explained or not _applies(obs, Probe.SERVER):
+    crash_times, allowed = crashes(obs), crashes_allowed(obs)
+    disk_is_cause = obs.memory.recovery.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
+    if len(crash_times) < allowed or disk_is_cause or not _applies(obs, Probe.SERVER):
         return Health()
-    since = obs.now - (obs.wall.timestamp() - seen[0])
-    text = f"{len(seen)} crashes within {obs.dynamic.unable_within} seconds: see the server's log"
+    since = obs.now - (obs.wall.timestamp() - crash_times[0])  # This converts Unix time to monotonic time.
+    text = f"{len(crash_times)} crashes within {obs.dynamic.unable_within} seconds: see the server's log"
     return Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, since, since, text)
 
 
-def _has_recovered(obs: Observation, before: Health) -> bool:
+def _has_recovered(obs: Observation, previous: Health) -> bool:
     """Return True if the probe that made the server unable has succeeded often enough since."""
-    if before.proof is Probe.SERVER:
+    if previous.proof is Probe.SERVER:  # A crash loop has no probe. It ends when its crashes are old enough.
         return True
-    tried = obs.vitals.tried.get(before.proof) if before.proof else None
-    if tried is None or before.proof is None or not _applies(obs, before.proof):
+    tried = obs.vitals.tried.get(previous.proof) if previous.proof else None
+    if tried is None or previous.proof is None or not _applies(obs, previous.proof):
         return True  # A standby commits nothing.
-    if before.no_room and not _has_disk_space(obs, before):
+    if previous.no_room and not _has_disk_space(obs, previous):
         return False
-    since = tried.row_since
+    since = tried.row_since  # `row` counts the consecutive successes.
     return tried.row >= _SUCCESSES and since is not None and obs.now - since >= _SUCCESS_SECONDS
 
 
-def _has_disk_space(obs: Observation, before: Health) -> bool:
+def _has_disk_space(obs: Observation, previous: Health) -> bool:
     """Return True if the free space exceeds what deleting the ballast file has freed by more than one segment.
 
     Only a primary's checkpoint removes WAL that is no longer retained. After the operator has released such WAL, the
     space for a promotion is therefore enough."""
     vitals = obs.vitals
-    disk_space = vitals.rooms.get("data" if before.proof is Probe.DATA else "wal")
+    disk_space = vitals.rooms.get("data" if previous.proof is Probe.DATA else "wal")
     if disk_space is None or disk_space.free > (_RESERVE_SEGMENTS + 1) * vitals.wal_segment:
         return True
     holders = _wal_holders(obs)
-    return bool(holders) and not holders.issuperset(before.wal_holders) and promotable(vitals)
+    return bool(holders) and not holders.issuperset(previous.wal_holders) and promotable(vitals)
 
 
 def _wal_holders(obs: Observation) -> set[str]:
     """Return the slots and settings that retain WAL on a read-only leader, or nothing for any other server."""
     if not (obs.owner and obs.memory.faults.read_only and obs.server.in_recovery):
         return set()
-    old = obs.server.position - _RESERVE_SEGMENTS * obs.vitals.wal_segment
-    slots = {name for name, slot in obs.server.slots.items() if 0 < (slot.restart_lsn or 0) < old}
+    old_lsn = obs.server.position - _RESERVE_SEGMENTS * obs.vitals.wal_segment
+    slots = {name for name, slot in obs.server.slots.items() if 0 < (slot.restart_lsn or 0) < old_lsn}
     return slots | {f"{name}={lookup(obs.dynamic.data, f'postgresql.parameters.{name}')}" for name in _RETENTION}
 
 
@@ -250,7 +250,7 @@ def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_
     writes_between_crashes = health.trouble is Fault.CRASHES and server.running
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
-    selective = server.running and not last_resort
+    selective = server.running and not last_resort  # This leader can afford to wait for a better member.
     unhealthy = health.ability is not Ability.ABLE  # A healthy leader may hand over to a busy member.
     if selective and unhealthy and answer.rooms and not answer.able and not answer.trouble:
         return "no probe of its disks has succeeded recently"
@@ -267,14 +267,13 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, last_resort: bool) -
     if has_ample_space(answer.rooms, segment) or (last_resort and not is_low_on_space(answer.rooms, segment)):
         return None
     can_be_promoted = all(segment_fits(space.free, segment) for space in answer.rooms.values())
-    if last_resort and obs.memory.faults.read_only and can_be_promoted:
+    if last_resort and obs.memory.faults.read_only and can_be_promoted:  # This leader accepts no writes at all.
         return None
     return "it has too little free disk space" if answer.rooms else "it does not report its free disk space"
 
 
 class Rank(IntEnum):
-    """The order of precedence by health. In an election, a member waits `ttl` seconds for members with a
-    lower value."""
+    """The order of precedence by health. In an election, a member waits `ttl` seconds for lower values."""
 
     HEALTHY = 0
     STEPPED_DOWN = 1
@@ -319,7 +318,7 @@ def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
 
 
 def _last_leader_was_full(obs: Observation) -> bool:
-    return obs.last_leader is not None and bool(obs.last_leader.trouble.get("room"))
+    return obs.last_leader is not None and bool(obs.last_leader.trouble.get("room"))  # "room" marks a full disk.
 
 
 def last_step_down(obs: Observation) -> float:

@@ -2,6 +2,7 @@
 
 They protect a server that may recover in place from a failover that could end worse. None applies to a broken disk.
 The conditions for the successor are in `unable_primary` and `crash_failover`.
+The table `OBSTACLES` at the end lists them, and the functions before it are its conditions.
 """
 
 from __future__ import annotations
@@ -75,9 +76,9 @@ def _successor_needs_this_member(obs: Observation) -> bool:
 
 def _failed_recently(obs: Observation) -> bool:
     """Each stop disconnects the readers, so the interval doubles after each one that has not replaced this primary."""
-    stops = obs.memory.faults.futile_stops
-    interval = min(obs.dynamic.unable_after * 2.0 ** (len(stops) - 1), assessment.LOW_RANK_SECONDS)
-    return bool(stops) and obs.now < stops[-1] + interval
+    stop_times = obs.memory.faults.futile_stops
+    interval = min(obs.dynamic.unable_after * 2.0 ** (len(stop_times) - 1), assessment.LOW_RANK_SECONDS)
+    return bool(stop_times) and obs.now < stop_times[-1] + interval
 
 
 def _still_connected(obs: Observation) -> list[str]:

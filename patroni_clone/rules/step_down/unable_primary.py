@@ -18,6 +18,9 @@ asks again in each cycle.
 Each leader change doubles the next leader's timeout. For 600 seconds, a member that has stepped down is promoted only
 if no other member can be. A fault that follows the clients, such as a statement that crashes any server, therefore does
 not cause endless failovers.
+
+In a `Health`, `proof` is the failing probe and `trouble` is its fault. The *outlook* is the leader's published
+statement of which member could replace it.
 """
 
 from __future__ import annotations
@@ -95,7 +98,7 @@ PROBING_DISKS = "failed to start postgres, looking at its disks"
 
 def note_health(obs: Observation) -> tuple[Step, ...]:
     """Remember the server's health, and report when a fault begins, changes or ends."""
-    if obs.pause and assessment.crashes(obs):
+    if obs.pause and assessment.crashes(obs):  # An operator may have caused them, so they do not count.
         return (health_memory.crashes_ignored(obs.wall.timestamp()),)
     health, previous = assessment.health(obs), obs.memory.faults.health
     steps = list(unreachable_primary.note_standbys(obs))
@@ -155,20 +158,21 @@ def decide(obs: Observation) -> Decision | None:
     method = method_for(obs.server, health, standby_cluster=remote.configured(obs))
     # The server has not stopped cleanly, so it may have WAL that the standbys lack. Only a failover may discard that.
     must_send_wal = method == READ_ONLY and health.no_room and not failover_requested(obs.cluster)
+    # A request goes first, unless the server cannot be stopped cleanly or must send its WAL.
     if requested(obs.cluster) is not None and not (health.failing and method in (FENCE, ABANDON)) and not must_send_wal:
         return None  # The operator's request replaces this primary, and its clean shutdown can finish.
     if not is_renewed(obs):
         return None
-    if health.healing:
+    if health.healing:  # The leader stays, and only publishes why.
         return None if obs.memory.faults.outlook == HEALING else Decision((health_memory.outlook_changed(HEALING),))
     verdict = _check_successor(obs, health, method)
     outlook = _outlook(obs, verdict)
-    if outlook != obs.memory.faults.outlook:
+    if outlook != obs.memory.faults.outlook:  # The rules run again as soon as the new outlook is stored.
         return Decision((health_memory.outlook_changed(outlook),))
-    if obs.dynamic.unable_mode != "on":
+    if obs.dynamic.unable_mode != "on":  # The mode `watch` only publishes the outlook.
         return None
     request = requested(obs.cluster)
-    if must_send_wal and request is not None and not verdict.ok:
+    if must_send_wal and request is not None and not verdict.ok:  # The request is a switchover.
         rejected = leader_on_request.reject(request, "switchover: no healthy members found, switchover is not possible")
         return Decision(rejected.steps, reasons=verdict.reasons)
     return _step_down_or_wait(obs, health, method, verdict)
@@ -210,7 +214,7 @@ def method_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool)
         return RELEASE
     if health.trouble is Fault.UNREACHABLE:
         return UNREACHABLE
-    if not health.no_room and health.proof is not Probe.SERVER:
+    if not health.no_room and health.proof is not Probe.SERVER:  # The server hangs, or its disk is broken.
         return FENCE if server.postmaster_alive else ABANDON
     return CLEAN if server.running and server.postmaster_alive and server.in_recovery is not True else READ_ONLY
 
@@ -236,10 +240,10 @@ def _check_successor(obs: Observation, health: Health, method: str) -> Verdict:
 
 
 def _required_position(obs: Observation, health: Health, method: str) -> int | None:
-    """Return the position that a candidate must have reached, or None if maximum_lag_on_failover applies.
+    """Return the position that a candidate must have reached: 0 for any, or None if maximum_lag_on_failover applies.
 
     A candidate can still receive what it lacks from a server that will run read-only. It receives nothing from a server
-    that is down, so the operator gets a second `after` to repair that server if WAL is known to be missing. A server
+    that is down, so the operator gets `_second_timeout` to repair that server if WAL is known to be missing. A server
     that crashes now and then can serve meanwhile, and does not wait for a candidate that lacks much."""
     if method == ABANDON and not _second_timeout_expired(obs, health) and not all_commits_wait(obs):
         return obs.cluster.status.optime
@@ -287,13 +291,14 @@ def _outlook(obs: Observation, verdict: Verdict) -> Outlook:
         outcome = (
             "takes over" if obs.dynamic.unable_mode == "on" else "could take over, but unable_primary.mode is watch"
         )
-        untried = "if its own port is open, " * unreachable
-        return Outlook(f"{untried}{names} {outcome}", True)
+        proviso = "if its own port is open, " * unreachable
+        return Outlook(f"{proviso}{names} {outcome}", True)  # True means that a better member exists.
     objections = [r.text for r in verdict.reasons if r.test != Code.CANDIDATES] or [NO_CANDIDATES]
     return Outlook(f"no healthier member can be promoted: {', '.join(verdict.excluded or objections)}")
 
 
 def _step_down(obs: Observation, health: Health, method: str, verdict: Verdict) -> Decision:
+    """Return the decision to step down. A standby leader releases the lock at once, and a primary begins an action."""
     for_seconds = round(obs.now - health.since) if health.since is not None else None
     text = f"{health.why}: {WAYS[method]}, and {obs.memory.faults.outlook.text}"
     reasons = (Reason(Code.ABLE, text, value=for_seconds, warning=True), *verdict.reasons)
@@ -357,7 +362,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     )
     if not verdict.ok:
         return None
-    if not stuck:
+    if not stuck:  # The action is a futile start, which can simply be cancelled.
         return done(f"cancelled {running.name} because the server cannot serve clients", CancelAction())
     text = f"{health.why}, which blocks {running.name}, so {WAYS[method]}"
     procedure = _procedure(obs, health, method, may_lag=loss_accepted or _may_lag(obs, health))
@@ -369,7 +374,7 @@ def _is_stuck(health: Health, running: RunningAction, method: str) -> bool:
     """Return True if cancelling would not end the action, because its thread waits for a hung server or disk."""
     if running.kind.needs_disk_to_cancel and method in (FENCE, ABANDON):
         return True
-    if method == FENCE:
+    if method == FENCE:  # Any action that stops the server waits for it.
         stepping_down = isinstance(running.procedure, StepDown) and running.procedure.way in (CLEAN, UNREACHABLE)
         return stepping_down or running.kind in (GracefulDemote, RestartServer, DemoteCluster)
     return method == ABANDON and health.trouble is not Fault.CRASHES and _start_is_futile(health, running)
@@ -405,9 +410,9 @@ def start_failed(obs: Observation) -> Decision | None:
     On a full disk no start as a primary will succeed, and the other members may lack WAL that only this member has."""
     if obs.dynamic.unable_mode != "on" or not may_decide(obs) or failover_requested(obs.cluster):
         return None
-    if remote.configured(obs) or not obs.vitals.tried:
+    if remote.configured(obs) or not obs.vitals.tried:  # Without probe results, nothing is known about the disks.
         return None
-    if not assessment.full(obs.vitals):
+    if not assessment.full(obs.vitals):  # Everything below this branch handles a full disk.
         return _wait_for_repair(obs) if assessment.disk_fails(obs) else _wait_for_probes(obs)
     if not is_renewed(obs):
         return None
@@ -513,7 +518,7 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
         )
         last_error = f" (last error: {tried.error or tried.trouble})" if tried.trouble is not None else ""
         lines.append(f"the {probe} probe {last_success}{last_error}")
-    if not status.is_leader(now):
+    if not status.is_leader(now):  # The remaining lines describe the step-down.
         return tuple(lines)
     method = method_for(status.server, health, standby_cluster=dynamic.standby_cluster is not None)
     if dynamic.pause:

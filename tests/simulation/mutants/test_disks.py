@@ -63,7 +63,7 @@ def promoted_on_a_full_disk(patch: Patch) -> None:
 
 @mutant("unable_leader", breaks="within the hour")
 def timeout_never_doubled(patch: Patch) -> None:
-    patch.setattr(assessment, "_changes", lambda obs: 0)
+    patch.setattr(assessment, "_leader_changes", lambda obs: 0)
 
 
 @mutant("slow_disks", breaks="its disk is slow")
