@@ -59,7 +59,7 @@ _VOTE_RETRY_SECONDS = 1.0  # a repeated request for a vote wakes the loop at mos
 
 
 class HaLoop:
-    """This member's loop. It implements `node.Node` for the REST API.
+    """This member's loop. It implements `domain.node.Node` for the REST API, which documents those methods.
 
     Any thread may call the public methods, except `run` and `run_cycle`."""
 
@@ -108,7 +108,7 @@ class HaLoop:
         self._observer = Observer(self._state, self._action)
         self._replay_watch = ReplayWatch(self._state)
         self._port_watch = PortWatch(self._state)
-        self._tail = TailReceiver(self._state)
+        self._tail_receiver = TailReceiver(self._state)
         self._requests = RequestQueue(self._state, self._action, self.wake, features=self._features)
         self._state.apply(observed_memory.daemon_started(parts.runtime.monotonic()))
         self._state.load_notes()
@@ -121,7 +121,7 @@ class HaLoop:
         self._stop = False
         self._config_revision: int | None = None
         self._message = ""
-        self._collisions: list[str] = []
+        self._slot_complaints: list[str] = []  # These have been logged, and are logged again only when they change.
         for feature in self._features:
             feature.start(self._state)
 
@@ -155,7 +155,7 @@ class HaLoop:
             with log_and_continue:
                 message = self._cycle()
             with log_and_continue:
-                if message is DEFECT or self._observer.failed:
+                if message is DEFECT or self._observer.failed:  # `message` keeps that value if `_cycle` raises.
                     self._failed_cycles.record_failure(began)
                 else:
                     self._failed_cycles.record_success()
@@ -163,8 +163,8 @@ class HaLoop:
         self._message = message
         logger.info("%s%s", "PAUSE: " if self._dynamic.pause else "", message)
         # REST requests must leave the next cycle enough time for a read and a renewal.
-        needed = max(lease.last_renewal.answered_at - began, lease.last_renewal.seconds)
-        lease.limit_dcs_calls(self._dcs_deadline() - _CYCLE_MARGIN * needed)
+        renewal_seconds = max(lease.last_renewal.answered_at - began, lease.last_renewal.seconds)
+        lease.limit_dcs_calls(self._dcs_deadline() - _CYCLE_MARGIN * renewal_seconds)
         with log_and_continue:
             self._requests.work()
         with log_and_continue:
@@ -190,7 +190,7 @@ class HaLoop:
             self._requests.before_decision()
             obs = replace(obs, action=self._action.current)
             logger.info("Lock owner: %s; I am %s", obs.cluster.leader_name, obs.name)
-        for _ in range(20):
+        for _ in range(20):  # The limit only ends a defect, in which the rules keep asking for answers.
             decision = cycle.decide(obs, features=self._rules)
             self._report(obs, decision)
             obs = self._executor.carry_out(decision.steps, obs)
@@ -209,7 +209,7 @@ class HaLoop:
             timeout = self._parts.config.timing.ttl * _DCS_WAIT_SHARE
             return min(self._parts.runtime.monotonic() + timeout, lease.stop_at - failsafe.ANSWER_SECONDS)
         consent_seconds = 2 * failsafe.try_seconds(last) if self._dynamic.failsafe_mode else 0.0
-        return lease.stop_at - consent_seconds
+        return lease.stop_at - consent_seconds  # In failsafe mode, two tries to ask the members must still fit.
 
     def _enforce_lease(self) -> None:
         """Demote a server that may accept writes without a lease, whatever the cycle did or failed to do.
@@ -217,10 +217,10 @@ class HaLoop:
         During a cycle, `LeaseEnforcer` stops such a server, and this method then completes the demotion."""
         state = self._state
         pg_state, role = self._parts.server.current()
-        if self._enforcer.acted:
+        if self._enforcer.acted:  # The enforcer has stopped the server.
             self._enforcer.acted = False
             if role in PRIMARY_ROLES and state.last is not None:
-                self._carry_out(Demote(offline=True), state.last)
+                self._demote(Demote(offline=True), state.last)
             return
         if role not in PRIMARY_ROLES or pg_state not in MAY_WRITE:
             return
@@ -232,9 +232,9 @@ class HaLoop:
         age = round(self._parts.runtime.monotonic() - confirmed, 1) if confirmed else None
         reason = Reason(Code.LOCK, text, limit=self._parts.config.timing.ttl, age=age)
         state.note(done("fenced this primary", Demote(), reasons=(reason,)))
-        self._carry_out(Demote(), state.last)
+        self._demote(Demote(), state.last)
 
-    def _carry_out(self, step: Demote, obs: Observation) -> None:
+    def _demote(self, step: Demote, obs: Observation) -> None:
         with log_and_continue:
             self._executor.carry_out((step,), obs)
 
@@ -275,7 +275,7 @@ class HaLoop:
             self._reports.cycle_ended(obs)
         action = self._action.current
         if obs.dcs_error is not None:
-            view = failsafe.slots_view(obs, self._state.failsafe.leader())
+            view = failsafe.slots_view(obs, self._state.failsafe.leader())  # Only failsafe mode provides positions.
             if view is not None and action is None and view.server.running and view.server.in_recovery is not None:
                 with log_and_continue:
                     self._parts.server.apply_slots(slots.plan(view))
@@ -286,10 +286,10 @@ class HaLoop:
         if (action is None or action.is_promote) and obs.server.running and obs.server.in_recovery is not None:
             with log_and_continue:
                 message = self._maintain_slots(obs) or message
-        collisions = slots.complaints(obs)
-        for text in collisions if collisions != self._collisions else ():
+        complaints = slots.complaints(obs)
+        for text in complaints if complaints != self._slot_complaints else ():
             logger.error("%s", text)
-        self._collisions = collisions
+        self._slot_complaints = complaints
         with log_and_continue:
             self._write_member_key()
         return message
@@ -329,23 +329,23 @@ class HaLoop:
     def _apply_configuration(self) -> None:
         """Apply a changed `/config`, and the local files if a reload was requested."""
         config = self._state.view.config
-        changed = False
+        dynamic_changed = False
         if config is not None and config.valid and config.data and config.revision != self._config_revision:
             self._config_revision = config.revision
             with self._keeper.excluded:
-                changed = self._parts.config.set_dynamic(config.data)
+                dynamic_changed = self._parts.config.set_dynamic(config.data)
         for feature in self._features:
             feature.after_cycle(self._state, self._action)
-        local = self._requests.reload_requested
+        reload_files = self._requests.reload_requested
         self._requests.reload_requested = False
-        if local:
+        if reload_files:
             with waiting():  # It reads files, and runs the commands that supply passwords.
                 self._parts.config.reload_local()
-        if changed or local:
+        if dynamic_changed or reload_files:
             self._state.lease.shorten()
             self._state.apply(recovery_memory.FAILURES_FORGOTTEN)  # the old configuration may have caused them
             self._state.apply(bootstrap_memory.CLONE_PAUSE_ENDED)
-            self._on_reload(local)
+            self._on_reload(reload_files)
             self.wake()
 
     # ------------------------------------------------------------------------------------ for other threads
@@ -405,7 +405,7 @@ class HaLoop:
         return self._parts.dcs.get_cluster()
 
     def ask_members(self, members: list[Member], *, quiet: bool = False) -> dict[str, PeerAnswer]:
-        return self._parts.peers.ask(members, enough=(lambda _: False) if quiet else None)
+        return self._parts.peers.ask(members, enough=(lambda _: False) if quiet else None)  # A poll logs at DEBUG.
 
     def accept_failsafe(self, ping: FailsafePing) -> Consent:
         """Answer a primary that has lost the DCS and asks for consent to continue.
@@ -434,15 +434,15 @@ class HaLoop:
     def request_vote(self, candidate: str) -> PeerAnswer | None:
         vote = self._state.memory.election.vote
         if vote is not None and vote.candidate == candidate:
-            return vote.answer
+            return vote.answer  # This standby has already detached for the candidate.
         previous, now = self._state.memory.election.vote_request, self._parts.runtime.monotonic()
         if previous is None or previous.candidate != candidate or now >= previous.at + _VOTE_RETRY_SECONDS:
             self._state.apply(election_memory.vote_requested(VoteRequest(candidate, now)))
             self.wake()
-        return None
+        return None  # The loop detaches the standby, and the candidate asks again.
 
     def accept_wal(self, piece: WalPiece) -> WalReceipt:
-        return self._tail.accept(piece)
+        return self._tail_receiver.accept(piece)
 
     def _may_be_primary(self) -> bool:
         """Return True if this member is known to be a primary, to be becoming one, or to hold a lease."""

@@ -68,7 +68,7 @@ class ConsentPoller:
                 self._request = None
                 return ask()
         with self._awaiting:
-            self._answered.wait(0)
+            self._answered.wait(0)  # This clears the alarm of an earlier round.
             if self._recent(terms, agreed=True) is None:
                 self._answered.wait(ANSWER_SECONDS)
         found = self._best(terms)
@@ -88,12 +88,12 @@ class ConsentPoller:
         """Return the last round on these terms with this result, unless it is older than the lease.
 
         The round that has granted the lease counts until the primary has to stop."""
-        asked, found = self._rounds.get(agreed, (None, None))
+        its_terms, last_round = self._rounds.get(agreed, (None, None))
         lease = self._lease
-        if found is None or asked != terms:
+        if last_round is None or its_terms != terms:
             return None
-        granted = found.since == lease.confirmed_at and self._runtime.monotonic() < lease.stop_at
-        return found if granted or found.since > lease.confirmed_at else None
+        granted = last_round.since == lease.confirmed_at and self._runtime.monotonic() < lease.stop_at
+        return last_round if granted or last_round.since > lease.confirmed_at else None
 
     def _run(self) -> None:
         request = self._request

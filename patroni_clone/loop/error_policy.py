@@ -36,21 +36,20 @@ class FailedCycles:
         carry_out: Callable[[tuple[s.Step, ...], m.Observation], m.Observation],
     ) -> None:
         self._state, self._parts, self._action, self._carry_out = state, state.parts, action, carry_out
-        self._since: float | None = None
+        self._failing_since: float | None = None
 
     def record_success(self) -> None:
-        """Record that a cycle has succeeded."""
-        self._since = None
+        self._failing_since = None
 
     def record_failure(self, began: float) -> None:
         """Record that the cycle that started at `began` has failed, and renew or give up the lock."""
         state, obs, lease = self._state, self._state.last, self._state.lease
-        self._since = since = began if self._since is None else self._since
+        self._failing_since = since = began if self._failing_since is None else self._failing_since
         if obs is None or not lease.until or state.memory.bootstrap.bootstrapping or state.dynamic(state.view).pause:
             return
         now = self._parts.runtime.monotonic()
         if now - since >= self._parts.config.timing.ttl and self._action.current is None:
-            self._since = now
+            self._failing_since = now
             if self._give_up():
                 return
         if lease.confirmed_at < began:

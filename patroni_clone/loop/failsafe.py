@@ -27,9 +27,9 @@ class FailsafeState:
         """The members that any write to `/failsafe` may have listed, successful or not. All of them must consent."""
         self.written = False
         """True if the DCS has confirmed the write that followed the last `offer`."""
-        self._ping: FailsafePing | None = None
+        self._ping: FailsafePing | None = None  # This is the request to which this member has last promised.
         self._until = 0.0
-        self._stop_before: CleanStop | None = None
+        self._stop_before: CleanStop | None = None  # This clean stop preceded the promise, so it does not end it.
 
     def promise(
         self, ping: FailsafePing, ttl: int, leads: Callable[[], bool], stop: CleanStop | None = None

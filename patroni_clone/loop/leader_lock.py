@@ -34,7 +34,7 @@ from .parts import Parts
 
 _KILL_SECONDS = 5  # the time to kill a server that does not stop, at most ttl / 4; the watchdog's safety margin
 _CLIENT_SECONDS = 3.0  # a fast shutdown usually disconnects all clients in milliseconds, but not on a loaded machine
-_FEWEST_SECONDS = 1.0
+_LEAST_CLIENT_SECONDS = 1.0  # Clients get at least this long to disconnect, between `stop_at` and `force_at`.
 
 
 class Renewal(Enum):
@@ -66,15 +66,16 @@ class Lease:
         self._dcs = parts.dcs
         self._mutex = parts.runtime.lock()
         self._last_renewal = RenewalTiming()
-        self._granted_ttl: int | None = None
+        self._granted_ttl: int | None = None  # This is the `ttl` with which the last lease was granted.
         self._until = self._confirmed_at = 0.0
         self._handed_over = self._released = False
         self._unreleased_since: float | None = None
         # A primary that is already running when the daemon starts gets the time for one read and one renewal.
+        # Later this is the end of the last lease. Unlike `_until`, it survives a drop or release.
         self._relied_on_until = parts.runtime.monotonic() + 2 * parts.config.timing.retry_timeout + self._kill_seconds
         self._final_status: Status | None = None
         """The position of the last clean stop, which the next release publishes. None once the primary runs again."""
-        self._withheld = False
+        self._withheld = False  # See `withhold`.
 
     # ------------------------------------------------------------------------------------ state
 
@@ -99,9 +100,9 @@ class Lease:
         """The time at which a primary that still has clients must be killed.
 
         It is shortly before the end of the last lease, even of a dropped one, and no later than the watchdog fires."""
-        acts_at = self._parts.watchdog.acts_at
+        watchdog_fires_at = self._parts.watchdog.acts_at
         latest = self._relied_on_until - self._kill_seconds
-        return latest if acts_at is None else min(latest, acts_at)
+        return latest if watchdog_fires_at is None else min(latest, watchdog_fires_at)
 
     @property
     def stop_at(self) -> float:
@@ -110,9 +111,9 @@ class Lease:
         With a short `ttl`, the DCS still gets `retry_timeout` to answer, and clients get less time to disconnect."""
         timing, force_at = self._parts.config.timing, self.force_at
         if timing.short and parse_bool(self._parts.config.dynamic.get("failsafe_mode")):
-            return force_at - _FEWEST_SECONDS  # The other members need time to answer, too.
-        answered = self._confirmed_at + timing.loop_wait + timing.retry_timeout
-        return max(force_at - _CLIENT_SECONDS, min(force_at - _FEWEST_SECONDS, answered))
+            return force_at - _LEAST_CLIENT_SECONDS  # The other members need time to answer, too.
+        answer_due_at = self._confirmed_at + timing.loop_wait + timing.retry_timeout
+        return max(force_at - _CLIENT_SECONDS, min(force_at - _LEAST_CLIENT_SECONDS, answer_due_at))
 
     @property
     def confirmed_at(self) -> float:

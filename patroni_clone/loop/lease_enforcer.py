@@ -29,7 +29,7 @@ from .state import LoopState
 MAY_WRITE = (PgState.RUNNING, PgState.STARTING, PgState.RESTARTING, PgState.STOP_FAILED)
 _LOOP_SECONDS = 0.5  # the loop goes first, because it also starts the server again as a standby
 _KILL_SECONDS = 1.0  # an immediate shutdown takes milliseconds, and the deadline has already passed
-_AGAIN_SECONDS = 0.5
+_RETRY_SECONDS = 0.5
 _IDLE_SECONDS = 60.0  # a safety net; every change of the lease or the server wakes the thread
 
 
@@ -75,9 +75,9 @@ class LeaseEnforcer:
         if state.last is None or state.memory.bootstrap.bootstrapping:
             return True
         dynamic = state.dynamic(state.view)
-        begins = state.memory.promotion.promoting_timeline and state.view.leader_name == self._parts.name
-        begins = begins and state.view.status.clean_stop is not None
-        return dynamic.pause and not (begins and dynamic.synchronous_mode != "on")
+        taking_over = state.memory.promotion.promoting_timeline and state.view.leader_name == self._parts.name
+        taking_over = taking_over and state.view.status.clean_stop is not None
+        return dynamic.pause and not (taking_over and dynamic.synchronous_mode != "on")
 
     # ------------------------------------------------------------------------------------ the thread
 
@@ -87,7 +87,7 @@ class LeaseEnforcer:
                 seconds = self._check()
             except Exception:
                 logger.exception("Unexpected exception raised, please report it as a BUG")
-                seconds = _AGAIN_SECONDS
+                seconds = _RETRY_SECONDS
             self._alarm.wait(seconds)
 
     def _check(self) -> float:
@@ -108,7 +108,7 @@ class LeaseEnforcer:
         if left > 0:
             return left
         self._stop()
-        return _AGAIN_SECONDS
+        return _RETRY_SECONDS
 
     def _stop(self) -> None:
         state, now = self._state, self._parts.runtime.monotonic()

@@ -14,8 +14,8 @@ from ..rules.steps import Procedure
 from .log import log_and_continue, logger
 from .parts import Parts
 
-_PAUSE_SECONDS = 1.0
-_VACATE_SECONDS = 0.1
+_PAUSE_SECONDS = 1.0  # An action that has raised an exception keeps the slot for this long.
+_VACATE_SECONDS = 0.1  # This is the interval between attempts to free the slot while parallel work runs.
 
 
 class LongAction:

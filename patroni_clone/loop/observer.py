@@ -22,8 +22,8 @@ def with_current_state(snapshot: ServerSnapshot, state: PgState, role: Role) -> 
         return snapshot
     if state is PgState.RUNNING and not snapshot.running:
         snapshot = replace(snapshot, error=None)  # The server has not been queried since it became ready.
-    former = snapshot.in_recovery is False and role in (Role.DEMOTED, Role.REPLICA, Role.STANDBY_LEADER)
-    return replace(snapshot, state=state, role=role, in_recovery=None if former else snapshot.in_recovery)
+    demoted = snapshot.in_recovery is False and role in (Role.DEMOTED, Role.REPLICA, Role.STANDBY_LEADER)
+    return replace(snapshot, state=state, role=role, in_recovery=None if demoted else snapshot.in_recovery)
 
 
 class Observer:
@@ -46,8 +46,8 @@ class Observer:
             state.view = parts.dcs.get_cluster()
             if state.view.leader_name != parts.name:
                 state.lease.seen_free()
-            before, state.view_at = state.view_at, parts.runtime.monotonic()
-            if before and state.view_at > before + parts.config.timing.ttl:
+            last_read_at, state.view_at = state.view_at, parts.runtime.monotonic()
+            if last_read_at and state.view_at > last_read_at + parts.config.timing.ttl:
                 state.apply(election_memory.dcs_regained(state.view_at))
         except Exception as problem:
             unexpected = None if isinstance(problem, DcsError) else problem
@@ -56,21 +56,22 @@ class Observer:
         wall, dynamic = parts.runtime.wall(), state.dynamic(state.view)
         if error is None:
             state.dcs_last_seen = int(wall.timestamp())
-        kept = state.failsafe.by_consent and state.view.unlocked  # no other member can have acquired it
-        kept = kept or (dynamic.pause and state.view.unlocked and state.lease.left <= 0)  # about to be renewed
-        if error is None and state.view.leader_name != parts.name and state.lease.until and not kept:
+        # A free lock does not end a lease by consent, or a lapsed lease while paused, which is about to be renewed.
+        keeps_lease = state.failsafe.by_consent and state.view.unlocked  # no other member can have acquired it
+        keeps_lease = keeps_lease or (dynamic.pause and state.view.unlocked and state.lease.left <= 0)
+        if error is None and state.view.leader_name != parts.name and state.lease.until and not keeps_lease:
             state.lease.drop()
         snapshot = self._observe_server()
         state.failsafe.seen(state.view.status)
         cluster = failsafe.led_by(state.view, state.failsafe.leader())
-        former = state.memory.election.last_led_view if cluster.unlocked else cluster
+        last_led_view = state.memory.election.last_led_view if cluster.unlocked else cluster
         position = state.last.server.position if state.last is not None else 0
-        since = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()
+        moved = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()
         owner = state.view.leader_name == parts.name
         inherited = owner and (state.memory.promotion.lock_inherited or state.lease.left <= 0)
         state.apply(
-            election_memory.cycle_observed(former, position or None)
-            | observed_memory.optime_moved(since)
+            election_memory.cycle_observed(last_led_view, position or None)
+            | observed_memory.optime_moved(moved)
             | promotion_memory.lock_observed(inherited=inherited)
         )
         state.last = replace(

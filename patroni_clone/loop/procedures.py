@@ -114,16 +114,17 @@ def begin(
 
 def run(procedure: Procedure, state: LoopState, task: CriticalTask, *, features: Iterable[Feature]) -> bool:
     """Carry out a procedure, and return True if the loop should run a cycle at once."""
-    known = _PROCEDURES | {kind: work for feature in features for kind, work in feature.procedures.items()}
+    handlers = _PROCEDURES | {kind: work for feature in features for kind, work in feature.procedures.items()}
     memory = state.memory.promotion
     if isinstance(procedure, StepDown) and memory.primary_timeline and memory.contenders is None:
-        state.apply(promotion_memory.STEP_DOWN_BEGUN)
+        state.apply(promotion_memory.STEP_DOWN_BEGUN)  # From now on, `own_failover` tracks who tries to take over.
     state.parts.server.set_waiver(_waiver(procedure, state))
     state.parts.server.limit_saving(lambda: commits_wait_for(state.parts.name, state.view, state.dynamic(state.view)))
-    return known[type(procedure)](procedure, state, task)
+    return handlers[type(procedure)](procedure, state, task)
 
 
 def _waiver(procedure: Procedure, state: LoopState) -> Waiver:
+    """Return whether the start or promotion may skip the WAL archive; see `own_failover`."""
     if isinstance(procedure, Promote):
         return procedure.waiver
     if isinstance(procedure, StepDown | StartStandby) and state.last is not None:
@@ -193,8 +194,8 @@ def _fill_data_directory(
 ) -> bool:
     if not creating:
         state.parts.server.initialize_key_settled()  # the cluster exists, so this member must not remove the key
-    only = basebackup_only or _backups_are_unusable(state)
-    if cloning.clone(state, source, creating=creating, basebackup_only=only):
+    needs_basebackup = basebackup_only or _backups_are_unusable(state)
+    if cloning.clone(state, source, creating=creating, basebackup_only=needs_basebackup):
         logger.info("bootstrapped %s", label)
         return True
     logger.error("failed to bootstrap %s", label)
@@ -242,8 +243,8 @@ def _reinitialize_from_member(procedure: ReinitializeFromMember, state: LoopStat
     leader = procedure.leader
     leave_sync(state, task)
     try:
-        unreachable = state.parts.peers.ask([leader])[leader.name].error
-        if unreachable and state.parts.server.remote_position(upstream_of(leader)) is None:
+        api_error = state.parts.peers.ask([leader])[leader.name].error
+        if api_error and state.parts.server.remote_position(upstream_of(leader)) is None:
             # The DCS shows a dead leader until its lock expires, and this member may have to take over.
             logger.error("reinitialize: the leader %s does not answer, so nothing was removed", leader.name)
             return True
@@ -268,8 +269,8 @@ def _as_source(state: LoopState, member: Member) -> Upstream:
 
 def _reinitialize_from_remote(procedure: ReinitializeFromRemote, state: LoopState, task: CriticalTask) -> bool:
     source, server = procedure.source, state.parts.server
-    seen = state.last.server if state.last else ServerSnapshot()
-    if source.conn_kwargs and seen.running and not seen.receiving and server.remote_position(source) is None:
+    snapshot = state.last.server if state.last else ServerSnapshot()
+    if source.conn_kwargs and snapshot.running and not snapshot.receiving and server.remote_position(source) is None:
         logger.error("reinitialize: the remote server does not answer, so the data directory was not changed")
         return True
     return _replace_data(
@@ -280,7 +281,7 @@ def _reinitialize_from_remote(procedure: ReinitializeFromRemote, state: LoopStat
 def _replace_data(
     state: LoopState, task: CriticalTask, source: Upstream, leader: Upstream, *, basebackup_only: bool, discard: bool
 ) -> bool:
-    parts, before = state.parts, state.last.server if state.last else None
+    parts, before_stop = state.parts, state.last.server if state.last else None
     if not _stop_standby(state, StopMode.IMMEDIATE):
         logger.error("reinitialize: PostgreSQL could not be stopped, so nothing was removed")
         return True
@@ -289,7 +290,7 @@ def _replace_data(
     if state.view.leader_name == parts.name and (state.lease.left > 0 or state.dynamic(state.view).standby_cluster):
         state.lease.release(None, role=None)  # another member leads during the clone
     basebackup_only = basebackup_only or _backups_are_unusable(state)
-    if not clear_for_clone(state, leader, before, reusable=not basebackup_only, discard=discard):
+    if not clear_for_clone(state, leader, before_stop, reusable=not basebackup_only, discard=discard):
         logger.error("reinitialize: the data directory was not changed")
         return True
     state.apply(rewind_memory.RESET)
@@ -311,7 +312,7 @@ def _start_primary(procedure: StartPrimary, state: LoopState, task: CriticalTask
 
 
 def _start_standby(procedure: StartStandby, state: LoopState, task: CriticalTask) -> bool:
-    if not state.memory.election.in_touch:
+    if not state.memory.election.in_touch:  # This daemon has not led or streamed yet; see `ElectionMemory`.
         _note_lost_wal(state)  # After the start, WAL from the archive could hide the loss.
     remember_clean_stop(state)
     forget_sync_names(state)
@@ -352,7 +353,7 @@ def restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> S
         obs, limit = state.last, procedure.timeout
         if limit is None and obs is not None and obs.server.primary:
             limit = obs.dynamic.primary_start_timeout or None
-        planned, hold = procedure.hold is not None, procedure.hold or ""
+        planned, hold = procedure.hold is not None, procedure.hold or ""  # `hold` is None without a request.
         hand_over = HandOver(state, RESTART, planned=planned, hold=hold, withdrawn=lambda: task.cancelled)
         hand_over.notify_hooks()
         state.apply(recovery_memory.restart_begun(procedure.timeout))
@@ -431,11 +432,12 @@ def _copy_slots(procedure: CopySlots, state: LoopState, task: CriticalTask) -> b
 
 
 def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool:
+    """Stop the server and run pg_rewind once the source is ready. If that fails, clear the data as configured."""
     parts, source = state.parts, procedure.source
     obs = state.latest_observation()
     leader = obs.cluster.leader_member if obs else None
-    known = leader is not None and leader.name == source.name and leader.is_primary
-    if not source.remote and (leader is None or not known or leader.checkpoint_after_promote is False):
+    is_primary = leader is not None and leader.name == source.name and leader.is_primary
+    if not source.remote and (leader is None or not is_primary or leader.checkpoint_after_promote is False):
         # pg_rewind reads the timeline from the leader's pg_control, which is out of date until the checkpoint after the
         # promotion. A leader whose member key does not say "primary" yet has not published that checkpoint either.
         logger.info("Waiting for checkpoint on %s before rewind", source.name)
@@ -456,22 +458,22 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
     if result is RewindResult.OK:
         # If the cluster was promoted or demoted meanwhile, this member must follow another server, which may have
         # a timeline with the same number.
-        settled = source.remote == (state.dynamic(state.view).standby_cluster is not None)
-        outcome = rewind_memory.REWIND_SUCCEEDED if settled else rewind_memory.CHECK_REQUIRED
+        source_unchanged = source.remote == (state.dynamic(state.view).standby_cluster is not None)
+        outcome = rewind_memory.REWIND_SUCCEEDED if source_unchanged else rewind_memory.CHECK_REQUIRED
         state.apply(outcome | recovery_memory.FAILURES_FORGOTTEN)
         return True
     if result is RewindResult.RETRY:
         return False
     state.apply(rewind_memory.REWIND_FAILED)
-    options, failed = parts.server.options(), f"Failed to rewind from healthy primary: {source.name}."
+    options, preamble = parts.server.options(), f"Failed to rewind from healthy primary: {source.name}."
     local = parts.server.local_position() if options.remove_on_interrupted_rewind else None
     if options.remove_on_rewind_failure or options.remove_on_diverged_timelines or (local and local.damaged):
-        logger.error("%s pg_rewind failed, replacing the data directory as configured", failed)
+        logger.error("%s pg_rewind failed, replacing the data directory as configured", preamble)
         if task.cancelled or not clear_for_clone(state, source, None, cause="it has diverged and pg_rewind failed"):
             return task.cancelled  # An immediate cycle would begin the same rewind again.
         state.apply(rewind_memory.RESET)
     else:
-        logger.error("%s This member could not be rewound, and must be reinitialized (patronictl reinit)", failed)
+        logger.error("%s This member could not be rewound, and must be reinitialized (patronictl reinit)", preamble)
     return True
 
 
@@ -480,7 +482,7 @@ def _promote(procedure: Promote, state: LoopState, task: CriticalTask) -> bool:
         with log_and_continue:
             hooks.before_promote()
     try:
-        if procedure.taken:
+        if procedure.taken:  # These timeline numbers are already in use elsewhere.
             state.parts.server.reserve_timelines(procedure.taken)
         promoted = state.parts.server.promote(wait_seconds=procedure.wait_seconds, task=task)
     except Exception:

@@ -29,13 +29,13 @@ _SECRET_KEY = re.compile(
     r"pg_hosts|^(bootstrap|callbacks|recovery_conf|custom_conf)$",
     re.IGNORECASE,
 )
-_USER = re.compile(r"//[^/@\s]*@")
+_URL_CREDENTIALS = re.compile(r"//[^/@\s]*@")
 _CONFIGURATION = ("parameters",)  # PostgreSQL's parameters may contain secrets, and no rule reads them
 # The rules read only these keys of the section `postgresql`. The rest is hidden, because a replica method has any keys.
 _READ_BY_RULES = ("use_slots",)
-_HIDEABLE = (str, list, tuple, dict)
+_HIDEABLE_TYPES = (str, list, tuple, dict)
 _PLAIN = (int, bool, float, type(None))
-_SHORT = 200
+_MAX_CACHED_LENGTH = 200
 
 
 class RecordingError(ValueError):
@@ -44,11 +44,11 @@ class RecordingError(ValueError):
 
 def clean(text: str) -> str:
     """Remove users and passwords from URLs, and secrets from connection strings and commands."""
-    return _clean_cached(text) if len(text) < _SHORT else _clean(text)
+    return _clean_cached(text) if len(text) < _MAX_CACHED_LENGTH else _clean(text)
 
 
 def _clean(text: str) -> str:
-    return without_secrets(_USER.sub("//***@", text))
+    return without_secrets(_URL_CREDENTIALS.sub("//***@", text))
 
 
 _clean_cached = lru_cache(maxsize=512)(_clean)  # Consecutive observations share most of their strings.
@@ -125,7 +125,7 @@ def _encode_struct(value: Struct, known: dict[int, Any]) -> dict[str, Any]:
 def _encode_mapping(value: Mapping[Any, Any], known: dict[int, Any]) -> Any:
     if all(isinstance(key, str) and not key.startswith("$") for key in value):
         return {
-            k: HIDDEN if _is_secret(k) and v and isinstance(v, _HIDEABLE) else encode(v, known)
+            k: HIDDEN if _is_secret(k) and v and isinstance(v, _HIDEABLE_TYPES) else encode(v, known)
             for k, v in value.items()
         }
     return {"$m": [[encode(k, known), encode(v, known)] for k, v in value.items()]}

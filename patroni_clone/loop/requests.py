@@ -1,4 +1,7 @@
-"""Handles the REST requests that change this member or the cluster. It runs on the loop's thread."""
+"""Handles the REST requests that change this member or the cluster. It runs on the loop's thread.
+
+The API's thread calls `submit` and waits for the future. A handler answers at once, or once its long action knows more.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ from .state import LoopState
 _REINIT_STARTED = "reinitialize started"
 _ROUND_SECONDS = 1.0  # further requests wait for the next cycle, because the lock must be renewed
 _ARCHIVE_SECONDS = 5.0  # shorter than the wait after which the reports advise giving up the archive
-_QUICK = 1 / 3  # the share of retry_timeout that a write without retries gets
+_SINGLE_TRY_SHARE = 1 / 3  # the share of retry_timeout that a write without retries gets
 
 
 @dataclass
@@ -63,10 +66,10 @@ class RequestQueue:
     ) -> None:
         self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
         self._queue: deque[_Pending] = deque()
-        self._reinit: _Pending | None = None
-        self._reinit_until = 0.0  # by then its client has received a timeout
+        self._forced_reinit: _Pending | None = None  # It waits for the end of the action that it has cancelled.
+        self._forced_reinit_until = 0.0  # by then its client has received a timeout
         self._examined: _Pending | None = None  # a reinitialization whose old data are being examined
-        self._examined_until = 0.0
+        self._examined_until = 0.0  # At this time it is answered as started, although the examination continues.
         self._restarts: list[_Pending] = []  # requested while the server was starting anyway
         self.reload_requested = False
         self._handlers: dict[type[Request], Callable[[Any, _Pending], None]] = {
@@ -100,11 +103,11 @@ class RequestQueue:
         if self._examined is not None and self._parts.runtime.monotonic() >= self._examined_until:
             self._examined.answer(200, _REINIT_STARTED)  # The client must not time out while the work continues.
             self._examined = None
-        if self._reinit is None and not self._queue:
+        if self._forced_reinit is None and not self._queue:
             return None
         until = self._parts.runtime.monotonic() + _ROUND_SECONDS
         if not self._resume_reinitialization():
-            until = 0.0
+            until = 0.0  # The DCS is unreachable, so this round ends.
         while True:
             if self._parts.runtime.monotonic() >= until:
                 return self._wake()
@@ -120,16 +123,16 @@ class RequestQueue:
         last = self._state.last
         if last is None or last.server.primary or last.server.receiving or self._action.current is not None:
             return
-        if self._reinit is not None:
+        if self._forced_reinit is not None:
             self._resume_reinitialization()
         elif self._queue and isinstance(self._queue[0].request, node.Reinitialize):
             self._handle_next()
 
     def _resume_reinitialization(self) -> bool:
         """Handle a forced reinitialization once the action that it has cancelled has ended. See `_handle`."""
-        if self._reinit is not None and self._action.current is None:
-            pending, self._reinit = self._reinit, None
-            if self._parts.runtime.monotonic() < self._reinit_until:
+        if self._forced_reinit is not None and self._action.current is None:
+            pending, self._forced_reinit = self._forced_reinit, None
+            if self._parts.runtime.monotonic() < self._forced_reinit_until:
                 return self._handle(pending)
             pending.answer(503, "the running operation could not be cancelled in time")
         return True
@@ -185,13 +188,13 @@ class RequestQueue:
             return pending.answer(503, f"restart failed: {divergence.WAITS}")
         if leader_on_request.unmet_restart_condition(request.filters, snapshot):
             # `restart --pending` may reach a standby just after the restart of the primary has forced it to restart.
-            restarted = snapshot.running and self._parts.runtime.monotonic() < self._state.limits_restart_until
-            others = {name: value for name, value in request.filters.items() if name != "restart_pending"}
-            if restarted and not leader_on_request.unmet_restart_condition(others, snapshot):
+            just_restarted = snapshot.running and self._parts.runtime.monotonic() < self._state.limits_restart_until
+            other_filters = {name: value for name, value in request.filters.items() if name != "restart_pending"}
+            if just_restarted and not leader_on_request.unmet_restart_condition(other_filters, snapshot):
                 return pending.respond(procedures.RESTART_ANSWERS[StartResult.UP])
             return pending.answer(503, "restart conditions are not satisfied")
-        stopped = None if snapshot.postmaster_alive else snapshot
-        step = Begin("restart", RestartServer(request.timeout, request.filters.get("hold", ""), stopped))
+        stopped_server = None if snapshot.postmaster_alive else snapshot
+        step = Begin("restart", RestartServer(request.timeout, request.filters.get("hold", ""), stopped_server))
         if not procedures.begin(
             step,
             self._state,
@@ -239,11 +242,10 @@ class RequestQueue:
         if reason := self._reason_to_stay_down():
             return pending.answer(503, reason)
         busy = self._action.busy
-        if busy and request.force and self._reinit is None:
-            # begins as soon as the cancelled action has ended
-            self._action.cancel()
-            self._reinit = pending
-            self._reinit_until = self._parts.runtime.monotonic() + self._parts.config.timing.ttl
+        if busy and request.force and self._forced_reinit is None:
+            self._action.cancel()  # `_resume_reinitialization` handles the request once that action has ended.
+            self._forced_reinit = pending
+            self._forced_reinit_until = self._parts.runtime.monotonic() + self._parts.config.timing.ttl
             return None
         if busy:
             return pending.answer(503, busy)
@@ -253,29 +255,28 @@ class RequestQueue:
         self, procedure: ReinitializeFromMember | ReinitializeFromRemote, pending: _Pending
     ) -> None:
         """Begin the long action. If protected data may prevent it, the answer waits until it has examined them."""
-        doubtful = not procedure.discard
+        must_examine = not procedure.discard
 
         def accept() -> bool:
-            refusal = procedures.refusal_to_reinitialize(procedure, self._state) if doubtful else ""
+            refusal = procedures.refusal_to_reinitialize(procedure, self._state) if must_examine else ""
             if refusal:
                 logger.error("reinitialize: %s", refusal)
             pending.answer(409 if refusal else 200, refusal or _REINIT_STARTED)
             return not refusal
 
-        step, failed = Begin("reinitialize", procedure), partial(pending.answer, 503, "reinitialize failed")
+        step, answer_failure = Begin("reinitialize", procedure), partial(pending.answer, 503, "reinitialize failed")
         if not procedures.begin(
-            step, self._state, self._action, features=self._features, ended=failed, precondition=accept
+            step, self._state, self._action, features=self._features, ended=answer_failure, precondition=accept
         ):
-            failed()
-        elif doubtful:
+            answer_failure()
+        elif must_examine:
             self._examined = pending
             self._examined_until = self._parts.runtime.monotonic() + self._parts.config.timing.retry_timeout
         else:
             pending.answer(200, _REINIT_STARTED)
 
     def _remote_source(self, cluster: Cluster) -> Upstream | None:
-        """Return the remote server of a standby cluster if no other member leads and this member can be cloned from
-        there; otherwise None."""
+        """Return a standby cluster's remote server if no other member leads and this one can be cloned from there."""
         last = self._state.last
         if last is None or not remote.configured(last) or cluster.leader_name not in (None, self._parts.name):
             return None
@@ -302,7 +303,7 @@ class RequestQueue:
             if refusal := config_changes.lost_standby(current or {}, request.content):  # the API may not know of it yet
                 return pending.answer(412, refusal)
             new, revision = dict(request.content), None
-        new = new or dict(NOTHING_SET)
+        new = new or dict(NOTHING_SET)  # The leader would take an empty `/config` for lost, and restore it.
         if current is not None and same_values(current, new):
             return pending.answer(200, dict(current) if request.patch else new)
         if self._write_config(new, revision):
@@ -323,7 +324,7 @@ class RequestQueue:
             return True
 
     def _write_failover(self, request: node.WriteFailover, pending: _Pending) -> None:
-        slow = self._state.lease.last_renewal.seconds > _QUICK * self._parts.config.timing.retry_timeout
+        slow = self._state.lease.last_renewal.seconds > _SINGLE_TRY_SHARE * self._parts.config.timing.retry_timeout
         if slow and self._state.lease.left > 0:
             logger.warning("The DCS responds too slowly for a switchover, so no member could be promoted in time")
             return pending.answer(503, "failed to write failover key into DCS")

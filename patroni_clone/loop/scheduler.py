@@ -21,9 +21,9 @@ from .state import LoopState
 
 _HURRY_SECONDS = 0.2  # between cycles while the lock must be renewed or a promotion waits for other members
 _ASK_AGAIN_SECONDS = 1.0  # between cycles of a leader that cannot reach the DCS
-_ANSWER_SECONDS = 3.0  # the least time that a renewal gets before the primary must stop
+_RENEWAL_SECONDS = 3.0  # the least time that a renewal gets before the primary must stop
 _SHORTEST_SECONDS = 0.01  # the shortest sleep, because a long action needs the loop's mutex in order to end
-_UNASKED = Answers()
+_UNASKED = Answers()  # A check between cycles must not reuse the answers of the last cycle.
 _HEALTH_SECONDS = 5.0  # between checks of a server that may be unhealthy
 _CRASH_SECONDS = 0.5  # between attempts to fail over from a primary whose crash recovery is overdue
 _RECHECK_SECONDS = 1.0  # the first delay before an inconclusive divergence check is repeated
@@ -66,7 +66,7 @@ class Scheduler:
         if lease.left <= 0 or self._state.dynamic(self._state.view).pause:
             return
         # A DCS may end the lease long before ttl is over, and loop_wait would then be too long.
-        renew_at = lease.stop_at - min(_ANSWER_SECONDS, timing.retry_timeout)
+        renew_at = lease.stop_at - min(_RENEWAL_SECONDS, timing.retry_timeout)
         if self._parts.dcs.missing_seconds:  # Outlast an outage of retry_timeout, with at most twice as many cycles.
             renew_at = min(renew_at, max(lease.stop_at - timing.retry_timeout, now + timing.loop_wait / 2))
         self.next_run = min(self.next_run, max(renew_at, now + _HURRY_SECONDS))
@@ -90,23 +90,23 @@ class Scheduler:
 
         Meanwhile the primary checks its synchronous standbys, because one that is down blocks every commit."""
         until = self._parts.runtime.monotonic() + seconds
-        waiting = True
+        hurry = True
         with log_and_continue:
-            waiting = self._woken or not self.idle or self._standbys_may_change()
+            hurry = self._woken or not self.idle or self._standbys_may_change()
         while self._state.last is not None and sync.must_check_standbys(self._state.last):
             left = until - self._parts.runtime.monotonic()
-            every = sync.HURRY_SECONDS if waiting else sync.WATCH_SECONDS
-            if every >= left:
+            interval = sync.HURRY_SECONDS if hurry else sync.WATCH_SECONDS
+            if interval >= left:
                 break
-            if self._alarm.wait(every):
+            if self._alarm.wait(interval):
                 return True
-            found: tuple[bool, bool] | None = None
+            result: tuple[bool, bool] | None = None
             with log_and_continue:
-                found = self._check_standbys()
-            if found is None:
+                result = self._check_standbys()
+            if result is None:  # The check has raised an exception.
                 break
-            act, waiting = found
-            if act:
+            needs_cycle, hurry = result
+            if needs_cycle:
                 return True
         return self._alarm.wait(max(0.0, until - self._parts.runtime.monotonic()))
 
@@ -142,16 +142,16 @@ class Scheduler:
         memory, no_action = self._state.memory, self._action.current is None
         if (scheduled := leader_on_request.seconds_until_schedule(obs)) is not None:
             times.append(scheduled)
-        checking = memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
-        if checking and not obs.owner and no_action:
+        divergence_is_open = memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
+        if divergence_is_open and not obs.owner and no_action:
             times.append(self._recheck_delay)
             self._recheck_delay = min(self._recheck_delay * 2, float(self._parts.config.timing.loop_wait))
         else:
             self._recheck_delay = _RECHECK_SECONDS
         postponed = memory.promotion.postponed_since
         if (obs.server.starting or postponed is not None) and no_action:
-            short = postponed is not None and obs.now < postponed + quorum_barrier.VOTER_TIMEOUT_SECONDS
-            times.append(_HURRY_SECONDS if short else _RECHECK_SECONDS)
+            awaits_votes = postponed is not None and obs.now < postponed + quorum_barrier.VOTER_TIMEOUT_SECONDS
+            times.append(_HURRY_SECONDS if awaits_votes else _RECHECK_SECONDS)
         if sync.awaits_standby_after_restore(obs):
             times.append(_RECHECK_SECONDS)
         recovery_left = crash_failover.seconds_left(obs)
@@ -166,10 +166,10 @@ class Scheduler:
             left = (memory.faults.health.unable_at or 0.0) - self._parts.runtime.monotonic()
             times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)
         if obs.cluster.unlocked:
-            backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.wait_left(obs)
-            if waiting > 0 >= backoff and not obs.pause:
+            backoff, precedence_left = cycle.backoff_left(obs) or 0.0, precedence.wait_left(obs)
+            if precedence_left > 0 >= backoff and not obs.pause:
                 # No key changes when a standby gets the WAL that it lacks.
                 times.append(_HURRY_SECONDS if precedence.slots_decide(obs) else _RECHECK_SECONDS)
-            races = (backoff, waiting, clean_stop.seconds_left(obs))
-            times += [max(race_in, _SHORTEST_SECONDS) for race_in in races if race_in > 0]
+            waits = (backoff, precedence_left, clean_stop.seconds_left(obs))
+            times += [max(seconds, _SHORTEST_SECONDS) for seconds in waits if seconds > 0]
         return min(times)

@@ -41,14 +41,14 @@ class Shutdown:
     def __init__(
         self, state: LoopState, action: LongAction, touch: Callable[[], object], silence: Callable[[], None]
     ) -> None:
-        """`silence` closes the REST API."""
+        """`touch` writes the member key, and `silence` closes the REST API."""
         self._state, self._parts, self._action, self._touch, self._silence = state, state.parts, action, touch, silence
         self._executor = Executor(state, action, features=())
         self._hand_over = HandOver(state, SHUTDOWN)
-        self._end: Status | None = None
+        self._wal_end: Status | None = None  # The release of the lock publishes this end of the WAL.
         self._reasons: tuple[Reason, ...] = ()
         self._kill_begun = False  # the server's disk hangs, so its stop may never return
-        self._asked_at = float("-inf")
+        self._asked_at = float("-inf")  # This is when `_check_disk` last polled the candidates.
         self._unconfirmed: tuple[ShutdownLsns, float] | None = None  # the shutdown checkpoint and the deadline
         self._only_copy_of_wal = False  # no other member has all WAL, and no `/sync` says who may lead
 
@@ -58,13 +58,13 @@ class Shutdown:
         if pause or state.leave_server:
             if pause:
                 logger.info("Leader key is not deleted and Postgresql is not stopped due paused state")
-            state.disarm()
+            state.disarm()  # The watchdog must not fence a server that is meant to outlive the daemon.
             return
         state.ending = True
         self._end_action()
         lease = state.lease
-        led = bool(lease.until)
-        if not led:  # only a standby can ask the leader
+        held_lock = bool(lease.until)
+        if not held_lock:  # only a standby can ask the leader
             leave_sync(state)
         self._stop_server()
         self._note_clean_stop()
@@ -76,16 +76,16 @@ class Shutdown:
             state.disarm()
             if state.memory.bootstrap.bootstrapping:
                 self._apply_rule(bootstrap.interrupted)
-            if lease.until or (lease.handed_over and not lease.released):
+            if lease.until or (lease.handed_over and not lease.released):  # The lock is still to be released.
                 self._silence()  # otherwise the others would defer to this member, which has more WAL
                 with log_and_continue:
                     self._apply_rule(sync.never_led)
-                lease.release(self._end, role=None)
+                lease.release(self._wal_end, role=None)
                 while self._only_copy_of_wal and lease.unreleased and not parts.dcs.release_denied:
                     # The lock would expire anyway, but then a standby that lacks WAL could be promoted.
                     parts.runtime.sleep(_REPEAT_SECONDS)
                     lease.release_again()
-        if led:
+        if held_lock:
             outcome = "released" if lease.handed_over and lease.released else "not released"
             message = f"the leader's daemon has shut down, and the leader lock is {outcome}"
             state.note(done(message, ReleaseLock(), reasons=self._reasons))
@@ -93,7 +93,7 @@ class Shutdown:
 
     def _note_clean_stop(self) -> None:
         """Note the last commit on this member's disk, because the DCS may have stopped before it."""
-        obs, stop = self._state.latest_observation(reload=False), self._end.clean_stop if self._end else None
+        obs, stop = self._state.latest_observation(reload=False), self._wal_end.clean_stop if self._wal_end else None
         if obs is not None and stop is not None:
             protected = protected_commits.held_after_shutdown(obs, stop)
             self._state.apply(election_memory.noted(replace(obs.memory.election.note, protected=protected)))
@@ -157,14 +157,14 @@ class Shutdown:
             logger.warning("Stopping PostgreSQL without renewing the leader lock meanwhile: %s", error)
             work()
         ended = False
-        while not ended or self._action.parallel_work:
+        while not ended or self._action.parallel_work:  # `parallel_work` is the kill that `_check_disk` has begun.
             ended = finished.wait(_CHECK_SECONDS) or ended or (self._kill_begun and self._action.task.superseded)
             if not ended or self._action.parallel_work:
                 self._hold_lock()
                 with log_and_continue:
                     self._check_disk()
                     self._release_after_checkpoint()
-        self._end = self._end or self._hand_over.end or read_only_end
+        self._wal_end = self._wal_end or self._hand_over.end or read_only_end
 
     def _release_after_checkpoint(self) -> None:
         """Release the lock once a standby has confirmed the shutdown checkpoint, or `ttl` seconds after it.
@@ -175,12 +175,12 @@ class Shutdown:
         if self._unconfirmed is None or not state.lease.until:
             return
         lsns, until = self._unconfirmed
-        if holders := wait_for_catchup(state, lsns.checkpoint, seconds=0.0):
-            self._end, self._reasons = state.stopped_at(lsns, holders), ()
+        if holders := wait_for_catchup(state, lsns.checkpoint, seconds=0.0):  # These standbys have the checkpoint.
+            self._wal_end, self._reasons = state.stopped_at(lsns, holders), ()
         elif self._parts.runtime.monotonic() < until:
             return
         self._silence()
-        state.lease.release(self._end or self._hand_over.end)
+        state.lease.release(self._wal_end or self._hand_over.end)
 
     def _read_only_end(self) -> Status | None:
         """Return the end of the WAL of a leader that runs read-only, as it does on a full disk; otherwise None.
@@ -188,12 +188,12 @@ class Shutdown:
         The stop of such a server does not report that position, and the standbys may lack its last commits. A leader
         that has not been promoted yet adds nothing to what its predecessor has published."""
         leads = self._state.lease.until and self._state.view.status.clean_stop is None
-        seen = self._parts.server.live_status() if leads else None
-        if seen is None or not seen.in_recovery or seen.replaying or not seen.position:
+        snapshot = self._parts.server.live_status() if leads else None
+        if snapshot is None or not snapshot.in_recovery or snapshot.replaying or not snapshot.position:
             return None
         if self._state.dynamic(self._state.view).standby_cluster is not None:
             return None
-        return self._state.stopped_at(ShutdownLsns(seen.position, seen.position, seen.timeline))
+        return self._state.stopped_at(ShutdownLsns(snapshot.position, snapshot.position, snapshot.timeline))
 
     def _check_disk(self) -> None:
         """Kill a server whose disk hangs if another member can take over, as during a switchover.
@@ -214,7 +214,7 @@ class Shutdown:
         obs = state.latest_observation()
         assert obs is not None
         answers = Answers(renewed=True, peers=parts.peers.ask(candidates.candidates(obs)))
-        running = RunningAction("the daemon's shutdown", now, GracefulDemote(None))
+        running = RunningAction("the daemon's shutdown", now, GracefulDemote(None))  # The rule sees a switchover.
         decision = unable_primary.end_action(replace(obs, answers=answers), running)
         if decision is not None and any(isinstance(step, KillHungPrimary) for step in decision.steps):
             logger.warning("%s", decision.reasons[0].text)

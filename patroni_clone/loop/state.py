@@ -93,10 +93,10 @@ class LoopState:
         A pause therefore survives a DCS that has lost its keys."""
         config = view.config
         data = config.data if config is not None and config.valid and config.data else self.parts.config.dynamic
-        known = self._dynamic
-        if known.data is not data:  # a Dynamic caches the values that it has parsed
-            self._dynamic = known = Dynamic(data)
-        return known
+        cached = self._dynamic
+        if cached.data is not data:  # a Dynamic caches the values that it has parsed
+            self._dynamic = cached = Dynamic(data)
+        return cached
 
     def latest_observation(self, *, reload: bool = True) -> Observation | None:
         """Return the last observation with the current view and memory, for rules that are evaluated outside a cycle.
@@ -119,8 +119,8 @@ class LoopState:
     def may_start(self) -> bool:
         """Return True if the server may be started now. A primary needs a fresh lease, except while paused."""
         _, role = self.parts.server.current()
-        alone = self.view.leader_name in (None, self.parts.name)
-        return role is not Role.PRIMARY or (self.dynamic(self.view).pause and alone) or self.lease.fresh
+        no_other_leader = self.view.leader_name in (None, self.parts.name)
+        return role is not Role.PRIMARY or (self.dynamic(self.view).pause and no_other_leader) or self.lease.fresh
 
     def clients_gone(self) -> None:
         """Record that the stopping server has no clients, so neither the watchdog nor the enforcer is needed."""
@@ -142,7 +142,7 @@ class LoopState:
         planned = self.memory.handover.shutting_down or requested(self.view) is not None
         if not planned or self.dynamic(self.view).unable_count_switchovers:
             return Status(lsns.data_end, clean_stop=stop)
-        wall = self.parts.runtime.wall()
+        wall = self.parts.runtime.wall()  # A planned stop is recorded, so that `leader_changes` does not count it.
         stops = {**leader_changes.planned_stops(self.view, wall), lsns.timeline: int(wall.timestamp())}
         return Status(lsns.data_end, clean_stop=stop, planned_stops=tuple(stops.items()))
 
@@ -172,10 +172,10 @@ class LoopState:
             self.parts.election_note.write(self.memory.election.note.encode())
 
     def load_notes(self) -> None:
-        """Load what an earlier daemon has saved for this data directory."""
+        """Load the divergence verdict and the `ElectionNote` that an earlier daemon has saved for these data."""
         verdict, note = self.parts.verdict, self.parts.election_note
-        if known := verdict.read() if verdict is not None else "":
-            self.apply(rewind_memory.verdict_loaded(Rewind(known)))
+        if saved_verdict := verdict.read() if verdict is not None else "":
+            self.apply(rewind_memory.verdict_loaded(Rewind(saved_verdict)))
         elif self.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN):
             self.apply(rewind_memory.RESET)  # An operator has replaced the data.
         if text := note.read() if note is not None else "":

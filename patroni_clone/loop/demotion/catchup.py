@@ -70,8 +70,8 @@ def wait_for_catchup(state: LoopState, lsn: int, *, seconds: float = _CONFIRM_SE
             break
         answers = _ask(state, obs, lsn)
         if _can_fail_over(obs, lsn, answers):
-            theirs = [answers[m.name] for m in members if m.name in answers]
-            return tuple(sorted(a.name for a in theirs if not a.error and a.position >= lsn))
+            candidate_answers = [answers[m.name] for m in members if m.name in answers]
+            return tuple(sorted(a.name for a in candidate_answers if not a.error and a.position >= lsn))
     return ()
 
 
@@ -108,9 +108,9 @@ def wait_for_remaining_wal(
         if snapshot.in_recovery and not snapshot.replaying and snapshot.position:
             if holders := wait_for_catchup(state, snapshot.position, seconds=0.0):
                 return snapshot.position, snapshot.timeline, holders
-            known = max((m.lsn or 0 for m in state.view.members if m.name != state.parts.name), default=0)
-            if known > furthest:
-                furthest = known
+            best_standby_lsn = max((m.lsn or 0 for m in state.view.members if m.name != state.parts.name), default=0)
+            if best_standby_lsn > furthest:
+                furthest = best_standby_lsn
                 polling.note_progress()
     return 0, 0, ()
 
@@ -134,6 +134,6 @@ def _ask(state: LoopState, obs: Observation, lsn: int) -> Mapping[str, PeerAnswe
 def _can_fail_over(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]) -> bool:
     full = assessment.full(obs.vitals) or obs.memory.faults.health.no_room
     # A shutdown or an operator's request goes ahead even if no member has more disk space.
-    leaves = obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
-    found = replace(obs, answers=Answers(peers=answers))
-    return candidates.has_candidate(found, at_least=lsn, for_room=full and not leaves, last_resort=True)
+    must_leave = obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
+    answered = replace(obs, answers=Answers(peers=answers))
+    return candidates.has_candidate(answered, at_least=lsn, for_room=full and not must_leave, last_resort=True)

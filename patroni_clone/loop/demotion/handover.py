@@ -81,7 +81,10 @@ RESTART = Policy(name="restart", checkpoint="always")
 
 
 class HandOver:
-    """One hand-over. The caller runs the phases that it needs, in the order of the methods."""
+    """One hand-over. The caller runs the phases that it needs, in the order of the methods.
+
+    A switchover calls `check_successors`, `await_replay`, `prepare`, `stop` and `release_after_exit`. It then calls
+    `follow`, unless `must_resume` says that the server starts as the primary again."""
 
     def __init__(
         self,
@@ -122,6 +125,7 @@ class HandOver:
                 raise Refusal(reason)
 
     def _possible_winners(self, obs: Observation) -> list[str]:
+        """Return the awaited candidates that share the highest `failover_priority`."""
         answers = self._parts.peers.ask(obs.others)
         rivals = handover_readiness.awaited(replace(obs, answers=Answers(peers=answers)))
         return [member.name for member in rivals if member.tags.failover_priority == rivals[0].tags.failover_priority]
@@ -181,9 +185,9 @@ class HandOver:
         if self._disk_full():
             logger.info("Stopping without a preceding checkpoint, because a disk is full")
             return
-        unfinished = self._parts.server.checkpoint(_PREPARE_SECONDS)
-        if unfinished is not None:
-            logger.info("Stopping without waiting for the checkpoint: %s", unfinished)
+        problem = self._parts.server.checkpoint(_PREPARE_SECONDS)
+        if problem is not None:
+            logger.info("Stopping without waiting for the checkpoint: %s", problem)
         if dcs_writable:
             wait_for_connection(state, until - runtime.monotonic())
             wait_before_shutdown(state, until)
@@ -213,7 +217,7 @@ class HandOver:
             with self._refusable():
                 if hooks.prepare(plan):
                     self._hooks.append(hooks)
-        for _ in range(2 if self._hooks and self._wants_checkpoint() else 0):
+        for _ in range(2 if self._hooks and self._wants_checkpoint() else 0):  # A slow checkpoint is repeated once.
             began = runtime.monotonic()
             if problem := self._parts.server.checkpoint(self._stop_timeout() or CHECKPOINT_SECONDS):
                 logger.info("Stopping without waiting for the checkpoint: %s", problem)
@@ -278,7 +282,7 @@ class HandOver:
             then(lsns)
             return self.must_resume or policy.urgent  # The stop then does not wait long for the archiver.
 
-        def on_safe() -> bool:
+        def on_safe() -> bool:  # The server calls this when no client is left.
             state.clients_gone()
             return policy.urgent
 
@@ -297,8 +301,7 @@ class HandOver:
     def restart(self, timeout: float | None, task: CriticalTask) -> StartResult:
         """Stop the server and start it in the same role, keeping the lock. `timeout` limits the start.
 
-        `Server.restart` does the stop, so the policy affects only the hooks and the checkpoint before them. Raises
-        Refusal."""
+        `Server.restart` does the stop, so the policy affects only the hooks and their checkpoint. Raises Refusal."""
         primary = is_primary(self._state)
         self.notify_hooks()
         result = self._parts.server.restart(timeout=timeout, task=task)

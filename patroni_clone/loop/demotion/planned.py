@@ -35,7 +35,7 @@ def graceful_demote(
     lock even then. Return False if the server was left running because the DCS refuses writes. If the `policy` never
     releases the lock, `after_shutdown` may do so."""
     policy = replace(policy, resume="if paused") if procedure.may_lose else policy
-    request = original = candidates.requested(state.view)
+    request = original = candidates.requested(state.view)  # `_name_candidate` may rewrite the request.
     fault = state.memory.faults.health.trouble if procedure.for_good else None
     switchover = handover.HandOver(
         state,
@@ -48,9 +48,9 @@ def graceful_demote(
         if request is not None:
             switchover.check_successors(request.candidate)
             seconds = handover_readiness.wait_seconds(state.dynamic(state.view), request.replay_wait)
-            if first := switchover.await_replay(seconds):
-                switchover.check_successors(first)
-                request = _name_candidate(state, request, first)
+            if ready_candidate := switchover.await_replay(seconds):
+                switchover.check_successors(ready_candidate)
+                request = _name_candidate(state, request, ready_candidate)
         if not switchover.prepare():
             logger.error(
                 "This member remains the leader, because the DCS refuses writes or is too slow for a switchover"
@@ -62,7 +62,7 @@ def graceful_demote(
         if task.superseded:
             return True  # The checkpoint hung, and the server was killed. The election obeys the request.
         state.touch()  # this publishes the reason for the member that waits for the outcome
-        state.parts.dcs.manual_failover(None, None, revision=request.revision)
+        state.parts.dcs.manual_failover(None, None, revision=request.revision)  # This removes the request.
         return True
     logger.info("Demoting self (graceful)")
     state.lease.begin_hand_over()
@@ -77,7 +77,7 @@ def graceful_demote(
     switchover.release_after_exit()
     if switchover.must_resume and state.dynamic(state.view).standby_cluster is None:
         crashed = switchover.lsns is None and state.parts.server.clean_end() is None
-        if crashed and procedure.for_good:
+        if crashed and procedure.for_good:  # The step-down that has called this function continues.
             return True
         if not (crashed and _is_replaceable(state)):
             return _cancel_switchover(state, task)
@@ -92,9 +92,9 @@ def _name_candidate(state: LoopState, request: Failover, candidate: str) -> Fail
     named = replace(request, candidate=candidate, site=None)
     state.parts.dcs.write_failover(named)
     obs = state.latest_observation()
-    found = obs.cluster.failover if obs else None
+    stored = obs.cluster.failover if obs else None
     state.wake()
-    return found if found and replace(found, revision=named.revision) == named else request
+    return stored if stored and replace(stored, revision=named.revision) == named else request
 
 
 def _is_replaceable(state: LoopState) -> bool:

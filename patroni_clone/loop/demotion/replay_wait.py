@@ -26,7 +26,7 @@ _GRACE_SECONDS = 2.0  # one missed response does not end the wait, and neither d
 
 class _Poll(Struct, frozen=True):
     obs: Observation
-    recent_lsn: int
+    recent_lsn: int  # It is the primary's position of at most `READY_SECONDS` ago; see `is_ready`.
     ready: list[Member]
     lagging: list[Member]
 
@@ -73,7 +73,7 @@ class SwitchoverWait:
         self._state, self._seconds, self._cancelled = state, seconds, cancelled
         self._now = state.parts.runtime.monotonic
         self._began = self._now()
-        self._first_backlogs: dict[str, int] = {}
+        self._first_backlogs: dict[str, int] = {}  # It has each lagging candidate's first backlog, in bytes.
 
     def run(self, checkpoint: Callable[[], None]) -> str | None:
         """Run the checkpoint, and wait. Return the candidate that must go first because others lag. Raises Refusal."""
@@ -83,11 +83,11 @@ class SwitchoverWait:
             checkpoint()
             self._began = self._now()
             until = self._began + self._seconds
-            first = self._wait(until)
+            ready_candidate = self._wait(until)
             if self._now() > self._began + _LONG_SECONDS:
                 checkpoint()
-                first = self._wait(max(until, self._now() + _GRACE_SECONDS))
-            return first
+                ready_candidate = self._wait(max(until, self._now() + _GRACE_SECONDS))
+            return ready_candidate
         except Refusal as refusal:
             state.apply(handover_memory.refused(ReplayRefusal(state.parts.runtime.wall().timestamp(), str(refusal))))
             raise
@@ -95,6 +95,7 @@ class SwitchoverWait:
             state.apply(handover_memory.replay_awaited(None))
 
     def _wait(self, until: float) -> str | None:
+        """Poll until all awaited candidates are ready, or return one that is ready while others lag. Raises Refusal."""
         began = unobstructed_at = self._now()
         for poll in _polls(self._state):
             self._raise_if_cancelled()
@@ -112,10 +113,10 @@ class SwitchoverWait:
                 backlog, _, best = min(
                     (handover_readiness.backlog(obs, m), order, m) for order, m in enumerate(poll.lagging)
                 )
-                first = self._first_backlogs.setdefault(best.name, backlog)
+                first_backlog = self._first_backlogs.setdefault(best.name, backlog)
                 if obs.now >= until:
                     raise Refusal(
-                        handover_readiness.timeout_message(obs, best, first, now - self._began, poll.recent_lsn)
+                        handover_readiness.timeout_message(obs, best, first_backlog, now - self._began, poll.recent_lsn)
                     )
                 if now >= self._began + READY_SECONDS:
                     self._publish(ReplayWait(best.name, backlog, now >= self._began + _LONG_SECONDS))
@@ -142,9 +143,9 @@ class SwitchoverWait:
 
     def _publish(self, wait: ReplayWait) -> None:
         """Have the loop publish the state. A new backlog alone can wait for the next regular cycle."""
-        before = self._state.memory.handover.replay_wait or ReplayWait()
+        previous = self._state.memory.handover.replay_wait or ReplayWait()
         self._state.apply(handover_memory.replay_awaited(wait))
-        if not before.member:
+        if not previous.member:
             logger.info("The switchover waits for %s to replay %s of WAL", wait.member, format_size(wait.backlog))
-        if not before.member or wait.end_queries != before.end_queries:
+        if not previous.member or wait.end_queries != previous.end_queries:
             self._state.wake()

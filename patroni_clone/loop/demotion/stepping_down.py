@@ -5,7 +5,7 @@ Until then, the step-down can be cancelled, and the server continues as if nothi
 `run_step_down` decides whether the step-down becomes final.
 
 The lock is released only when no commit can be acknowledged any more. Before that, another member has all flushed WAL,
-or the replication mode allows the loss.
+or the replication mode allows the loss. The *holders* are the standbys that are known to have that WAL.
 """
 
 from __future__ import annotations
@@ -107,10 +107,10 @@ def _record_step_down(procedure: StepDown, state: LoopState, position: int) -> N
     if procedure.way != unable_primary.CRASHED:  # One crash is no fault of this member, and does not lower its rank.
         # If no other member can take over, a server that crashes now and then is better than none.
         retry_from = runtime.monotonic() if state.memory.faults.health.trouble is Fault.CRASHES else None
-        noted = health_memory.stepped_down(runtime.wall().timestamp()) | health_memory.successor_missing(retry_from)
-        state.apply(health_memory.READ_ONLY_ENDED | noted)
+        update = health_memory.stepped_down(runtime.wall().timestamp()) | health_memory.successor_missing(retry_from)
+        state.apply(health_memory.READ_ONLY_ENDED | update)
     text = f"{why}. The leader lock is released so that another member can be promoted"
-    state.gave_way = {**state.gave_way, why: state.gave_way.get(why, 0) + 1}
+    state.gave_way = {**state.gave_way, why: state.gave_way.get(why, 0) + 1}  # The metrics count step-downs by cause.
     state.note(done("stepped down", reasons=(Reason(Code.ABLE, text, value=position, warning=True),)))
 
 
@@ -142,7 +142,7 @@ def _hand_over(procedure: StepDown, state: LoopState, task: CriticalTask, transf
     demote = partial(graceful_demote, GracefulDemote(None, for_good=True), state, task)
     if not (demote(POLICY, transfer.finish) if transfer else demote()):
         raise _CancelledError("the DCS refuses writes, so no other member could acquire the leader lock")
-    if task.superseded:
+    if task.superseded:  # `kill_in_parallel` has killed the hung server and taken over the step-down.
         return
     if state.lease.released:
         _record_step_down(procedure, state, state.view.status.optime)
@@ -165,7 +165,8 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
     state.forget_checkpoint()
     state.lease.begin_hand_over()
     snapshot = parts.server.live_status()
-    starting = snapshot.starting and snapshot.role not in PRIMARY_ROLES  # already as a standby
+    # An earlier attempt may have started the server as a standby. Such a server is not stopped and started again.
+    starting = snapshot.starting and snapshot.role not in PRIMARY_ROLES
     running = starting or (snapshot.running and snapshot.in_recovery is True)
     if not running and not parts.server.stop(StopMode.IMMEDIATE, timeout=_STOP_SECONDS):
         raise _CancelledError("the remaining server processes could not be stopped")
@@ -179,9 +180,8 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
         starting, running = result is StartResult.STARTING, result is StartResult.UP
     if starting:
         running = _wait_for_replay(state, task)
-    if not running and not candidates.failover_requested(
-        state.view
-    ):  # The loop tries again, and abandons it if that fails, too.
+    # After a failed start the loop tries again, and abandons the server if that fails, too.
+    if not running and not candidates.failover_requested(state.view):
         raise _CancelledError(_CANCELLED if task.cancelled else "the server does not start read-only either")
     seconds = _RECEIVE_SECONDS if procedure.for_room else _CRASHING_RECEIVE_SECONDS
     end, timeline, holders = wait_for_remaining_wal(
@@ -199,9 +199,9 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
 
 def _sync_standby_suffices(procedure: StepDown, state: LoopState) -> bool:
     """Return True if a synchronous standby can replace a leader without disk space although it lacks some WAL."""
-    planned = candidates.requested(state.view) is not None
-    covered = state.last is not None and unable_primary.all_commits_wait(state.last)
-    return covered and procedure.for_room and not planned and _may_lag(procedure, state)
+    requested = candidates.requested(state.view) is not None
+    commits_are_synchronous = state.last is not None and unable_primary.all_commits_wait(state.last)
+    return commits_are_synchronous and procedure.for_room and not requested and _may_lag(procedure, state)
 
 
 def _wait_for_replay(state: LoopState, task: CriticalTask) -> bool:
@@ -234,7 +234,7 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
     """Freeze the client backends, wait for a standby, and only then decide whether to kill the server.
 
     While the backends are frozen, no commit is acknowledged. Standbys can still receive the flushed WAL, because
-    walsenders do not need the disk."""
+    walsenders do not need the disk. With `procedure.still`, any new flush shows that the fault is over."""
     checker, server = state.parts.health_checker, state.last.server if state.last else None
     if server is None or not server.postmaster_alive:
         yield from _abandon(procedure, state, task)
@@ -242,8 +242,8 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
     if not checker.freeze():
         raise _CancelledError("the server processes could not be suspended")
     try:
-        known = checker.flushed()
-        end = known or state.view.status.optime  # unknown if the server hung before this daemon started
+        flushed = checker.flushed()
+        end = flushed or state.view.status.optime  # unknown if the server hung before this daemon started
         if procedure.still and 0 < server.flush_lsn < end:  # 0 means unknown, as when the disk hangs
             raise _CancelledError(_FLUSHING)
         holders = wait_for_catchup(state, end, seconds=_FROZEN_SECONDS)
@@ -258,7 +258,7 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
         raise
     if _kill_server(state, task):
         lsns = ShutdownLsns(end, end, server.known_timeline or 0)
-        _release(procedure, state, task, state.stopped_at(lsns, holders) if holders and known else Status(end))
+        _release(procedure, state, task, state.stopped_at(lsns, holders) if holders and flushed else Status(end))
 
 
 def _may_lag(procedure: StepDown, state: LoopState) -> bool:
@@ -280,11 +280,11 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
         task.complete(True)  # A later cancellation must not interrupt what follows the kill.
     if isinstance(task, _ParallelTask):
         task.begin_kill()
-    while left := parts.health_checker.kill():
+    while survivors := parts.health_checker.kill():
         state.killed_processes_left = True
         if not logged:
             logged = True
-            text = f"These processes cannot be killed, and may still accept writes: {', '.join(left)}"
+            text = f"These processes cannot be killed, and may still accept writes: {', '.join(survivors)}"
             logger.error(
                 "%s. The leader lock is kept. Power this machine off so that another member can be promoted", text
             )
@@ -310,8 +310,8 @@ def _abandon(procedure: StepDown, state: LoopState, task: CriticalTask) -> Itera
         return
     upgrade = state.view.upgrade
     # pg_upgrade has started the old server again, so its WAL now ends beyond that of every standby.
-    converts = upgrade is not None and upgrade.pending
-    _release(procedure, state, task, Status(state.view.status.optime) if converts else None)
+    upgrading = upgrade is not None and upgrade.pending
+    _release(procedure, state, task, Status(state.view.status.optime) if upgrading else None)
 
 
 def _release(procedure: StepDown, state: LoopState, task: CriticalTask, status: Status | None) -> None:
@@ -335,13 +335,14 @@ def _replace_crashed(procedure: StepDown, state: LoopState, task: CriticalTask) 
     """
     last, end = state.memory.recovery.last_primary, procedure.position
     assert last is not None
-    state.apply(recovery_memory.primary_noted(replace(last, insufficient=end)))  # in case this attempt fails
+    # If this attempt fails, `crash_failover` begins another one only when a standby has received more than `end`.
+    state.apply(recovery_memory.primary_noted(replace(last, insufficient=end)))
     tail = TailSender(state, task, last.timeline, procedure.holders) if procedure.sends_wal else None
 
-    def complete() -> bool:
+    def standbys_have_all_commits() -> bool:
         return tail.complete() if tail else not state.parts.health_checker.commits_after(last.timeline, end)
 
-    if not complete():
+    if not standbys_have_all_commits():
         raise _CancelledError("no standby is known to have every commit")
     if state.parts.server.live_status().running:
         raise _CancelledError("the server has recovered")
@@ -353,7 +354,7 @@ def _replace_crashed(procedure: StepDown, state: LoopState, task: CriticalTask) 
     state.parts.server.set_role(Role.DEMOTED)
     if not killed:
         return
-    if not complete():
+    if not standbys_have_all_commits():
         raise _CancelledError("the server may have committed since its crash")
     end = tail.end if tail else end
     _release(procedure, state, task, state.stopped_at(ShutdownLsns(end, end, last.timeline), procedure.holders))

@@ -27,7 +27,8 @@ class TailSender:
     """One attempt to give all `candidates` every complete record on `timeline`.
 
     One of them would not be enough. If it failed after the release of the lock, another could be promoted before this
-    server has replayed its own WAL. If the server has `crashed`, the other standbys get the WAL too."""
+    server has replayed its own WAL. If the server has `crashed`, the other standbys get the WAL too. A standby's
+    *receipt* says how far it has stored and replayed the WAL."""
 
     def __init__(
         self, state: LoopState, task: CriticalTask, timeline: int, candidates: Collection[str], *, crashed: bool = True
@@ -50,6 +51,7 @@ class TailSender:
         return self._send(once=True)
 
     def _send(self, *, once: bool) -> bool:
+        """Send WAL until the candidates have replayed it. Unless `once`, repeat that while more WAL appears."""
         self._deadline = self._state.parts.runtime.monotonic() + TAIL_SECONDS
         try:
             if not self.end:
@@ -134,18 +136,18 @@ class TailReceiver:
         """See `Node.accept_wal`."""
         state, parts = self._state, self._state.parts
         server, now = parts.server.live_status(), parts.runtime.monotonic()
-        recent = self._timeline == server.timeline and now < self._stored_at + TAIL_SECONDS
-        stored = max(server.position, self._stored if recent else 0)
+        remembered = self._timeline == server.timeline and now < self._stored_at + TAIL_SECONDS
+        stored = max(server.position, self._stored if remembered else 0)
         if why := refusal(piece, server, state.dynamic(state.view), state.view.leader_name, stored):
             return WalReceipt(error=why)
-        new = piece.content[stored - piece.start :]  # What this standby has received is never written again.
+        unstored = piece.content[stored - piece.start :]  # What this standby has received is never written again.
         try:
-            parts.health_checker.store_wal(piece.timeline, stored, new)
+            parts.health_checker.store_wal(piece.timeline, stored, unstored)
         except OSError as error:
             logger.warning("The last WAL of %s could not be stored: %s", piece.leader, error)
             return WalReceipt(error=str(error))
-        if new:
-            if not recent:
+        if unstored:
+            if not remembered:
                 logger.info("Receiving the last WAL of the primary %s", piece.leader)
-            self._timeline, self._stored, self._stored_at = piece.timeline, stored + len(new), now
-        return WalReceipt(stored + len(new), server.replay_lsn)
+            self._timeline, self._stored, self._stored_at = piece.timeline, stored + len(unstored), now
+        return WalReceipt(stored + len(unstored), server.replay_lsn)

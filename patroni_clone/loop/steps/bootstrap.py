@@ -39,13 +39,13 @@ def _replace_earlier_keys(loop: Context, obs: m.Observation) -> bool:
 @HANDLERS.add(s.WinInitialize)
 def _win_initialize(loop: Context, _: s.WinInitialize, obs: m.Observation) -> m.Observation:
     # If the response is lost and this daemon is killed, the next one must know that the empty key is its own.
-    earlier = obs.server.unfinished in (Unfinished.BOOTSTRAP, Unfinished.KEY)
+    noted_earlier = obs.server.unfinished in (Unfinished.BOOTSTRAP, Unfinished.KEY)
     loop.parts.server.initialize_key_wanted()
     try:
         won = loop.parts.dcs.win_initialization()
     except DcsError as error:
         return loop.unavailable(obs, error)
-    if not won and not earlier:
+    if not won and not noted_earlier:
         loop.parts.server.initialize_key_settled()
     return answered(obs, acquired=won)
 
@@ -61,8 +61,8 @@ def _drop_initialize(loop: Context, step: s.DropInitialize, obs: m.Observation) 
 def _finish_bootstrap(loop: Context, _: s.FinishBootstrap, obs: m.Observation) -> m.Observation:
     dcs = loop.parts.dcs
     try:
-        mine = loop.state.lease.acquire_after_bootstrap(obs.cluster.leader if obs.owner else None)
-        if mine:
+        acquired = loop.state.lease.acquire_after_bootstrap(obs.cluster.leader if obs.owner else None)
+        if acquired:
             # From now on clients connect to this leader, even if the next request to the DCS fails.
             loop.state.apply(bootstrap_memory.CLUSTER_CREATED | bootstrap_memory.cluster_began(as_leader=True))
             if not _replace_earlier_keys(loop, obs) and dcs.initialize(obs.server.system_identifier, create=False):
@@ -72,7 +72,7 @@ def _finish_bootstrap(loop: Context, _: s.FinishBootstrap, obs: m.Observation) -
     except DcsError as error:
         return loop.unavailable(replace(obs, memory=loop.state.memory), error)
     loop.state.view = view
-    return answered(replace(obs, cluster=view), acquired=mine)
+    return answered(replace(obs, cluster=view), acquired=acquired)
 
 
 @HANDLERS.add(s.FailBootstrap)

@@ -26,10 +26,10 @@ def _reload_view(loop: Context, _: s.ReloadView, obs: m.Observation) -> m.Observ
 
 @HANDLERS.add(s.AnnouncePromotion, on_error=assume(announced=False))
 def _announce_promotion(loop: Context, step: s.AnnouncePromotion, obs: m.Observation) -> m.Observation:
-    known, server = obs.cluster.status, obs.server
-    position = server.position or known.optime
+    status, server = obs.cluster.status, obs.server
+    position = server.position or status.optime
     if not loop.parts.dcs.announce_timeline(
-        step.timeline, known.announced, position, server.replay_lsn, step.lossless_since
+        step.timeline, status.announced, position, server.replay_lsn, step.lossless_since
     ):
         return answered(obs, announced=False)
     obs = loop.apply(obs, promotion_memory.announced(step.timeline))
@@ -75,11 +75,11 @@ def _clear_failover(loop: Context, step: s.ClearFailover, obs: m.Observation) ->
         what = "Updating" if step.keep_candidate else "Cleaning up"
         logger.info("%s failover key after acquiring leader lock...", what)
     request = obs.cluster.failover
-    kept = Failover(step.keep_leader, step.keep_candidate, None, step.revision, step.keep_site)
+    replacement = Failover(step.keep_leader, step.keep_candidate, None, step.revision, step.keep_site)
     if request and step.keep_leader:
-        kept = replace(kept, hold=request.hold, replay_wait=request.replay_wait)
-    removed = loop.parts.dcs.write_failover(kept)
-    return answered(replace(obs, cluster=replace(obs.cluster, failover=None)), request_stays=not removed)
+        replacement = replace(replacement, hold=request.hold, replay_wait=request.replay_wait)
+    written = loop.parts.dcs.write_failover(replacement)
+    return answered(replace(obs, cluster=replace(obs.cluster, failover=None)), request_stays=not written)
 
 
 @HANDLERS.add(s.WriteSync, on_error=assume(sync_done=True))
@@ -91,8 +91,8 @@ def _write_sync(loop: Context, step: s.WriteSync, obs: m.Observation) -> m.Obser
         obs = loop.apply(obs, replication_memory.sync_changed(unproven))
         logger.info("Synchronous replication key updated by someone else.")
         return answered(obs, sync_done=True)
-    known = obs.memory.replication.sync.written(obs.cluster.sync, new, obs.name, obs.server.postmaster_start_time)
-    obs = loop.apply(obs, replication_memory.sync_changed(known))
+    memory = obs.memory.replication.sync.written(obs.cluster.sync, new, obs.name, obs.server.postmaster_start_time)
+    obs = loop.apply(obs, replication_memory.sync_changed(memory))
     if obs.dynamic.synchronous_mode == "quorum":
         names = ", ".join(step.voters) or "nobody"
         logger.info("Setting leader to %s, quorum to %d of (%s)", step.leader, step.quorum, names)

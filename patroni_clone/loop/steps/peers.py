@@ -85,8 +85,8 @@ def _detach(loop: Context, step: s.Detach, obs: m.Observation) -> m.Observation:
             replayed=obs.server.replay_lsn,  # `final` may pair a later position with the timeline seen before
             detached=True,
         )
-        until = 0.0 if obs.dcs_error is None else loop.parts.runtime.monotonic() + obs.dynamic.timing.ttl
-        obs = loop.apply(obs, election_memory.voted(Vote(step.candidate, answer, until)))
+        binding_until = 0.0 if obs.dcs_error is None else loop.parts.runtime.monotonic() + obs.dynamic.timing.ttl
+        obs = loop.apply(obs, election_memory.voted(Vote(step.candidate, answer, binding_until)))
         loop.state.publish()
     return answered(replace(obs, server=loop.parts.server.observe()), detached=detached)
 

@@ -18,7 +18,7 @@ from ..demotion.stepping_down import kill_in_parallel
 from ..log import logger
 from .handlers import IGNORE, Context, Handlers, answered, assume
 
-_SKIPPED = 10  # how many timeline numbers in a row may be skipped because other members have used them
+_MAX_SKIPPED_TIMELINES = 10  # how many timeline numbers in a row may be skipped because other members have used them
 _LEAST_STOP_SECONDS = 2.0  # a fast shutdown gets this long even if the lease has ended
 
 HANDLERS = Handlers()
@@ -30,10 +30,10 @@ _CHECKPOINT_RETRY_SECONDS = 1.0
 def _check_divergence(loop: Context, step: s.CheckDivergence, obs: m.Observation) -> m.Observation:
     remote = loop.parts.server.remote_position(step.source)
     local = loop.parts.server.local_position() if remote is not None else None
-    same = None
+    same_wal = None
     if remote is not None and local is not None and not local.damaged and not remote.in_recovery:
-        same = None if step.source.remote else loop.parts.server.same_wal(step.source, local, remote)
-    return answered(obs, divergence=m.DivergenceFacts(local, remote, same))
+        same_wal = None if step.source.remote else loop.parts.server.same_wal(step.source, local, remote)
+    return answered(obs, divergence=m.DivergenceFacts(local, remote, same_wal))
 
 
 @HANDLERS.add(s.CheckRecovery, on_error=assume(recovery_change=RecoveryChange.NONE))
@@ -44,7 +44,7 @@ def _check_recovery(loop: Context, step: s.CheckRecovery, obs: m.Observation) ->
 @HANDLERS.add(s.FindTimeline, on_error=assume(timeline_ended=False))
 def _find_timeline(loop: Context, step: s.FindTimeline, obs: m.Observation) -> m.Observation:
     # The history file of a skipped number has no line.
-    later = range(step.timeline, step.timeline + _SKIPPED)
+    later = range(step.timeline, step.timeline + _MAX_SKIPPED_TIMELINES)
     return answered(obs, timeline_ended=any(map(loop.parts.server.timeline_history, later)))
 
 
@@ -100,7 +100,7 @@ def _demote(loop: Context, step: s.Demote, obs: m.Observation) -> m.Observation:
     obs = loop.apply(obs, divergence.request_check(obs))
     # The server may have acknowledged commits, so the previous `/sync` must not be restored.
     obs = loop.apply(obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, former=None)))
-    left = state.lease.left
+    left = state.lease.left  # This is read first, because dropping the lease resets it.
     if not step.release:
         state.lease.drop()
     mode = StopMode.FAST if step.offline else StopMode.IMMEDIATE

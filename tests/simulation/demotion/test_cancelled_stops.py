@@ -191,7 +191,7 @@ def test_a_request_that_has_timed_out_does_not_stop_the_server(command: Request)
 def test_a_demotion_whose_stop_fails_keeps_the_lock_and_the_role(faults: Patch) -> None:
     world, first = settled(1)
     faults.setattr(first.server, "stop", returning(False))
-    loop(first)._carry_out(Demote(release=True), loop(first).last)
+    loop(first)._demote(Demote(release=True), loop(first).last)
     assert leader(world) is first
     assert first.server.role is Role.PRIMARY
 
