@@ -105,7 +105,7 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
     Where CLUSTER_NAME is optional, it defaults to the scope in the configuration.
     """
     start_logging()
-    context.obj = (config_file, dcs_url, insecure)
+    context.obj = (config_file, dcs_url, insecure)  # `pass_session` creates the `Session` from these.
 
 
 # ---------------------------------------------------------------- read-only commands

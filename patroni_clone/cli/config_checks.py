@@ -50,7 +50,7 @@ def refuse_unsafe_change(
             click.echo(f"Warning: {remark}", err=True)
     if config_changes.ends_pause(before, after):
         leader = config_changes.remaining_primary(cluster, after)
-        suspects = config_changes.primaries_without_lock(cluster)
+        suspects = config_changes.primaries_without_lock(cluster)  # These members may run a second primary.
         system_identifiers: dict[str, str] = {}
         for member in (*suspects, *([leader] if leader else [])):
             try:

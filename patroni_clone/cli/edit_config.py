@@ -92,7 +92,7 @@ def edit(
     try:
         _change(dcs, cluster, config, wanted, changes, force=force, quiet=quiet, skip_checks=skip_checks)
     except click.ClickException:
-        if not changes.any:
+        if not changes.any:  # The changes come from the editor, and would otherwise be lost.
             click.echo(f"Your changes were saved in {_save_draft(dump_yaml(wanted), dcs.name)}", err=True)
         raise
 
@@ -109,17 +109,17 @@ def _change(
     skip_checks: bool,
 ) -> None:
     """Show, validate and write a change."""
-    before = dump_yaml(dict(config.data))
+    old_yaml = dump_yaml(dict(config.data))
     _check_storable(wanted)
-    wanted = wanted or dict(NOTHING_SET)
-    after = dump_yaml(wanted)
-    if before == after and config.valid:
+    wanted = wanted or dict(NOTHING_SET)  # The leader would regard an empty configuration as lost, and restore it.
+    new_yaml = dump_yaml(wanted)
+    if old_yaml == new_yaml and config.valid:
         if not quiet:
             click.echo("Not changed")
         return
     findings = (*validate_dynamic(config.data).findings, *validate_dynamic(wanted).findings)
     if not quiet and all(finding.forcible for finding in findings):  # Otherwise the diff could show a password.
-        show_diff(before, after)
+        show_diff(old_yaml, new_yaml)
     catalogue = server_catalogue(dcs.session, cluster)
     wanted = _validate(config.data, wanted, force, catalogue, citus=dcs.group is not None, skip_checks=skip_checks)
     warn_of_overrides(dcs, config.data, wanted)
@@ -160,6 +160,7 @@ def _validate(
         else:
             click.echo(f"{'Note' if finding.kind == 'restart' else 'Warning'}: {finding.text}", err=True)
     if errors:
+        # `--skip-checks` is not offered for a password, or if the members would refuse the whole configuration.
         unusable = any(finding.whole or not finding.forcible for finding in errors)
         remedy = "" if unusable else " Use --skip-checks to write it anyway."
         reasons = "; ".join(finding.text for finding in errors)
@@ -203,7 +204,7 @@ def _read_file(path: str, *, merged: bool = False, force: bool = False) -> dict[
         raise click.ClickException(f"{name} is not valid YAML: {problem}. Nothing was changed") from error
     except ConfigError as error:
         raise click.ClickException(f"{error} Nothing was changed") from error
-    if not document.data and not ((merged or force) and content.strip() == b"{}"):
+    if not document.data and not ((merged or force) and content.strip() == b"{}"):  # An empty file is never accepted.
         raise click.ClickException(f"{name} must contain `key: value` lines. Nothing was changed")
     if document.duplicates:
         problem = f"{name}: {'; '.join(duplicate_messages(document))}"
@@ -230,18 +231,18 @@ def _parse_setting(text: str) -> tuple[tuple[str, ...], Any]:
     parts = tuple(key.strip().split("."))
     if not separator or "" in parts:
         raise click.ClickException(f"Invalid parameter setting {text}")
-    parameter = parts[:2] == _PARAMETERS and len(parts) > 2
-    if parameter:
+    is_parameter = parts[:2] == _PARAMETERS and len(parts) > 2
+    if is_parameter:
         parts = (*_PARAMETERS, ".".join(parts[2:]))
     try:
         parsed = parse_value(value, f"bootstrap.dcs.{'.'.join(parts)}")
     except ValueError as error:
-        if parameter:
+        if is_parameter:
             return parts, value  # The value is in PostgreSQL's syntax, such as "$user", public.
         raise click.ClickException(f"Invalid parameter setting {text}: the value is not valid YAML") from error
     unquoted = value.strip()[:1] not in ("'", '"', "[")
-    if parameter and unquoted and parsed is not None and not isinstance(parsed, bool) and str(parsed) != value:
-        return parts, value
+    if is_parameter and unquoted and parsed is not None and not isinstance(parsed, bool) and str(parsed) != value:
+        return parts, value  # YAML would alter the value, as it cuts `a #b` at the comment.
     return parts, parsed
 
 

@@ -71,11 +71,11 @@ def _parse_time(text: str | None, option: str) -> datetime | None:
         return None
     now = datetime.now(UTC)
     try:
-        time = parse_age(text.removesuffix("ago").strip(), now) or read_moment(text, tz.tzlocal())
+        moment = parse_age(text.removesuffix("ago").strip(), now) or read_moment(text, tz.tzlocal())
     except ValueError as error:
         remedy = "Give an age such as 10min, 2h or 7d, or a time such as 2030-01-01T10:00"
         raise click.BadParameter(f"{error}. {remedy}", param_hint=f"'{option}'") from None
-    return time - timedelta(days=1) if time > now and text.replace(":", "").isdigit() and ":" in text else time
+    return moment - timedelta(days=1) if moment > now and text.replace(":", "").isdigit() and ":" in text else moment
 
 
 def _members_to_ask(session: Session, name: str | None, group: int | None) -> tuple[str, Mapping[str, str]]:
@@ -84,11 +84,11 @@ def _members_to_ask(session: Session, name: str | None, group: int | None) -> tu
         dcs = session.connect_to_own_group(name, group)
         cluster = dcs.read()
     except DcsUnreachable as error:
-        own = own_member(session.config)
-        if own is None or name not in (None, "", session.scope) or group not in (None, session.citus_group):
+        local_member = own_member(session.config)
+        if local_member is None or name not in (None, "", session.scope) or group not in (None, session.citus_group):
             raise
-        click.echo(f"{error.message}\nAsking the members that {own.name} knows.", err=True)
-        return session.scope or "", {own.name: own.api_url or ""}
+        click.echo(f"{error.message}\nAsking the members that {local_member.name} knows.", err=True)
+        return session.scope or "", {local_member.name: local_member.api_url or ""}
     if not cluster.members:
         raise click.ClickException(f"Cluster {dcs.name} has no running member that could return its events")
     return dcs.name, {member.name: member.api_url or "" for member in cluster.members}
@@ -104,8 +104,8 @@ def _collect(session: Session, scope: str, members: Mapping[str, str], selection
 
     with closing(ApiClient(among_members(session.config), authenticated=False)) as client:
         answers = ask(members)
-        known = event_poll.merge(answers, selection).members
-        return answers | ask({name: url for name, url in known.items() if name not in answers})
+        known_members = event_poll.merge(answers, selection).members
+        return answers | ask({name: url for name, url in known_members.items() if name not in answers})
 
 
 def render(report: Report, output: str) -> str:
@@ -129,7 +129,7 @@ def _format_incident(incident: Incident) -> str:
         ended = incident.ended.astimezone()
         day = "" if ended.date() == began.date() else f"{ended:%Y-%m-%d} "
         state = f"{_ENDS.get(incident.status, incident.status)} at {day}{ended:%H:%M:%S}"
-    elif not incident.key:
+    elif not incident.key:  # An incident without a key was derived from the messages of an earlier release.
         state = "recorded by an earlier release"
     texts = {"What:": incident.what, "Why:": incident.why, "Outage:": incident.outage, "Loss:": incident.loss}
     rows = (*texts.items(), *(("Log:", message) for message in incident.messages))

@@ -32,13 +32,13 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
         document = _fetch_explanation(dcs, cluster, member, {})
         _add_dcs_majority(session, cluster, document)
     except DcsUnreachable as error:
-        own = own_member(session.config)
-        if own is None or name not in (None, session.scope) or member not in (None, own.name):
+        local_member = own_member(session.config)
+        if local_member is None or name not in (None, session.scope) or member not in (None, local_member.name):
             raise
         if group not in (None, session.citus_group):
             raise
-        click.echo(f"{error.message}\nAsking {own.name} for its last view of the cluster.", err=True)
-        document = _first_explanation(session, [own], {})
+        click.echo(f"{error.message}\nAsking {local_member.name} for its last view of the cluster.", err=True)
+        document = _first_explanation(session, [local_member], {})
     if output in ("json", "yaml"):
         click.echo(dump_document(document, as_yaml=output == "yaml", indent=2))
     else:
@@ -57,6 +57,7 @@ def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, An
         loss["dcs_keeps_majority"] = majority.kept
         premise = "" if majority.kept else "With a working DCS, "
         lines += [f"If site {loss['site']} is lost:", f"  {majority.text}.", f"  {premise}{loss['text']}."]
+    # These lines replace the member's own lines about the sites.
     document["text"] = "\n".join((document.pop("text_without_sites", document["text"]), "", *lines))
 
 
@@ -90,7 +91,7 @@ def show_dry_run(
     # The caller warns about the slots itself, because it knows those that the leader has not published yet.
     slots = "\n".join(f"Warning: {text}" for text in document.get("slot_warnings", ()))
     click.echo(wrapped(document["text"].replace(f"\n\n{slots}", "") if slots else document["text"]))
-    return bool(document.get("able")) and not document.get("refusal")
+    return bool(document.get("able")) and not document.get("refusal")  # `able` lists the possible new leaders.
 
 
 def warn_of_faults(

@@ -1,4 +1,7 @@
-"""`failover-time`: show the cluster's failover time, or change it in a safe order."""
+"""`failover-time`: show the cluster's failover time, or change it in a safe order.
+
+A *choice* is one of the presets in `domain.failover_time`, which also computes the steps from one to another. Timers
+are *short* if `ttl` is lower than Patroni allows, so they are set only while no member runs Patroni."""
 
 from __future__ import annotations
 
@@ -56,7 +59,7 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
     config, wanted = _config_of(dcs, cluster), failover_time.CHOICES[seconds]
     timing, former_timeouts = Dynamic(wanted).timing, client_timeouts.libpq(Dynamic(config).timing)
     click.echo(_describe(config))
-    if timing.short and failover_time.steps(config, seconds, for_faults=False):
+    if timing.short and failover_time.steps(config, seconds, for_faults=False):  # The timers or failsafe mode change.
         _check_members(dcs, cluster)
         _check_local_settings(session.config, timing)
     steps = failover_time.steps(config, seconds)
@@ -69,9 +72,10 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
     for step in steps:
         if timing.short and step is not steps[0]:
             _check_members(dcs, dcs.read())  # A member may have joined meanwhile.
-        before, config = config, _write(dcs, config, step)
+        previous, config = config, _write(dcs, config, step)
         click.echo(f"Set {_settings(config)}")
-        if step is not steps[-1] or Dynamic(before).timing.ttl != timing.ttl:
+        # The last step needs a wait only if it changes `ttl`.
+        if step is not steps[-1] or Dynamic(previous).timing.ttl != timing.ttl:
             _wait_for_members(dcs, loop_seconds(cluster), require_all=timing.short)
     click.echo(_describe(config))
     _show_effects(dcs, dcs.read(), config)
@@ -163,8 +167,8 @@ def _check_members(dcs: ClusterConnection, cluster: Cluster) -> None:
 def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:
     """Check this configuration file for settings that defeat a short `ttl`. Other members probably share them."""
     margin = parse_int(lookup(config, "watchdog.safety_margin"))
-    usual = WatchdogSettings.read({}, timing).timeout
-    if WatchdogSettings.read({"safety_margin": margin}, timing).timeout < usual:
+    default_timeout = WatchdogSettings.read({}, timing).timeout
+    if WatchdogSettings.read({"safety_margin": margin}, timing).timeout < default_timeout:
         raise click.ClickException(
             f"watchdog.safety_margin={margin} leaves too little of a ttl of {timing.ttl} seconds to renew the leader "
             "lock. Remove the setting on all members, reload them, and try again"
@@ -197,14 +201,14 @@ def _wait_for_members(dcs: ClusterConnection, seconds: float, *, require_all: bo
     a member whose REST API does not respond is skipped, so that it cannot prevent a return to safer settings."""
     deadline = Deadline(_CYCLES * seconds)
     waiting: Sequence[Member] = dcs.read().members
-    reads: dict[str, set[object]] = {member.name: set() for member in waiting}
+    read_times: dict[str, set[object]] = {member.name: set() for member in waiting}
 
     def has_applied(member: Member) -> bool:
         try:
-            reads[member.name].add(_status(dcs, member).dcs_last_seen)
+            read_times[member.name].add(_status(dcs, member).dcs_last_seen)
         except ApiError:
             return not require_all
-        return len(reads[member.name]) > _CYCLES
+        return len(read_times[member.name]) > _CYCLES  # The first value is from before those cycles.
 
     for _ in polls(deadline.remaining(), _POLL_SECONDS):
         if not (waiting := [member for member in waiting if not has_applied(member)]):

@@ -46,10 +46,10 @@ def _send_request(
     what: str,
     request: tuple[str, str],
     body: object,
-    done: dict[int, str],
+    messages: dict[int, str],
     seconds: float | None = None,
 ) -> Response:
-    """Send `request`, a method and a path, to a member. Print the message in `done` for its status, or a failure.
+    """Send `request`, a method and a path, to a member. Print the message in `messages` for its status, or a failure.
 
     If the member does not respond, exit with status 1 and leave the remaining members alone, as Patroni does."""
     try:
@@ -58,7 +58,7 @@ def _send_request(
         click.echo(f"Failed: {what} for member {member.name}, {error}")
         raise click.exceptions.Exit(1) from error
     failure = f"Failed: {what} for member {member.name}, status code={answer.status}, ({answer.text})"
-    if text := done.get(answer.status, failure):
+    if text := messages.get(answer.status, failure):
         click.echo(text)
     explain_denial(member, answer)
     return answer
@@ -137,17 +137,17 @@ def _confirm_restart(members: Sequence[Target], when: datetime | None, pending: 
 def _restart_one(dcs: ClusterConnection, member: Member, body: dict[str, Any], replace: bool) -> None:
     """Request one restart. With `replace`, an existing schedule is deleted, but only for an otherwise valid request."""
     name = member.name
-    done = {
+    messages = {
         200: f"Success: restart on member {name}",
         202: f"Success: restart scheduled on member {name}",
         409: f"Failed: another restart is already scheduled on member {name}",
     }
-    first = {**done, 409: ""} if replace else done
-    answer = _send_request(dcs, member, "restart", ("POST", "/restart"), body, first, RESTART_SECONDS)
+    first_messages = {**messages, 409: ""} if replace else messages  # An empty message prints nothing.
+    answer = _send_request(dcs, member, "restart", ("POST", "/restart"), body, first_messages, RESTART_SECONDS)
     if replace and answer.status == 409:
-        flushed = {200: "", 404: ""}
-        _send_request(dcs, member, "flush scheduled restart", ("DELETE", "/restart"), None, flushed, RESTART_SECONDS)
-        _send_request(dcs, member, "restart", ("POST", "/restart"), body, done, RESTART_SECONDS)
+        silent = {200: "", 404: ""}
+        _send_request(dcs, member, "flush scheduled restart", ("DELETE", "/restart"), None, silent, RESTART_SECONDS)
+        _send_request(dcs, member, "restart", ("POST", "/restart"), body, messages, RESTART_SECONDS)
 
 
 # ---------------------------------------------------------------- reload
@@ -197,6 +197,7 @@ def reinit(
     dcs = session.connect(name, group)
     groups = dcs.read_all()
     named_leaders = [cluster for cluster in groups.values() if cluster.leader_name in members]
+    # Unlike a primary, the leader of a standby cluster can be reinitialized.
     only_standby_leaders = named_leaders and all(dynamic(each).standby_cluster is not None for each in named_leaders)
     targets = choose_targets(dcs, groups, members, "any" if only_standby_leaders else "replica", force=force, ask=True)
     if not targets:
@@ -204,14 +205,14 @@ def reinit(
     confirm_members("reinitialize", targets, force)
     seconds = max(loop_seconds(each.cluster) for each in targets)  # A member first cancels any action in progress.
     chosen = [target.member for target in targets]
-    started = {m.api_url: status.start_time for m in chosen if wait and (status := _fetch_status(dcs, m))}
+    old_start_times = {m.api_url: status.start_time for m in chosen if wait and (status := _fetch_status(dcs, m))}
     options = {"from_leader": from_leader} | ({"discard_data": True} if discard_data else {})
     statuses = [_reinit_one(dcs, member, force, options, seconds) for member in chosen]
-    begun = [member for member, code in zip(chosen, statuses, strict=True) if code == 200]
-    if wait and begun:
+    accepted = [member for member, code in zip(chosen, statuses, strict=True) if code == 200]
+    if wait and accepted:
         with notice_on_interrupt("The reinitialization continues. Follow it with patronictl list"):
-            _wait_for_clones(dcs, begun, started, _STOP_TIMEOUT_FACTOR * seconds)
-    if 409 in statuses:  # After the other refusals, the exit status is 0, as with Patroni.
+            _wait_for_clones(dcs, accepted, old_start_times, _STOP_TIMEOUT_FACTOR * seconds)
+    if 409 in statuses:  # Protected data are in the way. Other refusals exit with 0, as with Patroni.
         raise click.exceptions.Exit(1)
 
 
@@ -231,18 +232,18 @@ def _reinit_one(dcs: ClusterConnection, member: Member, force: bool, options: di
 
 
 def _wait_for_clones(
-    dcs: ClusterConnection, members: Sequence[Member], started: dict[str | None, str], timeout: float
+    dcs: ClusterConnection, members: Sequence[Member], old_starts: dict[str | None, str], timeout: float
 ) -> None:
     """Poll the members until their servers run on the new data. A member without a valid response is polled again.
 
-    `started` holds the start times of the old servers by API URL, because names can repeat in other Citus groups. An
+    `old_starts` holds the start times of the old servers by API URL, because names can repeat in other Citus groups. An
     old server may keep running for a while, because a synchronous standby must first leave the synchronous set, and
     removing much data takes time. If it still runs after `timeout` seconds, the operation has failed and the server is
     left alone.
     """
     click.echo(f"Waiting for reinitialize to complete on: {', '.join(m.name for m in members)}")
     waiting = {m.api_url: m for m in members}
-    cloning: set[str | None] = set()
+    seen_cloning: set[str | None] = set()
     progress, deadline = Progress(), Deadline(timeout)
     while waiting:
         time.sleep(_POLL_SECONDS)
@@ -251,14 +252,14 @@ def _wait_for_clones(
             name, status = member.name, _fetch_status(dcs, member)
             if status is None:
                 continue
-            state, before = status.state, started.setdefault(url, status.start_time)
+            state, old_start = status.state, old_starts.setdefault(url, status.start_time)
             if state == _CREATING:
-                cloning.add(url)
-            elif state == "running" and (url in cloning or status.start_time != before):
+                seen_cloning.add(url)
+            elif state == "running" and (url in seen_cloning or status.start_time != old_start):
                 click.echo(f"Reinitialize is completed on: {name}")
                 del waiting[url]
                 continue
-            elif (state == "running" and deadline.passed) or (state == "start failed" and url in cloning):
+            elif (state == "running" and deadline.passed) or (state == "start failed" and url in seen_cloning):
                 what = "PostgreSQL still runs on the old data" if state == "running" else "PostgreSQL does not start"
                 click.echo(f"Failed: reinitialize for member {name}, {what}. Check the member's log")
                 del waiting[url]
@@ -307,16 +308,16 @@ def flush_switchover(session: Session, name: str, group: int | None) -> None:
     """Cancel the scheduled or waiting switchover of the cluster, or of each Citus group."""
     dcs = session.connect(name, group)
     scheduled = [
-        (number, cluster, request)
-        for number, cluster in dcs.read_all().items()
+        (group_number, cluster, request)
+        for group_number, cluster in dcs.read_all().items()
         if (request := handover_readiness.cancellable(cluster))
     ]
     if not scheduled:
         click.echo("No pending scheduled switchover")
-    for number, cluster, planned in scheduled:
+    for group_number, cluster, planned in scheduled:
         if dcs.spans_groups:
-            click.echo(f"Citus group: {number}")
-        _cancel_switchover(session.connect(name, number), cluster, planned)
+            click.echo(f"Citus group: {group_number}")
+        _cancel_switchover(session.connect(name, group_number), cluster, planned)
 
 
 def _cancel_switchover(dcs: ClusterConnection, cluster: Cluster, planned: Failover) -> None:

@@ -164,6 +164,7 @@ def _restart_time(member: Member) -> str:
 def pending_upgrade(member: Member) -> str:
     """Return the running and the installed version, as in `15.18->15.19`, or an empty string if they are equal."""
     versions = [parse_int(member.data.get(key)) for key in ("server_version", "installed_version")]
+    # A member publishes `installed_version` only if it differs.
     return "->".join(format_version(version) for version in versions if version) if all(versions) else ""
 
 
@@ -205,20 +206,21 @@ def _tree(cluster: Cluster) -> list[tuple[int, Member]]:
         return [(1, m) for m in cluster.members]
     replicas = {m.name: m for m in cluster.members if m.name != leader.name}
 
-    def source(name: str) -> str:
+    def upstream_of(name: str) -> str:
         wanted = replicas[name].tags.replicatefrom
         return wanted if wanted in replicas and wanted != name else leader.name
 
     def in_loop(name: str) -> bool:
-        seen, at = {name}, source(name)
-        while at != leader.name and at not in seen:
-            seen.add(at)
-            at = source(at)
-        return at == name
+        seen, current = {name}, upstream_of(name)
+        while current != leader.name and current not in seen:
+            seen.add(current)
+            current = upstream_of(current)
+        return current == name
 
     children: dict[str, list[str]] = {}
     for name in replicas:
-        children.setdefault(leader.name if in_loop(name) else source(name), []).append(name)
+        # Members whose `replicatefrom` tags form a loop appear directly under the leader.
+        children.setdefault(leader.name if in_loop(name) else upstream_of(name), []).append(name)
 
     result: list[tuple[int, Member]] = [(0, leader)] if leader.name in cluster.by_name else []
 
@@ -267,13 +269,13 @@ def trouble(cluster: Cluster, member: Member) -> str:
     since, unable_at = parse_int(fault.get("since")), parse_int(fault.get("unable_at"))
     lasting = f" for {max(0, now - since):.0f} s" if since else ""
     is_leader = member.name == cluster.leader_name
-    verb = "may be unable to" if "late" in fault else "cannot"
+    verb = "may be unable to" if "late" in fault else "cannot"  # With `late`, the probe may only be slow.
     text = f"{member.name} {verb} {'write' if is_leader else 'lead'}: {fault.get('why', 'unknown')}{lasting}"
     outlook = fault.get("outlook") if is_leader else None
     if not isinstance(outlook, str):
         return text
-    left = f" in {unable_at - now:.0f} s" if unable_at and unable_at > now and outlook.endswith("takes over") else ""
-    return f"{text}; {outlook}{left}"
+    delay = f" in {unable_at - now:.0f} s" if unable_at and unable_at > now and outlook.endswith("takes over") else ""
+    return f"{text}; {outlook}{delay}"
 
 
 def render(
@@ -341,13 +343,13 @@ def _table(
             entry = Entry(name, cluster, member, output, group, with_port, level)
             if site in (None, member.site):
                 rows.append({column.name: column.value(entry) for column in COLUMNS})
-    shown = {
+    applies = {
         "Group": all(group is not None for group, _ in clusters),
         "Pending upgrade": any(row["Pending upgrade"] for row in rows),  # Patroni's --extended has no such column.
         "Site": len(_sites(cluster for _, cluster in clusters)) > 1,
     }
-    filled = {c.name for c in COLUMNS if extended or any(r["Host"] and r[c.name] for r in rows)}
-    columns = [c for c in COLUMNS if shown.get(c.name, True) and (not c.optional or c.name in filled)]
+    with_values = {c.name for c in COLUMNS if extended or any(r["Host"] and r[c.name] for r in rows)}
+    columns = [c for c in COLUMNS if applies.get(c.name, True) and (not c.optional or c.name in with_values)]
     return columns, rows
 
 
@@ -355,7 +357,7 @@ def _fit(columns: Sequence[Column], rows: Sequence[table.Row], hidden: Sequence[
     """Draw the first layout that fits into `width`, or else the narrowest."""
     for layout, cells, below in _layouts(columns, rows):
         text = "\n".join([_draw(layout, cells, hidden, heading), *(wrap(line, width, 3) for line in below)])
-        if not width or text.index("\n") <= width:
+        if not width or text.index("\n") <= width:  # The first line is the top border, which is as wide as the table.
             break
     return text
 
@@ -380,7 +382,7 @@ def _layouts(
 def _as_lines(column: str, rows: Sequence[table.Row]) -> Iterator[str]:
     """Yield a line for each value of a column, such as ` Tags of db2, db3: nosync: true`."""
     if column == "Pending restart reason":
-        return
+        return  # The reason appears in the line for "Pending restart".
     members: dict[str, list[str]] = {}
     for row in rows:
         if row[column]:
@@ -409,7 +411,7 @@ _HISTORY = ("TL", "LSN", "Reason", "Timestamp", "New Leader")
 def render_history(cluster: Cluster, output: Format) -> str:
     """Return the timeline history in the requested format. YAML output ends with an empty line."""
     stored = cluster.history.rows if cluster.history else ()
-    rows = [dict(zip(_HISTORY, (*fields, *[""] * 5), strict=False)) for fields in stored]
+    rows = [dict(zip(_HISTORY, (*fields, *[""] * 5), strict=False)) for fields in stored]  # Missing fields are padded.
     if output not in ("pretty", "topology"):
         return _serialize(output, _HISTORY, rows, keep=_HISTORY)
     return table.draw(_HISTORY, rows, right=("TL", "LSN"))

@@ -34,10 +34,10 @@ def overridden(local: Mapping[str, Any], before: Mapping[str, Any], after: Mappi
 
 def _replaced_defaults(local: Mapping[str, Any], before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[str]:
     """Yield the local defaults that a change replaces, which its diff does not show."""
-    hidden, new = _overridable(local) | _overridable(before), _overridable(after)
+    overridden_before, new = _overridable(local) | _overridable(before), _overridable(after)
     for name, value in mapping_at(local, "postgresql.parameters_default").items():
         path = f"postgresql.parameters.{str(name).lower()}"
-        if path not in hidden and str(new.get(path, value)) != str(value):
+        if path not in overridden_before and str(new.get(path, value)) != str(value):
             yield name if "." in str(name) else without_secrets(f"{name} = '{value}'")  # A custom value may be secret.
 
 

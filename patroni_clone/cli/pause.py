@@ -23,7 +23,7 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
     cluster = dcs.read()
     if is_paused(cluster) == paused:
         raise click.ClickException(f"Cluster is {'already' if paused else 'not'} paused")
-    if not paused:
+    if not paused:  # A resume must not leave the cluster with two primaries, or with none.
         refuse_unsafe_change(dcs, cluster, {"pause": True}, {})
     action = "pause" if paused else "resume"
     leader_missed = cluster.unlocked and not _last_leader_is_down(cluster)
@@ -52,7 +52,7 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
 
 def _last_leader_is_down(cluster: Cluster) -> bool:
     """Return True if each member that may have been the last leader reports that it runs no primary."""
-    rows = cluster.history.rows if cluster.history else ()
+    rows = cluster.history.rows if cluster.history else ()  # The fifth field of a row names the new leader.
     named = (cluster.sync.leader, cluster.status.announced_by, *(rows[-1][4:5] if rows else ()))
     members = [cluster.member(str(name)) for name in named if name]
     members += [member for member in cluster.members if primary_role(member.role or "")]
@@ -67,11 +67,11 @@ def _wait_for_members(dcs: ClusterConnection, cluster: Cluster, paused: bool) ->
     action = "pause" if paused else "resume"
     click.echo(f"'{action}' request sent, waiting until it is recognized by all nodes")
     loop_wait = dynamic(cluster).timing.loop_wait
-    left = [m.name for m in cluster.members]
+    unaware = [m.name for m in cluster.members]
     for _ in polls(loop_wait + 1, 1.0):
         with suppress(DcsUnreachable):  # The request itself has already succeeded.
-            left = [m.name for m in dcs.read().members if m.paused != paused]
-        if not left:
+            unaware = [m.name for m in dcs.read().members if m.paused != paused]
+        if not unaware:
             return True
-    click.echo(f"{', '.join(left)} members didn't recognized {action} state after {loop_wait} seconds")
+    click.echo(f"{', '.join(unaware)} members didn't recognized {action} state after {loop_wait} seconds")
     return False

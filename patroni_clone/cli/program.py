@@ -26,9 +26,9 @@ class Commands(click.Group):
     def by_section(self, ctx: click.Context) -> dict[str, list[click.Command]]:
         """Return the visible commands under their headings."""
         found = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
-        left = {name: command for name, command in found.items() if command and not command.hidden}
-        listed = {title: [left.pop(name) for name in names if name in left] for title, names in self.sections.items()}
-        listed[OTHER_COMMANDS if self.sections else "Commands"] = list(left.values())
+        rest = {name: command for name, command in found.items() if command and not command.hidden}
+        listed = {title: [rest.pop(name) for name in names if name in rest] for title, names in self.sections.items()}
+        listed[OTHER_COMMANDS if self.sections else "Commands"] = list(rest.values())
         return {title: commands for title, commands in listed.items() if commands}
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -130,6 +130,7 @@ def _read_sql(file: BinaryIO) -> str:
 
 
 def _run_query(dcs: ClusterConnection, target: Target, sql: str) -> Rows:
+    """Run the SQL on the first member that accepts the connection and has the role. Raises _QueryFailed."""
     failure = target.unavailable
     for member in reachable_members(dcs.read_all(), target.role, target.member):
         try:
@@ -222,7 +223,7 @@ def _execute(connection: Any, sql: str) -> Rows:
             return Rows([column.name for column in cursor.description], cursor.fetchall())
     except psycopg2.Error as error:
         raise _QueryFailed(_format_error(error)) from error
-    except UnicodeError:
+    except UnicodeError:  # It is a ValueError, to which the advice below does not apply.
         raise
     except (ValueError, OverflowError, RecursionError) as error:
         raise _QueryFailed(f"ERROR, a value in the result cannot be shown: {error}. Cast it to text") from error

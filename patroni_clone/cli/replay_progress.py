@@ -38,18 +38,18 @@ def showing_wait(dcs: ClusterConnection, seen: threading.Event) -> Iterator[None
     finished = threading.Event()
 
     def show() -> None:
-        progress, waiting = Progress(lambda line: click.echo(line, err=True)), ""
+        progress, waiter = Progress(lambda line: click.echo(line, err=True)), ""
         while not finished.wait(_POLL_SECONDS):
             with suppress(click.ClickException):
                 leader = dcs.read().leader_member
-                if waiting and leader and leader.name != waiting and not finished.wait(_LINE_SECONDS):
-                    text = f"{leader.name} is the leader now, and {waiting} has not responded. Press Ctrl-C, and run"
+                if waiter and leader and leader.name != waiter and not finished.wait(_LINE_SECONDS):
+                    text = f"{leader.name} is the leader now, and {waiter} has not responded. Press Ctrl-C, and run"
                     dcs.advise(f"{text}: patronictl status {shlex.quote(dcs.name)}")
                     return
                 if leader is None or (wait := published_wait(leader.data)) is None:
                     continue
                 seen.set()
-                waiting = leader.name
+                waiter = leader.name
                 if wait.member and not finished.is_set():
                     text = f"Waiting for {wait.member} to replay {format_size(wait.backlog)} of WAL"
                     progress.report(f"{text}. {leader.name} is still the primary", repeat_after=_LINE_SECONDS)
@@ -72,9 +72,9 @@ def warn_if_replaying(dcs: ClusterConnection, former_leader: str | None) -> None
         if leader is None or leader.name == former_leader or dynamic(cluster).standby_cluster is not None:
             return
         status = dcs.session.status_of(leader, _STATUS_SECONDS)
-        if not status.replayed or (backlog := status.position - status.replayed) <= 0:
+        if not status.replayed or (backlog := status.position - status.replayed) <= 0:  # A primary reports no replay.
             return
-        if replay_time(backlog, status.replay_rate) < READY_SECONDS:
+        if replay_time(backlog, status.replay_rate) < READY_SECONDS:  # A small backlog is given time to disappear.
             time.sleep(READY_SECONDS)
             status = dcs.session.status_of(leader, _STATUS_SECONDS)
         if status.replayed and (backlog := status.position - status.replayed) > 0:

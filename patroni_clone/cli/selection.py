@@ -30,8 +30,8 @@ def with_role(cluster: Cluster, role: str) -> list[Member]:
         return list(cluster.members)
     if role in ("replica", "standby"):
         return [m for m in cluster.members if m.name != leader]
-    excluded = {"primary": ("standby_leader",), "standby-leader": ("primary",)}.get(role, ())
-    return [m for m in cluster.members if m.name == leader and m.role not in excluded]
+    wrong_leader_roles = {"primary": ("standby_leader",), "standby-leader": ("primary",)}.get(role, ())
+    return [m for m in cluster.members if m.name == leader and m.role not in wrong_leader_roles]
 
 
 def leader_first(cluster: Cluster) -> list[Member]:
@@ -83,10 +83,10 @@ def choose_targets(
 
 
 def _why_excluded(dcs: ClusterConnection, groups: Groups, name: str, role: str) -> str:
-    known = [member.name for cluster in groups.values() for member in cluster.members]
-    if name in known:
+    member_names = [member.name for cluster in groups.values() for member in cluster.members]
+    if name in member_names:
         return f"{name} is not a {role}"
-    return f"{name} is not a member of cluster {dcs.name}" + (f" ({', '.join(known)})" if known else "")
+    return f"{name} is not a member of cluster {dcs.name}" + (f" ({', '.join(member_names)})" if member_names else "")
 
 
 def reachable_members(groups: Groups, role: str | None, name: str | None) -> list[Member]:

@@ -93,12 +93,12 @@ def _delayed_etcd_warnings() -> Iterator[None]:
         delayed.append(record)
         return False
 
-    if not log.isEnabledFor(logging.INFO):
+    if not log.isEnabledFor(logging.INFO):  # With verbose logging, nothing is delayed.
         log.addFilter(delay)
     try:
         yield
     except DcsError as error:
-        if error.brief:
+        if error.brief:  # The short message names the servers and the cause.
             delayed.clear()
         raise
     finally:
@@ -140,7 +140,7 @@ class Session:
     def with_timing(self, timing: Timing) -> Session:
         """Return a session with the same configuration, and connections of its own that use these timeouts."""
         other = replace(self, _connections={}, timing=timing)
-        other.found = self.found
+        other.found = self.found  # A second load would miss the `PATRONI_*` variables, which the first has removed.
         return other
 
     @cached_property
@@ -268,23 +268,23 @@ class Session:
         headers = None if method == "GET" else {**self._recipient_headers(member), **(extra_headers or {})}
         url = endpoint_url(member.api_url, path)
         client = self._anonymous_api if anonymous else self._api
-        sent = ""
+        late_effect_note = ""
         try:
             if seconds is not None and seconds > REQUEST_SECONDS:
                 # Probe first, so that a dead machine or a hung daemon does not cost the long timeout.
                 client.request("GET", endpoint_url(member.api_url, "liveness"), timeout=REQUEST_SECONDS)
-                sent = "" if method == "GET" else f". {member.name} may still carry out the request"
+                late_effect_note = "" if method == "GET" else f". {member.name} may still carry out the request"
             answer = client.request(
                 method, url, body, timeout=REQUEST_SECONDS if seconds is None else seconds, headers=headers
             )
-            if answer.status == 421:
+            if answer.status == 421:  # The recipient headers name another member or cluster than the one that responds.
                 raise ApiError(f"{member.name} has published {url}, but another member responds there: {answer.text}")
             return answer
         except (ApiUnreachable, OSError, ValueError) as error:
-            raise ApiError(f"no answer from {url}: {error}{sent}") from error
+            raise ApiError(f"no answer from {url}: {error}{late_effect_note}") from error
         except KeyboardInterrupt:
-            if sent:
-                click.echo(f"\nThe request was sent{sent}", err=True)
+            if late_effect_note:
+                click.echo(f"\nThe request was sent{late_effect_note}", err=True)
             raise
 
     def _recipient_headers(self, member: Member) -> dict[str, str]:
@@ -307,7 +307,7 @@ class ClusterConnection:
     group: int | None
     client: Dcs
     session: Session
-    _warned: set[str] = field(default_factory=set, compare=False)
+    _warned: set[str] = field(default_factory=set, compare=False)  # Each warning is logged once.
     _had_keys: threading.Event = field(default_factory=threading.Event, compare=False, repr=False)
 
     def read(self) -> Cluster:
@@ -324,7 +324,7 @@ class ClusterConnection:
         """Refuse a cluster without keys, unless it is the configured one, whose keys the DCS may have lost."""
         session = self.session
         if has_keys:
-            self._had_keys.set()
+            self._had_keys.set()  # The name is right, even if a later read finds no keys.
         elif session.refuses_unknown and not self._had_keys.is_set():
             configured = self.name == session.scope and self.group in (None, session.citus_group)
             if not configured:

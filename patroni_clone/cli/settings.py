@@ -88,8 +88,8 @@ def find(
                 f"Provided config file {path} not existing or no read rights. Check the -c/--config-file parameter"
             )
         return FoundConfig(_load(path, environ), path=path)
-    suffices = _environment_suffices(environ)
-    paths = [user_file(), *(() if suffices else system_files)]
+    environment_suffices = _environment_suffices(environ)
+    paths = [user_file(), *(() if environment_suffices else system_files)]
     for location in paths:
         if os.access(location, os.R_OK):
             return FoundConfig(_load(location, environ), path=location)
@@ -98,7 +98,7 @@ def find(
         *map(_why_unreadable, paths),
         "PATRONI_CONFIGURATION and the other PATRONI_* variables: no DCS is set",
     ]
-    for whose, files in () if suffices else daemons_files():
+    for whose, files in () if environment_suffices else daemons_files():
         readable = [file for file in files if os.access(file, os.R_OK)]
         if len(readable) == 1:
             return FoundConfig(_load(readable[0], environ), path=readable[0])

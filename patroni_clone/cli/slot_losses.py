@@ -22,7 +22,7 @@ def slot_losses(
     """Yield a sentence for each loss. `local` is a member's configuration, which has the defaults of parameters."""
     old, new = Dynamic(before), Dynamic(after)
     members = {slot_name(member.name) for member in cluster.members}
-    yield from _permanent(old, new, members | slot_copies.failover_slots(cluster.leader_member))
+    yield from _permanent_slot_losses(old, new, members | slot_copies.failover_slots(cluster.leader_member))
     if any(entry not in new.ignore_slots for entry in old.ignore_slots):
         yield "ignore_slots: the daemon may drop a slot that no longer matches an entry, with its unread changes"
     if old.keep_former_primary_slots and not new.keep_former_primary_slots:
@@ -38,7 +38,7 @@ def slot_losses(
     yield from dict.fromkeys(_lower_limits(before, after, mapping_at(local, "postgresql.parameters_default")))
 
 
-def _defined(settings: Dynamic) -> dict[str, SlotInfo | None]:
+def _defined_slots(settings: Dynamic) -> dict[str, SlotInfo | None]:
     """Return the permanent slots that apply to this kind of cluster. None stands for an invalid entry."""
     standby, found = settings.standby_cluster is not None, dict[str, SlotInfo | None]()
     for name, value in settings.slots.items():
@@ -53,18 +53,18 @@ def _defined(settings: Dynamic) -> dict[str, SlotInfo | None]:
     return found
 
 
-def _permanent(old: Dynamic, new: Dynamic, exempt: set[str]) -> Iterator[str]:
+def _permanent_slot_losses(old: Dynamic, new: Dynamic, exempt: set[str]) -> Iterator[str]:
     """Yield the losses among the permanent slots.
 
     The sentences are conditional, because an existing slot may differ from its old entry and match the new one."""
-    wanted = _defined(new)
-    for name, was in _defined(old).items():
+    wanted = _defined_slots(new)
+    for name, old_slot in _defined_slots(old).items():
         if name in exempt:
             continue
         if name not in wanted:
-            if not (was and ignored(was, new.ignore_slots)):
+            if not (old_slot and ignored(old_slot, new.ignore_slots)):
                 yield f"slots.{name}: the daemon drops replication slot {name} if it has ever managed it, and {_LOST}"
-        elif (slot := wanted[name]) and slot != was:
+        elif (slot := wanted[name]) and slot != old_slot:
             what = f"uses {slot.plugin} in the database {slot.database}" if slot.plugin else "is physical"
             yield f"slots.{name}: unless replication slot {name} already {what}, the daemon replaces it, and {_LOST}"
 

@@ -44,6 +44,7 @@ def promote(session: Session, name: str | None, *, force: bool) -> None:
 
 
 def _change(session: Session, name: str | None, action: Action, section: dict[str, Any] | None, force: bool) -> None:
+    """Confirm and send the new `standby_cluster` section, which is None for a promotion, and wait for the result."""
     dcs = session.connect_to_own_group(name, None)
     cluster = dcs.read()
     leader = cluster.leader_member
@@ -121,8 +122,8 @@ def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, act
             f"{source} still accepts writes, there will be two primaries. Ignore this warning if `demote-cluster` has "
             "succeeded on the other cluster without a warning"
         )
-    own = {*_WAL_ARCHIVERS, *cluster.spelled}
-    if any(name.lower() not in own and state == "streaming" for name, state in status.senders):
+    non_remote_names = {*_WAL_ARCHIVERS, *cluster.spelled}
+    if any(name.lower() not in non_remote_names and state == "streaming" for name, state in status.senders):
         return ""
     return (
         f"No server of another cluster streams from {leader.name}. Before you promote the other cluster, make sure "
@@ -157,7 +158,9 @@ def _read_with_retry(dcs: ClusterConnection) -> Cluster:
 
 
 def _verify_demotion(dcs: ClusterConnection, cluster: Cluster, section: dict[str, Any]) -> None:
-    """Fail unless the remote server has every commit of the stopped primary. Warn if it cannot be queried."""
+    """Fail unless the remote server has every commit of the stopped primary. Warn if it cannot be queried.
+
+    `domain.demotion` defines the phases. In `blocked` and `closed`, the remote server is already a primary."""
     demotion = cluster.status.demotion
     if demotion is None:
         # Patroni and earlier releases neither record nor preserve the position of the shutdown.
@@ -183,7 +186,7 @@ def _verify_demotion(dcs: ClusterConnection, cluster: Cluster, section: dict[str
             click.echo(f"Warning: The remote primary lacks {demotion.shortfall}, which a rewind removes", err=True)
         return
     undo = f"To make it the primary cluster again, run `patronictl promote-cluster {shlex.quote(dcs.name)}`"
-    if not demotion.received:
+    if not demotion.received:  # The remote server has never answered.
         raise click.ClickException(
             f"{demoted}, but the remote server could not be asked whether it has all commits. The standby leader's "
             f"log has the reason. {_manual_check_advice(demotion)}. {undo}"
@@ -211,33 +214,33 @@ def _wait_for_remote(dcs: ClusterConnection, demotion: Demotion, seconds: float)
         if deadline.passed:
             break
         time.sleep(_POLL_SECONDS / 4)
-        before, demotion = demotion, _read_with_retry(dcs).status.demotion or demotion
-        if demotion.received > before.received:
+        previous, demotion = demotion, _read_with_retry(dcs).status.demotion or demotion
+        if demotion.received > previous.received:
             deadline = Deadline(seconds)
             if demotion.missing and demotion.phase == "stopped":
                 click.echo(f"{timestamp(fraction=False)} waiting for the remote server to receive {demotion.shortfall}")
     return demotion
 
 
-def _wait_for_roles(dcs: ClusterConnection, action: Action, former: str) -> Cluster:
+def _wait_for_roles(dcs: ClusterConnection, action: Action, former_leader: str) -> Cluster:
     """Wait until the new and the former leader have their new roles, print the progress, and return the last view."""
     while True:
         cluster = _read_with_retry(dcs)
-        if _has_new_roles(cluster, action, former):
+        if _has_new_roles(cluster, action, former_leader):
             return cluster
         leader = cluster.leader_member
         shown = f"cluster is unlocked: {cluster.unlocked}"
         shown += f", leader role: {leader and leader.role}, leader state: {leader and leader.state}"
-        if action == "demote" and not cluster.unlocked and cluster.leader_name != former:
-            previous = cluster.member(former)
+        if action == "demote" and not cluster.unlocked and cluster.leader_name != former_leader:
+            previous = cluster.member(former_leader)
             shown += f", previous leader state: {(previous.state if previous else None)!r}"
         click.echo(f"{timestamp(fraction=False)} {shown}")
         time.sleep(_POLL_SECONDS)
 
 
-def _has_new_roles(cluster: Cluster, action: Action, former: str) -> bool:
+def _has_new_roles(cluster: Cluster, action: Action, former_leader: str) -> bool:
     leader = cluster.leader_member
     if leader is None or leader.role != _ROLE[action] or not leader.running:
         return False
-    previous = cluster.member(former)
+    previous = cluster.member(former_leader)
     return action == "promote" or previous is None or previous.running

@@ -40,7 +40,7 @@ EXIT_STATUS = {
     State.NO_PRIMARY: 2,
     State.UNKNOWN: UNKNOWN,
 }
-_COLOURS = ("green", "yellow", "red", None)
+_COLOURS = ("green", "yellow", "red", None)  # The index is the exit status.
 _MAX_LINES = 27  # The report may have this many lines without -v, and one more for each member.
 _MAX_UNCHECKED = 2
 _QUOTE = re.compile(r"[^(]*?(: .{50,}?| \(.{50,}\)| \(.*?\); .{50,}?)(?:, and .* the same problem)?")
@@ -95,25 +95,25 @@ def _overview(session: Session, name: str | None, group: int | None) -> Overview
 def _attempt(session: Session, name: str | None, group: int | None, *, final: bool) -> Overview:
     """Return the overview. Raises DcsUnreachable if this attempt is not `final` and the DCS may only be slow."""
     scope = name or session.scope or ""
-    default = session.citus_group if group is None else group
-    members = _MembersWithoutDcs(session, evidence_of(session, scope, default, Cluster()))
+    effective_group = session.citus_group if group is None else group
+    fallback = _MembersWithoutDcs(session, evidence_of(session, scope, effective_group, Cluster()))
 
     def read() -> list[Evidence]:
-        groups = session.connect(name, group).read_all() or {default: Cluster()}
+        groups = session.connect(name, group).read_all() or {effective_group: Cluster()}
         return [evidence_of(session, scope, number, cluster) for number, cluster in groups.items()]
 
     try:
-        found = read()
+        groups_in_dcs = read()
     except click.ClickException as error:
         if error.__cause__ is None:  # The DCS was not even tried.
             raise
-        asked = members.result()
-        if not final and isinstance(error, DcsUnreachable) and not _confirm_outage(asked.facts):
+        without_dcs = fallback.result()
+        if not final and isinstance(error, DcsUnreachable) and not _confirm_outage(without_dcs.facts):
             raise
-        return overview(_without_dcs(asked, error))
+        return overview(_without_dcs(without_dcs, error))
     finally:
-        members.cancel()
-    return combined([overview(each) for each in ask_members(session, found, read)])
+        fallback.cancel()
+    return combined([overview(each) for each in ask_members(session, groups_in_dcs, read)])
 
 
 def ask_members(session: Session, groups: list[Evidence], read: Callable[[], list[Evidence]]) -> list[Evidence]:
@@ -139,16 +139,16 @@ def _seconds_to_wait(groups: Sequence[Evidence]) -> float:
     report, facts = combined([overview(each) for each in groups]), [one for each in groups for one in each.facts]
     repeating = any(each.inspection.repeating for each in facts)
     if report.state is State.UNKNOWN or (report.state is State.HEALTHY and repeating):
-        late = any(server.late for each in facts for server in each.inspection.dcs_servers)
-        return _FAULT_SECONDS if late else _PROBE_SECONDS  # That probe has already run into its timeout.
-    serves = report.state in (State.DEGRADED, State.PAUSED) and all(each.status for each in facts)
-    return _FAULT_SECONDS if repeating and serves else 0.0
+        dcs_late = any(server.late for each in facts for server in each.inspection.dcs_servers)
+        return _FAULT_SECONDS if dcs_late else _PROBE_SECONDS  # That probe has already run into its timeout.
+    all_serve = report.state in (State.DEGRADED, State.PAUSED) and all(each.status for each in facts)
+    return _FAULT_SECONDS if repeating and all_serve else 0.0
 
 
 def evidence_of(session: Session, scope: str, group: int | None, cluster: Cluster) -> Evidence:
     """Return what patronictl knows before it has asked the members."""
-    own = (scope, group) == (session.scope, session.citus_group)
-    addresses = remembered_addresses(session.config) if own else {}
+    is_configured = (scope, group) == (session.scope, session.citus_group)
+    addresses = remembered_addresses(session.config) if is_configured else {}
     findings = tuple(configuration(cluster, citus=group is not None)) if cluster.initialized else ()
     now = datetime.now(UTC)
     added = [feature.overview(cluster, now.timestamp()) for feature in session.features]
@@ -250,14 +250,14 @@ def as_text(result: Overview, verbose: bool = False) -> str:
     if verbose:
         paragraphs += [_problem_text(problem, "accepted", verbose) for problem in result.accepted]
 
-    def first(count: int) -> str:
+    def report_with(count: int) -> str:
         footer = _footer(result, len(paragraphs) - count, 0 if verbose else len(result.accepted))
         return "\n\n".join(filter(None, ("\n".join(lines), *paragraphs[:count], footer)))
 
     count = len(paragraphs)
-    while not verbose and count > 1 and len(first(count).splitlines()) > _MAX_LINES + len(rows):
+    while not verbose and count > 1 and len(report_with(count).splitlines()) > _MAX_LINES + len(rows):
         count -= 1
-    return first(count)
+    return report_with(count)
 
 
 def headline(result: Overview, verbose: bool = False) -> str:
@@ -274,7 +274,7 @@ def _without_quote(result: Overview) -> str:
     """Return the reason without a long error that it quotes, because the finding below it has that error."""
     for problem in result.causes:
         quote = _QUOTE.fullmatch(problem.message.rstrip("."))
-        if quote and quote[0][1:] in result.reason:
+        if quote and quote[0][1:] in result.reason:  # The first letter is skipped, because its case may differ.
             return result.reason.replace(quote[1], "", 1)
     return result.reason
 

@@ -36,7 +36,7 @@ Action = Literal["switchover", "failover"]
 
 _NOT_SUPPORTED = "Server does not support this operation"
 _STATUS_SECONDS = 1.0  # A leader that does not respond must not hold up a failover.
-_UNKNOWN = "status unknown"
+_RESULT_UNKNOWN = "status unknown"
 _SETTLE_SECONDS, _POLL_SECONDS = 5.0, 0.2
 
 
@@ -97,7 +97,7 @@ def run(
         groups = dcs.read_all()
     cluster = groups[dcs.group]
     if request.without_archive:
-        _give_up_archive(dcs, cluster, request, force)
+        _promote_without_archive(dcs, cluster, request, force)
         return
     if request.action == "switchover":
         request = _prepare_switchover(dcs, cluster, request, scheduled, force)
@@ -106,7 +106,7 @@ def run(
     _warn_of_side_effects(session, cluster, request, err=True)
     _confirm(dcs, cluster, request, force)
     if _send_request(dcs, cluster, request):
-        settled = request.scheduled_at or _wait_until_settled(dcs, cluster)
+        settled = request.scheduled_at or _wait_until_settled(dcs, cluster)  # A scheduled one is not awaited.
         dcs.show_outcome()
         if not settled:
             dcs.advise(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}")
@@ -153,7 +153,7 @@ def _prepare_failover(dcs: ClusterConnection, cluster: Cluster, given: Request, 
     return Request("failover", candidate=candidate)
 
 
-def _give_up_archive(dcs: ClusterConnection, cluster: Cluster, request: Request, force: bool) -> None:
+def _promote_without_archive(dcs: ClusterConnection, cluster: Cluster, request: Request, force: bool) -> None:
     """Ask a member whose promotion has begun to stop waiting for the WAL archive."""
     leader, candidate = cluster.leader_member, request.candidate
     if candidate != cluster.leader_name or leader is None or leader.role != Role.PROMOTED:
@@ -182,24 +182,24 @@ def _check_site(dcs: ClusterConnection, cluster: Cluster, site: str | None) -> N
 
 
 def _choose_candidate(dcs: ClusterConnection, cluster: Cluster, request: Request, force: bool) -> str | None:
-    action, given, site, current = request.action, request.candidate, request.site, cluster.leader_name
+    action, given, site, leader = request.action, request.candidate, request.site, cluster.leader_name
     _check_site(dcs, cluster, site)
     members = cluster.members if site is None else cluster.sites[site]
-    names = sorted(m.name for m in members if m.name != current and not m.tags.nofailover)
-    if not names:
+    eligible = sorted(m.name for m in members if m.name != leader and not m.tags.nofailover)
+    if not eligible:
         cause = f"\nEvery member of site {site} is the leader or is tagged as nofailover" if site else ""
         raise click.ClickException(f"No candidates found to {action} to{cause}")
     if given is None and not force:
-        given = str(click.prompt(f"Candidate {names}", default=""))
+        given = str(click.prompt(f"Candidate {eligible}", default=""))
     if not given and action == "failover":
         raise click.ClickException("Failover could be performed only to a specific candidate")
-    if given and given == current:
+    if given and given == leader:
         raise click.ClickException(f"Member {given} is already the leader of cluster {dcs.name}")
-    if given and given not in names and site:
+    if given and given not in eligible and site:
         raise click.ClickException(
             f"Member {given} does not exist in site {site} of cluster {dcs.name} or is tagged as nofailover"
         )
-    if given and given not in names:
+    if given and given not in eligible:
         raise click.ClickException(f"Member {given} does not exist in cluster {dcs.name} or is tagged as nofailover")
     return given
 
@@ -256,18 +256,19 @@ def _send_request(dcs: ClusterConnection, cluster: Cluster, request: Request) ->
     """
     member = cluster.leader_member or cluster.member(request.candidate)
     immediate = request.action == "switchover" and request.scheduled_at is None
-    wait = handover_readiness.wait_seconds(dynamic(cluster), request.replay_wait) if immediate else 0
-    accepted = threading.Event()
+    replay_seconds = handover_readiness.wait_seconds(dynamic(cluster), request.replay_wait) if immediate else 0
+    wait_seen = threading.Event()  # It is set once the leader has published its wait for the candidate's replay.
     try:
         if member is None:
             raise ApiError("the cluster has no leader or candidate to send the request to")
-        seconds = _request_timeout(cluster) + wait
-        with replay_progress.showing_wait(dcs, accepted) if wait else nullcontext():
+        seconds = _request_timeout(cluster) + replay_seconds
+        with replay_progress.showing_wait(dcs, wait_seen) if replay_seconds else nullcontext():
             answer = dcs.session.request(member, "POST", f"/{request.action}", request.body, seconds)
+        # An old Patroni has no /switchover, and accepts a switchover at /failover.
         if answer.status == 501 and request.action == "switchover" and _NOT_SUPPORTED in answer.text:
             answer = dcs.session.request(member, "POST", "/failover", request.body, seconds)
     except ApiError as error:
-        if accepted.is_set():  # A second request could cause a switchover long after this one has ended.
+        if wait_seen.is_set():  # A second request could cause a switchover long after this one has ended.
             click.echo(f"Switchover result unknown, because the leader stopped responding during the wait: {error}")
             dcs.advise(f"To check the result, run: patronictl status {shlex.quote(dcs.name)}")
             return False
@@ -281,12 +282,12 @@ def _send_request(dcs: ClusterConnection, cluster: Cluster, request: Request) ->
         if answer.status == 200:
             replay_progress.warn_if_replaying(dcs, cluster.leader_name)
         return True
-    outcome = "result unknown" if _UNKNOWN in answer.text else "failed"
+    outcome = "result unknown" if _RESULT_UNKNOWN in answer.text else "failed"
     click.echo(f"{request.action.title()} {outcome}, details: {answer.status}, {answer.text}")
     explain_denial(member, answer)
     for remark in _remarks(answer.headers):
         click.echo(escaped(remark), err=True)
-    if answer.status == 412:
+    if answer.status == 412:  # A precondition has failed, as when no member can be promoted.
         command = f"patronictl explain {shlex.quote(dcs.name)}"
         dcs.advise(f"To see which members can be promoted, and why others cannot, run: {command}")
     elif answer.status >= 500:
@@ -341,6 +342,7 @@ def _wait_until_settled(dcs: ClusterConnection, before: Cluster) -> bool:
 
 
 def _all_follow(cluster: Cluster, names: set[str]) -> bool:
+    """Return True if the leader's promotion has finished, and the other named members stream on its timeline."""
     leader = cluster.leader_member
     if leader is None or leader.role in (Role.REPLICA, Role.PROMOTED):
         return False

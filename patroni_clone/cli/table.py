@@ -61,7 +61,7 @@ def draw(
     if title is None:
         return text
     rule, rest = text.split("\n", 1)
-    return ("+ " + title + " ")[: len(rule)] + rule[len(title) + 3 :] + "\n" + rest
+    return ("+ " + title + " ")[: len(rule)] + rule[len(title) + 3 :] + "\n" + rest  # The title overwrites the border.
 
 
 def tab_separated(columns: Sequence[str], rows: Sequence[Row]) -> str:

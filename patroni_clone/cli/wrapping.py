@@ -41,7 +41,7 @@ def wrap(text: str, width: int, indent: int = 0) -> str:
 
 def _wrap_line(line: str, width: int, min_indent: int) -> str:
     start = _INDENT.match(line)
-    joined = _COMMAND.sub(lambda command: command[0].replace(" ", "\0"), line)
+    joined = _COMMAND.sub(lambda command: command[0].replace(" ", "\0"), line)  # textwrap does not break at a NUL.
     indent = " " * max(min_indent, start.end() if start else 0)
     filled = textwrap.fill(joined, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return filled.replace("\0", " ")

@@ -1,7 +1,7 @@
 """Checks whether the connection to the DCS is authenticated and encrypted.
 
 The results are hints, because a private network may protect the DCS, and monitoring systems alert on warnings.
-"""
+The check's name "store" means the DCS."""
 
 from __future__ import annotations
 

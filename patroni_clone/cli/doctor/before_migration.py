@@ -30,14 +30,14 @@ def degrading_findings(
     """Return what would degrade the cluster after a migration, and why each unchecked server could not be queried.
 
     `config` is the configuration of the member `name`, which runs on this machine."""
-    settings, (known, _) = dynamic(cluster), logins(config)
+    settings, (roles, _) = dynamic(cluster), logins(config)
     facts = map_in_parallel(
-        lambda each: MemberFacts(each, server=queries.query_server(each, known) if "superuser" in known else None),
+        lambda each: MemberFacts(each, server=queries.query_server(each, roles) if "superuser" in roles else None),
         cluster.members,
     )
     errors = {each.name: each.server.problem if each.server else "no superuser is configured" for each in facts}
     queried = [replace(each, server=None) if errors[each.name] else each for each in facts]
-    found = list(servers.examine(queried, cluster.leader_name, known, config, settings))
+    found = list(servers.examine(queried, cluster.leader_name, roles, config, settings))
     found += root_causes.not_among(_of_this_member(config, cluster, name), found)
     degrading = [r for r in found if r.is_degrading and not root_causes.is_accepted(r, settings.accepted_findings)]
     return degrading, {server: error for server, error in errors.items() if error}

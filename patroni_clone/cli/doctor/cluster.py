@@ -1,4 +1,6 @@
-"""The checks of `doctor` that use the DCS: its speed and its servers, and the members' states that it shows."""
+"""The checks of `doctor` that use the DCS: its speed and its servers, and the members' states that it shows.
+
+The name "store" means the DCS. It appears in the JSON output and in `accepted_findings`, so it cannot change."""
 
 from __future__ import annotations
 
@@ -29,39 +31,40 @@ _SLOW_DCS = Topic("store").warning(
     "{name} answers a read in {best:.0f} ms (the slowest took {slowest:.0f} ms)",
     "Check the disks and the network of the DCS servers, because every member waits for them in each cycle. If they "
     "stay slow, raise retry_timeout and ttl",
-    "store",
+    group="store",  # This is a broader ID, by which `accepted_findings` can also accept the warning.
 )
 
 
 def check_dcs(dcs: ClusterConnection) -> Iterator[CheckResult]:
     """Measure a linearizable read of the whole cluster, and check which DCS servers are reachable."""
-    seconds = []
+    read_seconds = []
     for _ in range(_READS):
         began = time.monotonic()
         cluster = dcs.read()
-        seconds.append(time.monotonic() - began)
+        read_seconds.append(time.monotonic() - began)
     config = dcs.session.config
-    name, best, slowest = section_of(config), min(seconds), max(seconds)
-    slow = _SLOW_DCS(name=name, best=best * 1000, slowest=slowest * 1000)
-    yield slow if best > _SLOW_SECONDS else ok("store", slow.text)
-    yield from endpoints(config, name)
-    yield from access.examine(config[name], name)
+    dcs_name, best, slowest = section_of(config), min(read_seconds), max(read_seconds)
+    measurement = _SLOW_DCS(name=dcs_name, best=best * 1000, slowest=slowest * 1000)
+    # If the DCS is fast enough, the warning's text is reused for a passed check, because it only states the times.
+    yield measurement if best > _SLOW_SECONDS else ok("store", measurement.text)
+    yield from endpoints(config, dcs_name)
+    yield from access.examine(config[dcs_name], dcs_name)
     with dcs.session.dcs_errors():
         yield from dcs.client.diagnose(cluster)
 
 
 def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
-    """Report the servers of the DCS `name` that are unreachable from this machine."""
-    found = dcs_servers(config[name], name)
-    for host, port in found:
+    """Report the servers of the DCS `name` that this machine cannot reach, and a DCS with only one server."""
+    servers = dcs_servers(config[name], name)
+    for host, port in servers:
         shown = join_host_port(host, port)
         try:
             socket.create_connection((host, port), 3.0).close()
         except OSError as problem:
             details, retired = f" to this machine ({problem})", f"If it is retired, remove it from the section {name}"
             yield DCS_SERVER_DOWN(subject=shown, server=shown, details=details, if_lost=retired).in_group("store")
-    if len(found) == 1 and KNOWN[name].has("hosts") and not config[name].get("proxy"):
-        shown = join_host_port(*found[0])
+    if len(servers) == 1 and KNOWN[name].has("hosts") and not config[name].get("proxy"):
+        shown = join_host_port(*servers[0])
         yield hint(
             "store",
             f"the configuration names only one {name} server ({shown})",
@@ -86,7 +89,7 @@ def replication(
     """Check the state, timeline and lag of each member. `delays` holds their apply delays in seconds."""
     statuses = {each.name: each.reported for each in facts}
     for member in cluster.members:
-        if result := down_on_purpose(cluster, member, features):
-            yield result
+        if explanation := down_on_purpose(cluster, member, features):
+            yield explanation
         else:
             yield from server_state(cluster, member, delays.get(member.name, 0), statuses.get(member.name))

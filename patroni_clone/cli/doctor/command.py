@@ -55,24 +55,24 @@ _PASSWORD_SOURCE = Topic("passwords").warning(
 
 def run(session: Session, name: str | None, group: int | None, output: str, verbose: bool = False) -> int:
     """Print the results, and return the exit code: 2 for errors, 1 for warnings, 3 for missing results, or else 0."""
-    found, report = list(machine.examine(session.config)), None
+    checks, report = list(machine.examine(session.config)), None
     try:
         with status.without_dcs_warnings():
-            report, found = _examine_cluster(session, name, group, found)
+            report, checks = _examine_cluster(session, name, group, checks)
     except click.ClickException as problem:
-        found.append(_UNREADABLE_DCS(problem=problem.message))
-    found = [replace(f, remedy=with_group(f.remedy, session.citus_group if group is None else group)) for f in found]
-    worst = max((finding.severity for finding in found), default=Severity.OK)
-    shown = name or session.scope or ""
-    if shown:
-        found = [replace(f, remedy=f.remedy_for(shlex.quote(shown))) for f in found]
+        checks.append(_UNREADABLE_DCS(problem=problem.message))
+    checks = [replace(f, remedy=with_group(f.remedy, session.citus_group if group is None else group)) for f in checks]
+    worst = max((finding.severity for finding in checks), default=Severity.OK)
+    cluster_name = name or session.scope or ""
+    if cluster_name:
+        checks = [replace(f, remedy=f.remedy_for(shlex.quote(cluster_name))) for f in checks]
     if output in ("json", "yaml"):
         state = {"state": report.state, "reason": report.reason, "unchecked": report.unchecked} if report else {}
-        click.echo(dump_document(as_document(shown, found, worst) | state, as_yaml=output == "yaml", indent=2))
+        click.echo(dump_document(as_document(cluster_name, checks, worst) | state, as_yaml=output == "yaml", indent=2))
     else:
         if report:
             click.echo(f"{status.headline(report, verbose)}\n")
-        click.echo(as_text(shown, found if verbose else _condensed(found), verbose))
+        click.echo(as_text(cluster_name, checks if verbose else _condensed(checks), verbose))
     return worst.exit_code or (status.UNKNOWN if report and report.state is State.UNKNOWN else 0)
 
 
@@ -87,30 +87,31 @@ def _examine_cluster(
 
     [evidence] = status.ask_members(session, read(), read)
     cluster = evidence.cluster
-    report, shared = overview_and_results(evidence)
+    report, of_status = overview_and_results(evidence)
+    # If this machine's member responds but reports no release, it is assumed to run Patroni.
     if any(f.name == session.config.get("name") and f.status and not f.reported.release for f in evidence.facts):
         of_machine = [_without_guardian(result) for result in of_machine]
-    local = str(session.config.get("name"))
-    if cluster.member(local):
-        of_machine = [replace(result, member=local) if result.definition else result for result in of_machine]
+    local_name = str(session.config.get("name"))
+    if cluster.member(local_name):  # The warnings and errors about this machine are attributed to its member.
+        of_machine = [replace(result, member=local_name) if result.definition else result for result in of_machine]
     # Each line of the report begins with the name of its check, so the text need not repeat it.
-    shared = [replace(r, text=r.text.removeprefix(f"fails the check of {r.check}: ")) for r in shared]
-    remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `shared` already reports these.
-    own = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
-    added = root_causes.not_among([*of_machine, *own], shared)
-    results = [*shared, *(fitted(result, evidence.facts, cluster.leader_name, pods=evidence.pods) for result in added)]
+    of_status = [replace(r, text=r.text.removeprefix(f"fails the check of {r.check}: ")) for r in of_status]
+    remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `status` already reports these.
+    of_doctor = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
+    added = root_causes.not_among([*of_machine, *of_doctor], of_status)
+    results = [*of_status, *(fitted(each, evidence.facts, cluster.leader_name, pods=evidence.pods) for each in added)]
     results += unlogged.hints(cluster, evidence.facts)
-    remaining = [
+    unaccepted = [
         result for result in results if not root_causes.is_accepted(result, dynamic(cluster).accepted_findings)
     ]
-    if count := len(results) - len(remaining):
-        remaining.append(hint("cluster", f"accepted_findings hides {count} finding{'s' * (count > 1)}"))
+    if hidden := len(results) - len(unaccepted):
+        unaccepted.append(hint("cluster", f"accepted_findings hides {hidden} finding{'s' * (hidden > 1)}"))
     if report.state in (State.HEALTHY, State.UNKNOWN) and any(
-        result.severity is Severity.ERROR for result in remaining
+        result.severity is Severity.ERROR for result in unaccepted
     ):
         reason = "The members report no fault, but a check from this machine has found an error."
         report = replace(report, state=State.DEGRADED, reason=reason, advice="")
-    return report, remaining
+    return report, unaccepted
 
 
 def _without_guardian(result: CheckResult) -> CheckResult:
@@ -123,21 +124,21 @@ def _without_guardian(result: CheckResult) -> CheckResult:
 def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> Iterator[CheckResult]:
     """Run the checks that `doctor` adds to those of `status`."""
     yield from cluster_checks.check_dcs(dcs)
-    settings, (known, complaints) = dynamic(cluster), logins(session.config)
+    settings, (credentials, complaints) = dynamic(cluster), logins(session.config)
     for sentence in complaints:
         yield _PASSWORD_SOURCE(problem=sentence)
-    yield from (result for result in leadership(cluster) if result.severity is Severity.OK)
+    yield from (result for result in leadership(cluster) if result.severity is Severity.OK)  # `status` has the faults.
     yield from sites.examine(session.config, cluster)
     yield from configuration(cluster, server_catalogue(session, cluster), citus=dcs.group is not None)
-    facts = collect(session, cluster, known, dcs.name)
+    facts = collect(session, cluster, credentials, dcs.name)
     leader = next(
         (f.member for f in facts if f.name == cluster.leader_name and f.server and not f.server.problem), None
     )
     if leader and cluster.sync.voters:
-        yield from local_commits.unpublished(cluster, queries.local_committers(leader, known["superuser"]))
+        yield from local_commits.unpublished(cluster, queries.local_committers(leader, credentials["superuser"]))
     delays = {f.name: f.delay for f in facts}
-    current = with_current_status(cluster, facts)
-    states = cluster_checks.replication(current, delays, features=session.features, facts=facts)
+    current_view = with_current_status(cluster, facts)
+    states = cluster_checks.replication(current_view, delays, features=session.features, facts=facts)
     yield from (result for result in states if result.severity is Severity.HINT)
     yield from members.examine(facts, settings)
     yield from machine.sizes(session.config, facts, capacity.memory())
@@ -147,8 +148,8 @@ def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> I
         f.name for f in facts if cluster_checks.down_on_purpose(cluster, cluster.member(f.name), session.features)
     }
     up = [f for f in facts if f.name not in stopped]
-    kept = frozenset(cluster.status.retain_slots or ())
-    yield from servers.examine(up, cluster.leader_name, known, session.config, settings, kept, stopped)
+    retained = frozenset(cluster.status.retain_slots or ())
+    yield from servers.examine(up, cluster.leader_name, credentials, session.config, settings, retained, stopped)
     for feature in session.features:
         yield from feature.checks(dcs, cluster, facts)
 
@@ -156,8 +157,8 @@ def _own_checks(session: Session, dcs: ClusterConnection, cluster: Cluster) -> I
 def _condensed(found: Sequence[CheckResult]) -> list[CheckResult]:
     """Hide the results that only follow from others, and merge those about several connections, slots or roles."""
     causes = root_causes.causes(found)
-    several = [result for result in causes if result.peer or result.subject]
-    return [*root_causes.merged(several), *(result for result in causes if result not in several)]
+    mergeable = [result for result in causes if result.peer or result.subject]
+    return [*root_causes.merged(mergeable), *(result for result in causes if result not in mergeable)]
 
 
 def as_document(name: str, found: Sequence[CheckResult], worst: Severity) -> dict[str, Any]:

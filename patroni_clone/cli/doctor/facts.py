@@ -32,8 +32,8 @@ def logins(config: Mapping[str, Any]) -> tuple[dict[str, Credentials], list[str]
     given = {"postgresql": config["postgresql"]} if isinstance(config.get("postgresql"), Mapping) else {}
     found, complaints = resolved(given, lenient=("postgresql",))
     sections = {who: lookup(found, f"postgresql.authentication.{who}") for who in LOGINS}
-    known = {who: Credentials.read(part) for who, part in sections.items() if isinstance(part, Mapping)}
-    return {who: login for who, login in known.items() if login.username}, complaints
+    credentials = {who: Credentials.read(part) for who, part in sections.items() if isinstance(part, Mapping)}
+    return {who: login for who, login in credentials.items() if login.username}, complaints
 
 
 def collect(session: Session, cluster: Cluster, known: Mapping[str, Credentials], scope: str = "") -> list[MemberFacts]:
@@ -53,7 +53,7 @@ def _query_api(session: Session, member: Member, scope: str) -> MemberFacts:
     try:
         answer = session.request(member, "GET", "/patroni", seconds=REST_SECONDS)
     except ApiError as error:
-        if time.time() < began + REST_SECONDS:
+        if time.time() < began + REST_SECONDS:  # The request has failed for another reason than its timeout.
             return MemberFacts(member, problem=str(error))
         try:  # Unlike /patroni, this does not wait for PostgreSQL.
             answer = session.request(member, "GET", "/health", seconds=_HEALTH_SECONDS)
@@ -65,10 +65,10 @@ def _query_api(session: Session, member: Member, scope: str) -> MemberFacts:
     if problem := wrong_member_message(member, scope, status):
         return MemberFacts(member, problem=problem)
     clock = _offset(answer.headers.get("date"), began, time.time())
-    is_open, remarks = _is_open(session, member), _fetch_remarks(session, member)
+    is_open, remarks = _accepts_anonymous_changes(session, member), _fetch_remarks(session, member)
     facts = MemberFacts(member, status, "", clock, began, open=is_open, remarks=remarks)
     with suppress(ApiError):
-        if status.release:
+        if status.release:  # Patroni has no such endpoint.
             answer = session.request(member, "GET", "/inspection", seconds=REST_SECONDS)
             return replace(facts, inspection=read_inspection(answer.json()))
     return facts
@@ -83,7 +83,7 @@ def _fetch_remarks(session: Session, member: Member) -> Sequence[str]:
     return [str(text) for text in found] if isinstance(found, list) else ()
 
 
-def _is_open(session: Session, member: Member) -> bool | None:
+def _accepts_anonymous_changes(session: Session, member: Member) -> bool | None:
     """Return True if a member accepts changes without credentials, or None if it does not answer in time.
 
     The probe is an empty change. It is always refused, but with status 400 only if a real change would be accepted.

@@ -55,13 +55,13 @@ _CLOCKS = Topic("clocks").warning(
 def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[CheckResult]:
     """Check each member, and then compare their versions. `clocks` and `disk_space` are separate checks."""
     for member in facts:
-        yield from _member(member, settings)
+        yield from _check_member(member, settings)
     for certificates in map_in_parallel(_certificates, facts):
         yield from certificates
     yield from _versions(facts)
 
 
-def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
+def _check_member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
     name, status = facts.name, facts.status
     yield from remarks(facts)
     if status is None:
@@ -82,20 +82,20 @@ def _certificates(facts: MemberFacts) -> list[CheckResult]:
     """Check the certificates of a member's REST API and PostgreSQL server. Other checks report unreachable servers."""
     member = facts.member
 
-    def of_rest() -> datetime | None:
+    def rest_expiry() -> datetime | None:
         parts = urlsplit(member.api_url or "")
         return tls.server_expiry_time(parts.hostname or "", parts.port or 443) if parts.scheme == "https" else None
 
-    def of_server() -> datetime | None:
+    def server_expiry() -> datetime | None:
         conn = member.conn_kwargs
         if not conn.get("host"):
             return None
-        end = tls.server_expiry_time(str(conn["host"]), int(conn.get("port", 5432)), postgresql=True)
-        if end is None and facts.server is not None and facts.server.settings.get("ssl") == "on":
+        expiry = tls.server_expiry_time(str(conn["host"]), int(conn.get("port", 5432)), postgresql=True)
+        if expiry is None and facts.server is not None and facts.server.settings.get("ssl") == "on":
             raise ValueError("ssl is on, but the server could not load its certificate, so its next start would fail")
-        return end
+        return expiry
 
-    found = [certificate("REST API", of_rest, member.name), certificate("PostgreSQL", of_server, member.name)]
+    found = [certificate("REST API", rest_expiry, member.name), certificate("PostgreSQL", server_expiry, member.name)]
     return [finding for finding in found if finding is not None]
 
 
@@ -142,10 +142,10 @@ def _by_member(versions: Mapping[str, str]) -> str:
 
 def clocks(offsets: dict[str, Offset]) -> Iterator[CheckResult]:
     """Compare the clocks of the members and of this machine."""
-    known = {"this machine": Offset(0.0, 0.0), **offsets}
-    ahead = max(known, key=lambda name: known[name].low)
-    behind = min(known, key=lambda name: known[name].high)
-    difference = known[ahead].low - known[behind].high
+    all_offsets = {"this machine": Offset(0.0, 0.0), **offsets}
+    ahead = max(all_offsets, key=lambda name: all_offsets[name].low)
+    behind = min(all_offsets, key=lambda name: all_offsets[name].high)
+    difference = all_offsets[ahead].low - all_offsets[behind].high  # Each offset is a range; this is the least gap.
     if difference > CLOCK_SECONDS:
         yield _CLOCKS(ahead=ahead, difference=difference, behind=behind)
     elif offsets:
