@@ -69,7 +69,8 @@ class Config:
     `effective` is the two merged. It has the keys `scope`, `name`, `namespace`, `ttl`, `loop_wait`, `retry_timeout`,
     `restapi`, `ctl`, `tags`, `watchdog`, `log`, `bootstrap`, `postgresql`, and the section of the DCS. Treat all three
     as read-only; a change replaces them.
-    """
+
+    The daemon calls `load`, then `start_dynamic`, and afterwards `set_dynamic` or `reload_local` for each change."""
 
     def __init__(self, source: Source, local: Mapping[str, Any], *, lenient: bool = False) -> None:
         """Raises ConfigError if `{version}` matches two data directories, unless `lenient` is set.
@@ -83,24 +84,24 @@ class Config:
         """True if `version` was read from a data directory, and False if it was guessed."""
         self._written = local
         """The local configuration before `{version}` is replaced."""
-        self._lenient, self._wal_waits = lenient, False
-        self.local: Mapping[str, Any] = {}
+        self._lenient, self._wal_waits = lenient, False  # For `_wal_waits`, see `hold_wal`.
+        self.local: Mapping[str, Any] = {}  # `_with_version` reads this attribute.
         self.local = self._with_version(local)
         self.dynamic: Mapping[str, Any] = {}
-        self._usable_dynamic: Mapping[str, Any] = {}
+        self._usable_dynamic: Mapping[str, Any] = {}  # This is `dynamic` without the values that must not be used.
         self.timing = Timing()
         self.effective: dict[str, Any] = {}
         self.dcs_reading: Reading | None = None
         """How `effective` interprets ambiguous DCS settings. With None, it contains them as they were written."""
-        self._logged: set[str] = set()
-        self._places: Mapping[str, object] = {}
+        self._logged: set[str] = set()  # `_warn_once` has logged these messages.
+        self._places: Mapping[str, object] = {}  # This maps each path to its position in a file, or to its variable.
         self._creation_errors: list[Finding] = []
-        self._read: LocalConfig | None = None
-        self._remarks: tuple[str, ...] = ()
+        self._read: LocalConfig | None = None  # This is the last successful read of the files and variables.
+        self._remarks: tuple[str, ...] = ()  # These are the warnings about the last load or reload.
         self.unapplied: Mapping[str, str] = {}
         """By topic, why the last reload or the dynamic configuration is not in effect. Empty if it is."""
-        self._cached: Mapping[str, Any] | None = None
-        self._cached_for: str | None = None
+        self._cached: Mapping[str, Any] | None = None  # The cache file holds this dynamic configuration.
+        self._cached_for_start: str | None = None  # The server had this start time when the file was written.
         self._rebuild()
 
     def __repr__(self) -> str:
@@ -158,18 +159,18 @@ class Config:
 
     def place_of_parameter(self, name: str) -> str:
         """Return where a PostgreSQL parameter is set, or an empty string if that is not known."""
-        default = ""
+        default_place = ""
         for group, parameters in mapping_at(self.local, "postgresql").items():
             if str(group).startswith(("parameters", "recovery_conf")) and isinstance(parameters, Mapping):
                 for given in parameters:
                     if str(given).lower() == name.lower():
                         place = place_of(self._places, f"postgresql.{group}.{given}")
-                        if group != "parameters_default":
+                        if group != "parameters_default":  # The dynamic configuration overrides only that group.
                             return place
-                        default = place
-        shared = lookup(self.dynamic, "postgresql.parameters") or {}
-        known = any(str(given).lower() == name.lower() for given in shared)
-        return "in the dynamic configuration: patronictl edit-config" if known else default
+                        default_place = place
+        dynamic_parameters = lookup(self.dynamic, "postgresql.parameters") or {}
+        is_dynamic = any(str(given).lower() == name.lower() for given in dynamic_parameters)
+        return "in the dynamic configuration: patronictl edit-config" if is_dynamic else default_place
 
     @property
     def tags(self) -> Tags:
@@ -212,7 +213,7 @@ class Config:
         to follow another.
         """
         origin = self._choose_dynamic(stored, new_cluster=new_cluster, cached=cached)
-        if read := self._read:  # A restart must not end a delay that a reload would keep.
+        if read := self._read:  # A mistake in the file must not end a standby's apply delay at a restart either.
             former = losses.with_written_delay(self._written, mapping_at(self.local, "postgresql"))
             self._written, refusals = self._without_mistakes(self._written, former, read)
             if refusals:
@@ -224,7 +225,7 @@ class Config:
     def _choose_dynamic(self, stored: Mapping[str, Any] | None, *, new_cluster: bool, cached: bool) -> str:
         if new_cluster and not self._has_data():
             self._refuse_creation([self._located(each) for each in self._creation_errors])
-        if self._use_dynamic(stored):
+        if self._try_dynamic(stored):
             return "store"
         if cached and self.load_cache():
             return "cache"
@@ -237,23 +238,23 @@ class Config:
                 f"{location}bootstrap.dcs cannot be used: {error}. Correct it in {self._source}."
             ) from None
         result = validate_dynamic(bootstrap_dcs, citus=bool(self.local.get("citus")))
-        wrong = [
+        reasons_to_refuse = [
             self._bootstrap_message(finding)
             for finding in result.refused
             if protects_data(finding.meant or finding.path) and not _is_left_empty(lookup(bootstrap_dcs, finding.path))
         ]
         misplaced = (f for f in unused_keys(self.local) if _is_misplaced_protection(f, self.local, bootstrap_dcs))
-        wrong += map(self._located, misplaced)
+        reasons_to_refuse += map(self._located, misplaced)
         if new_cluster:  # A server that is being adopted has data, so its creation errors were not checked.
-            wrong += map(self._located, placeholder_passwords(self.local))
-            wrong += map(self._bootstrap_message, mask_findings(bootstrap_dcs))
-            self._refuse_creation(wrong)
+            reasons_to_refuse += map(self._located, placeholder_passwords(self.local))
+            reasons_to_refuse += map(self._bootstrap_message, mask_findings(bootstrap_dcs))
+            self._refuse_creation(reasons_to_refuse)
         self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
-        self._logged.update(finding.text for finding in result.problems)
+        self._logged.update(finding.text for finding in result.problems)  # `set_dynamic` would log them again.
         initial = dict(without_unstorable(result.data))
         if self.local.get("citus") and initial.get("synchronous_mode") is None:
             initial["synchronous_mode"] = "quorum"  # otherwise a failover could lose half of a two-phase commit
-        return "bootstrap.dcs" if self._use_dynamic(initial) else "defaults"
+        return "bootstrap.dcs" if self._try_dynamic(initial) else "defaults"
 
     def _refuse_creation(self, reasons: list[str]) -> None:
         if reasons:
@@ -267,7 +268,7 @@ class Config:
     def _bootstrap_message(self, finding: Finding) -> str:
         return f"{self._where(f'bootstrap.dcs.{finding.path}')}bootstrap.dcs.{finding.text}"
 
-    def _use_dynamic(self, data: Mapping[str, Any] | None) -> bool:
+    def _try_dynamic(self, data: Mapping[str, Any] | None) -> bool:
         """Use a dynamic configuration, which may already be in use. Return False if it is absent or unusable."""
         return self.set_dynamic(data) or (bool(data) and same_values(data, self.dynamic))
 
@@ -417,7 +418,7 @@ class Config:
         if not isinstance(data, dict):
             logger.error("Exception when loading file: %s: it is not a JSON object. It is ignored.", self._cache_path())
             return False
-        used = self._use_dynamic(data)
+        used = self._try_dynamic(data)
         self._cached = self.dynamic
         return used
 
@@ -429,8 +430,8 @@ class Config:
         backup or pg_rewind may have brought the source's file. In a standby cluster, that file belongs to another
         cluster.
         """
-        started = started or self._cached_for
-        if (self._cached is self.dynamic and self._cached_for == started) or not self.dynamic:
+        started = started or self._cached_for_start
+        if (self._cached is self.dynamic and self._cached_for_start == started) or not self.dynamic:
             return
         was_adjusted = bool(adjusted(self.dynamic)[1])
         timers = {name: getattr(self.timing, name) for name in MINIMA if was_adjusted or name in self.dynamic}
@@ -442,7 +443,7 @@ class Config:
         except OSError as error:
             self._warn_once([f"The dynamic configuration could not be saved in {path}: {error.strerror}"])
             return
-        self._cached, self._cached_for = self.dynamic, started
+        self._cached, self._cached_for_start = self.dynamic, started
 
     def _cache_path(self) -> str:
         return os.path.join(str(lookup(self.local, "postgresql.data_dir") or ""), CACHE)
@@ -466,7 +467,7 @@ class Config:
         section = config.get("postgresql")
         if not version_placeholder.used(section):
             return dict(config)
-        if not self.version:
+        if not self.version:  # The version is that of the existing data directory, or else the newest installed.
             try:
                 found = version_placeholder.present(section)
                 if in_use := self.local.get("postgresql"):  # A reload may name a directory that does not exist yet.
@@ -480,20 +481,20 @@ class Config:
 
     def _keep_previous_paths(self, written: Mapping[str, Any], used: Mapping[str, Any]) -> dict[str, Any]:
         """Return the `postgresql` section as written, but with the old value of each path that needs a restart."""
-        section, before = dict(written["postgresql"]), self._written["postgresql"]
-        now = self._with_version(written)["postgresql"]
+        section, old_section = dict(written["postgresql"]), self._written["postgresql"]
+        requested = self._with_version(written)["postgresql"]
         for name in version_placeholder.PLACES:
-            if now.get(name) != used["postgresql"].get(name):
-                section[name] = before.get(name)
+            if requested.get(name) != used["postgresql"].get(name):  # `_keep_restart_only_values` has undone it.
+                section[name] = old_section.get(name)
         return section
 
     def _warn_once(self, messages: Iterable[str]) -> None:
         """Log each message once, so that a reload repeats no warning, even if the value has moved to another line."""
         new = []
         for message in messages:
-            known = _POSITION.sub("", message)
-            if known not in self._logged:
-                self._logged.add(known)
+            without_position = _POSITION.sub("", message)
+            if without_position not in self._logged:
+                self._logged.add(without_position)
                 new.append(message)
         for message in abridged(new, "remarks on the configuration"):
             logger.warning("%s", message)
@@ -503,7 +504,7 @@ class Config:
         for path in _RESTART_ONLY:
             before, after = lookup(self.local, path), lookup(new, path)
             self._set_unapplied(path, "")
-            if not same_values(_or_empty(path, before), _or_empty(path, after)):
+            if not same_values(_empty_if_unset(path, before), _empty_if_unset(path, after)):
                 logger.warning("%s changed, but the change takes effect only when the daemon is restarted", path)
                 self._set_unapplied(path, f"The change of {path} takes effect only when the daemon is restarted")
                 parts = path.split(".")
@@ -511,7 +512,7 @@ class Config:
         return new
 
 
-def _or_empty(path: str, value: object) -> object:
+def _empty_if_unset(path: str, value: object) -> object:
     """Return '' for a value that means "not set". Group 0 is a value, namely the Citus coordinator."""
     return value if value or (path == "citus.group" and value is not None) else ""
 

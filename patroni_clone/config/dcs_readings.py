@@ -62,13 +62,13 @@ def _names_own_namespace(local: Mapping[str, Any]) -> bool:
 
 def _differences(local: Mapping[str, Any]) -> list[Ambiguity]:
     """Return the settings that the two programs read differently, even if only Patroni's reading can be right."""
-    names = [name for name in DCS_NAMES if isinstance(local.get(name), Mapping)]
-    if not names:
+    dcs_names = [name for name in DCS_NAMES if isinstance(local.get(name), Mapping)]
+    if not dcs_names:
         return []
-    name, section = names[0], local[names[0]]
-    if name == "consul" and names[1:] and section.keys() == {"scheme"}:  # Patroni ignores PATRONI_CONSUL_SCHEME.
-        return [Ambiguity(names[1], {name: None}, "remove consul.scheme"), *_differences({**local, name: None})]
-    if name in ("raft", "zookeeper") and mapping_at(local, "kubernetes").get("labels"):
+    name, section = dcs_names[0], local[dcs_names[0]]
+    if name == "consul" and dcs_names[1:] and section.keys() == {"scheme"}:  # Patroni ignores PATRONI_CONSUL_SCHEME.
+        return [Ambiguity(dcs_names[1], {name: None}, "remove consul.scheme"), *_differences({**local, name: None})]
+    if name in ("raft", "zookeeper") and mapping_at(local, "kubernetes").get("labels"):  # Patroni prefers Kubernetes.
         return [Ambiguity("kubernetes", {name: None}, f"remove {name}"), *_differences({**local, name: None})]
     found = list(_namespace(name, section, local.get("namespace")))
     if name == "consul":
@@ -100,10 +100,10 @@ def _namespace(name: str, section: Mapping[str, Any], outer: object) -> Iterator
         )
 
 
-def _port(name: str, section: Mapping[str, Any], *before_host: str) -> Iterator[Ambiguity]:
+def _port(name: str, section: Mapping[str, Any], *overriding_keys: str) -> Iterator[Ambiguity]:
     """For Patroni, `port` overrides the port in `host`. For 1.4, it is only the default."""
     host, port = _WITH_PORT.fullmatch(str(section.get("host"))), parse_int(section.get("port"))
-    if host and port and port != int(host[2]) and not any(map(section.get, before_host)):
+    if host and port and port != int(host[2]) and not any(map(section.get, overriding_keys)):
         yield Ambiguity(f"{name}.port", {f"{name}.host": f"{host[1]}:{port}"}, f"remove the port from {name}.host")
 
 

@@ -19,16 +19,16 @@ MAX_BYTES = 4 << 20
 """The maximum size of one file. No real configuration is this large."""
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # Use the C loader if PyYAML has it.
 _TAG = "tag:yaml.org,2002:"
-_REPEATABLE = 100_000
+_MAX_REPEATS = 100_000
 """The maximum number of values that aliases may repeat. With nested aliases, a 1 kB file can expand to billions."""
 _EXPANDED_CHARACTERS = 2 * MAX_BYTES
 _SAFE_DEPTH = 500
 _TOO_DEEP = f"sections are nested more than {MAX_DEPTH} levels deep"
 _INTEGER = re.compile("0|[1-9][0-9]*")
-_BLANK = re.compile("^[^:]*:[\u00a0\u2000-\u200b\u202f\u3000]")
+_NBSP = re.compile("^[^:]*:[\u00a0\u2000-\u200b\u202f\u3000]")  # A no-break or other Unicode space follows a key.
 _BREAKS = re.compile("[\x85\u2028\u2029]")
 """The characters that end a line for YAML, but not for editors."""
-_NAMES = ("username", "database")
+_NAMES = ("username", "database")  # For these keys, a value such as `no` is a name and not a Boolean.
 _IDENTITIES = ("scope", "namespace", "name", "replicatefrom", *_NAMES)
 """The keys that identify a cluster, a member or a role. As with secrets, other programs must see the same value."""
 _NUMBERS = ("int", "float")
@@ -230,14 +230,14 @@ def _empty_huge_unknown_sections(document: yaml.MappingNode) -> None:
             sizes[id(node)] += sum(size(child, depth + 1) for child in children)
         return sizes[id(node)]
 
-    left = _REPEATABLE // 2
+    values_left = _MAX_REPEATS // 2
     for number, (key, value) in enumerate(document.value):
         if key.tag != f"{_TAG}str" or not isinstance(key.value, str) or key.value in schema.LOCAL:
             continue
-        if size(value, 0) > left:
+        if size(value, 0) > values_left:
             document.value[number] = key, yaml.ScalarNode(f"{_TAG}null", "", value.start_mark, value.end_mark)
         else:
-            left -= size(value, 0)
+            values_left -= size(value, 0)
 
 
 def _check_readable(node: yaml.ScalarNode) -> None:
@@ -272,42 +272,42 @@ class _Reader:
     def __init__(self, text: str, source: str, result: Document, shared: bool) -> None:
         self._text, self._source, self._result, self._shared = text, source, result, shared
         self._lines: list[str] | None = None
-        self._starts = [0, *(end.end() for end in re.finditer("\n", text))] if _BREAKS.search(text) else None
-        self._seen: dict[int, bool] = {}
+        self._line_starts = [0, *(end.end() for end in re.finditer("\n", text))] if _BREAKS.search(text) else None
+        self._is_inside: dict[int, bool] = {}
         """Maps each visited node to True while the reader is inside it."""
-        self._tags: dict[int, str] = {}
+        self._original_tags: dict[int, str] = {}
         """The original tags of the scalars that remain strings. An alias may repeat one where that tag matters."""
-        self._identities: set[int] = set()
+        self._stay_converted: set[int] = set()
         """The scalars for which YAML's conversion is kept, wherever an alias repeats them."""
-        self._repeatable = _REPEATABLE
-        self._characters = _EXPANDED_CHARACTERS
+        self._repeats_left = _MAX_REPEATS
+        self._characters_left = _EXPANDED_CHARACTERS
 
     def read(self, node: yaml.Node, path: str, depth: int) -> None:
         """Visit a node. A value that an alias repeats keeps its original position. Raises MarkedYAMLError."""
         if isinstance(node, yaml.ScalarNode):
             self._count(node, characters=len(node.value))
             self._result.retyped.pop(path, None)  # If a key is set twice, the last value counts.
-            if not node.tag.endswith(":str") or id(node) in self._tags:
+            if not node.tag.endswith(":str") or id(node) in self._original_tags:  # YAML would convert this scalar.
                 self._keep_string(node, path)
                 _check_readable(node)
             if path.endswith(("password", "token")):
                 self._note_truncation(node, path)
             return
-        again = id(node) in self._seen
-        if again:
-            if self._seen[id(node)]:
+        is_repeated = id(node) in self._is_inside
+        if is_repeated:
+            if self._is_inside[id(node)]:
                 raise yaml.MarkedYAMLError(
                     problem="an alias refers to a value that contains it", problem_mark=node.start_mark
                 )
             self._count(node, repeated=len(node.value))
         if depth > MAX_DEPTH:
             raise yaml.MarkedYAMLError(problem=_TOO_DEEP, problem_mark=node.start_mark)
-        self._seen[id(node)] = True
-        inside = f"{path}." if path else ""
+        self._is_inside[id(node)] = True
+        prefix = f"{path}." if path else ""
         locations = self._result.places
         if isinstance(node, yaml.SequenceNode):
             for number, item in enumerate(node.value):
-                where = f"{inside}{number}"
+                where = f"{prefix}{number}"
                 locations[where] = self._location(item)
                 self.read(item, where, depth + 1)
         elif isinstance(node, yaml.MappingNode):
@@ -315,7 +315,7 @@ class _Reader:
             for value in merged:  # The section's own keys override those merged by `<<: *name`.
                 for section in reversed(value.value) if isinstance(value, yaml.SequenceNode) else (value,):
                     self.read(section, path, depth + 1)
-            names: dict[str, Place] = {}
+            key_places: dict[str, Place] = {}
             for key, value in node.value:
                 if key.tag == f"{_TAG}merge":
                     continue
@@ -325,20 +325,20 @@ class _Reader:
                 self._count(key, characters=len(key.value))
                 _check_readable(key)
                 name, location = str(key.value), self._location(key)
-                where = f"{inside}{name}"
-                if name in names and not again:
-                    self._result.duplicates.append((where, names[name], location))
-                names[name] = locations[where] = location
+                where = f"{prefix}{name}"
+                if name in key_places and not is_repeated:
+                    self._result.duplicates.append((where, key_places[name], location))
+                key_places[name] = locations[where] = location
                 self.read(value, where, depth + 1)
-        self._seen[id(node)] = False
+        self._is_inside[id(node)] = False
 
     def _count(self, node: yaml.Node, *, repeated: int = 0, characters: int = 0) -> None:
         """Raise MarkedYAMLError if the document is too large when its aliases are written out."""
-        self._repeatable -= repeated
-        self._characters -= characters
-        if self._repeatable < 0 or self._characters < 0:
+        self._repeats_left -= repeated
+        self._characters_left -= characters
+        if self._repeats_left < 0 or self._characters_left < 0:
             problem = (
-                f"aliases repeat more than {_REPEATABLE} values or {_EXPANDED_CHARACTERS >> 20} MB of text. Use fewer "
+                f"aliases repeat more than {_MAX_REPEATS} values or {_EXPANDED_CHARACTERS >> 20} MB of text. Use fewer "
                 "nested aliases"
             )
             raise yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark)
@@ -349,38 +349,40 @@ class _Reader:
 
     def _position(self, mark: yaml.Mark) -> tuple[int, int]:
         """Return the line and column as an editor counts them, but starting from 0."""
-        if self._starts is None:
+        if self._line_starts is None:
             return mark.line, mark.column
-        line = bisect_right(self._starts, mark.index) - 1
-        return line, mark.index - self._starts[line]
+        line = bisect_right(self._line_starts, mark.index) - 1
+        return line, mark.index - self._line_starts[line]
 
     def _keep_string(self, node: yaml.ScalarNode, path: str) -> None:
-        """Keep a scalar as typed if a string is meant. YAML reads `0123` as 83, `1.10` as 1.1 and `no` as false."""
-        kind = self._tags.get(id(node), node.tag).removeprefix(_TAG)
+        """Keep a scalar as typed if a string is meant. YAML reads `0123` as 83, `1.10` as 1.1 and `no` as false.
+
+        An existing name or secret is the exception. It stays converted, and is recorded as `Retyped`."""
+        kind = self._original_tags.get(id(node), node.tag).removeprefix(_TAG)
         if kind not in ("int", "float", "bool", "timestamp") or _round_trips(node.value):
             return
         key, name = self._key(path), path.rpartition(".")[2]
-        identity = key.secret or name in _IDENTITIES if key is not None else _is_tag(path) and kind in _NUMBERS
-        if identity and not self._is_new(path):
-            read = str(yaml.load(node.value, _LOADER))
-            if read != node.value:
-                self._identities.add(id(node))
-                node.tag = self._tags.get(id(node), node.tag)
-                self._result.retyped[path] = Retyped(path, self._location(node), node.value, read)
-        if id(node) in self._identities:
+        is_identity = key.secret or name in _IDENTITIES if key is not None else _is_tag(path) and kind in _NUMBERS
+        if is_identity and not self._has_no_dependents(path):
+            converted = str(yaml.load(node.value, _LOADER))
+            if converted != node.value:
+                self._stay_converted.add(id(node))
+                node.tag = self._original_tags.get(id(node), node.tag)
+                self._result.retyped[path] = Retyped(path, self._location(node), node.value, converted)
+        if id(node) in self._stay_converted:
             return
         if key is not None:
-            meant = key.kind == "text" and not key.choices
+            is_string_meant = key.kind == "text" and not key.choices
             if kind == "bool":  # For other keys, a value such as `certfile: no` means "none".
-                meant = key.secret or name in _NAMES
+                is_string_meant = key.secret or name in _NAMES
         else:  # For a parameter or an option, a number is converted if PostgreSQL could not parse it as typed.
-            number = re.search("_|^[+-]?0b", node.value) or (":" in node.value and _PARAMETER.fullmatch(path))
-            meant = kind == "timestamp" or (kind != "bool" and not number)
-        if meant:
-            self._tags.setdefault(id(node), node.tag)
+            needs_conversion = re.search("_|^[+-]?0b", node.value) or (":" in node.value and _PARAMETER.fullmatch(path))
+            is_string_meant = kind == "timestamp" or (kind != "bool" and not needs_conversion)
+        if is_string_meant:
+            self._original_tags.setdefault(id(node), node.tag)
             node.tag = f"{_TAG}str"
 
-    def _is_new(self, path: str) -> bool:
+    def _has_no_dependents(self, path: str) -> bool:
         """Return True if a value is only written to the DCS or to a new cluster, so nothing depends on a conversion."""
         return self._shared or path.startswith("bootstrap.")
 
@@ -423,20 +425,20 @@ def _describe_syntax_error(error: yaml.MarkedYAMLError, text: str) -> tuple[str,
     if not "".join(lines[line:]).strip():  # At the end of the file, report the last line that is not blank.
         line = max((n for n, text in enumerate(lines) if text.strip()), default=0)
         column = len(lines[line])
-    here = lines[line] if line < len(lines) else ""
+    line_text = lines[line] if line < len(lines) else ""
     problem = re.sub(r"'(?! )[^']{2,}'", "'...'", error.problem or "it cannot be parsed")
     hint = ""
     above = next((n for n in range(line - 1, -1, -1) if lines[n].strip() and lines[n].strip()[0] != "#"), None)
-    blank = next((n for n in (line, above) if n is not None and n < len(lines) and _BLANK.search(lines[n])), None)
-    if blank is not None:
-        line, column = blank, lines[blank].index(":") + 1
+    nbsp_line = next((n for n in (line, above) if n is not None and n < len(lines) and _NBSP.search(lines[n])), None)
+    if nbsp_line is not None:
+        line, column = nbsp_line, lines[nbsp_line].index(":") + 1
         problem, hint = "a no-break space follows the colon", " Type an ordinary space."
-    elif here.startswith("```"):
+    elif line_text.startswith("```"):
         problem, hint = "this is a Markdown code fence", " Remove the lines that begin with ```."
-    elif re.match(r" *\t", here):
+    elif re.match(r" *\t", line_text):
         hint = " Indent with spaces, not with tabs."
     elif problem.startswith("mapping values"):
-        if re.search(r":\s", here[:column]) or above is None:
+        if re.search(r":\s", line_text[:column]) or above is None:
             hint = " Put the value in quotes, because it contains a colon followed by a space."
         elif ":" not in lines[above]:
             line, column = above, len(lines[above]) - len(lines[above].lstrip())
@@ -448,7 +450,7 @@ def _describe_syntax_error(error: yaml.MarkedYAMLError, text: str) -> tuple[str,
         line, column = _line_and_column(text, error.context_mark)
         problem, hint = "a quote begins here and is not closed", " Close it."
     else:
-        value = re.match(r"[^:#]*:\s+([%@`*!>|&])", here) or re.match(r"\s*-\s+([%@`*!>|&])", here)
+        value = re.match(r"[^:#]*:\s+([%@`*!>|&])", line_text) or re.match(r"\s*-\s+([%@`*!>|&])", line_text)
         if value:
             hint = f" Put the value in quotes, because it begins with {value[1]}"
     return f"{problem}.{hint}", f"line {line + 1}, column {column + 1}"

@@ -52,8 +52,8 @@ def looks_secret(name: str, value: str) -> bool:
 def _is_setting(variable: str) -> bool:
     """Return False for a variable that Patroni does not read, and that may therefore be meant for a script."""
     path, key = _target(variable.removeprefix(PREFIX))
-    added = path[:2] == ("bootstrap", "users") or variable.endswith(("_FILE", "_COMMAND"))
-    return variable == DOCUMENT or (key is not None and not added)
+    unknown_to_patroni = path[:2] == ("bootstrap", "users") or variable.endswith(("_FILE", "_COMMAND"))
+    return variable == DOCUMENT or (key is not None and not unknown_to_patroni)
 
 
 def drop_libpq(environ: MutableMapping[str, str]) -> list[str]:
@@ -128,16 +128,16 @@ def nearest(variable: str) -> str | None:
 @cache  # Each reload calls this again, and Kubernetes may set thousands of variables.
 def remedy(variable: str) -> str:
     """Return advice about a variable that sets nothing, or an empty string if it seems to belong to another program."""
-    others = {key.environment_name: key for key in KEYS if not key.environment and "*" not in key.path}
+    without_variable = {key.environment_name: key for key in KEYS if not key.environment and "*" not in key.path}
     name, meant = variable.removeprefix(PREFIX), nearest(variable)
     if login := _login_variable(name):
         return f"did you mean {PREFIX}{login}?"
-    if meant and name not in others:
+    if meant and name not in without_variable:
         return f"did you mean {meant}?"
-    found = similar(name, others, 0.85)
+    found = similar(name, without_variable, 0.85)
     if not found:
         return ""
-    key = others[found]
+    key = without_variable[found]
     if key.scope == "dynamic":
         return f"all members share {key.path}, so change it with patronictl edit-config"
     return f"no variable sets {key.path}, so write it in the configuration file"

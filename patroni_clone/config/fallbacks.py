@@ -32,7 +32,7 @@ def prepare_local(read: LocalConfig, former: Mapping[str, Any] | None = None) ->
     where = read.where()
     login = missing_login(local)
     login_removed = login if former and not missing_login(former) else []
-    if errors := local_errors(local) or login_removed:
+    if errors := local_errors(local) or login_removed:  # A missing login is fatal only if a reload removes it.
         raise ConfigError("\n".join(f"{where(error.path)}{error.text}" for error in errors))
     local, warnings = resolved(local, lenient=unused_dcs_sections(local), where=where)
     warnings += [f"{where(finding.path)}{finding.text}" for finding in (*login, *read.ignored)]
@@ -75,9 +75,9 @@ def with_previous_values(
     for finding in (*validate_local(local).refused, *(finding for finding in unstorable_values if finding.refused)):
         path = re.sub(r"\.\d+$", "", finding.path)  # A list is kept or replaced as a whole.
         steps = schema.split_path(former, path)
-        before = reduce(getitem, steps, former) if steps else None
-        if before is not None and steps == schema.split_path(local, path) and before != reduce(getitem, steps, local):
-            result = schema.with_value(result, steps, before)
+        in_use = reduce(getitem, steps, former) if steps else None
+        if in_use is not None and steps == schema.split_path(local, path) and in_use != reduce(getitem, steps, local):
+            result = schema.with_value(result, steps, in_use)
             problem = (finding.problem or finding.text).rstrip(". ")
             messages.append(f"{where(finding.path)}{problem}. The previous value stays in use")
     return result, messages
@@ -97,7 +97,7 @@ def usable_dynamic(validated: ValidationResult) -> dict[str, Any]:
     unusable = set()
     for finding in validated.findings:
         key = schema.find(finding.path, schema.DYNAMIC)
-        unused = finding.refused or finding.meant not in ("", finding.path)
-        if unused and key is not None and key.section == "postgresql" and key.misread is None:
+        is_ignored = finding.refused or finding.meant not in ("", finding.path)
+        if is_ignored and key is not None and key.section == "postgresql" and key.misread is None:
             unusable.add(finding.path)
     return with_meanings(schema.without_all(validated.data, unusable), schema.DYNAMIC)

@@ -74,7 +74,7 @@ def _promotion(before: Settings, after: Settings) -> Losses:
         yield "standby_cluster", effect
 
 
-def _value(settings: Settings, path: str) -> object:
+def _parameter_or_delay(settings: Settings, path: str) -> object:
     if path.startswith(_PARAMETERS):
         return _parameters(settings).get(path.rpartition(".")[2])
     if path == _CLUSTER_DELAY:
@@ -88,7 +88,7 @@ def _milliseconds(delay: object) -> int:
 
 def _shorter_delays(before: Settings, after: Settings) -> Losses:
     for path in (DELAY, _CLUSTER_DELAY):
-        old, new = (_milliseconds(_value(each, path)) for each in (before, after))
+        old, new = (_milliseconds(_parameter_or_delay(each, path)) for each in (before, after))
         if new < old:
             change = f"is shortened to {_duration(new)}" if new else "ends"
             yield path, f"the delay of {_duration(old)} {change}, so the standby replays changes that it has held back"
@@ -109,7 +109,7 @@ def _fewer_kept_directories(before: Settings, after: Settings) -> Losses:
     old, new = (Section(_KEPT, mapping_at(each, _KEPT)) for each in (before, after))
     if new["count"] < old["count"]:
         yield f"{_KEPT}.count", f"the old data directories beyond a count of {new['count']} are deleted"
-    if new["days"] and not 0 < old["days"] <= new["days"]:
+    if new["days"] and not 0 < old["days"] <= new["days"]:  # With 0 days, they are kept indefinitely.
         yield f"{_KEPT}.days", f"the old data directories are deleted once their age in days is {new['days']}"
     if old["required"] and not new["required"]:
         yield f"{_KEPT}.required", "old data directories may be deleted to free disk space"
@@ -121,7 +121,7 @@ def _parameters(settings: Settings) -> dict[str, Any]:
 
 def _less_wal(before: Settings, after: Settings) -> Losses:
     old, new = (parse_int(_parameters(each).get("wal_keep_size"), "MB") or 128 for each in (before, after))
-    if new < old and not Dynamic(after).use_slots:
+    if new < old and not Dynamic(after).use_slots:  # Both are in MB, and 128 is the default.
         yield f"{_PARAMETERS}.wal_keep_size", f"a standby that lags by more than {new}MB may need a new clone"
 
 
@@ -129,7 +129,7 @@ def lower_slot_limits(before: Settings, after: Settings) -> Losses:
     """Yield the limits of slots that are new or lower. -1 means no limit, and so does a timeout of 0."""
     for path, unit in _SLOT_LIMITS.items():
         lowest = 0 if unit == "MB" else 1
-        old, new = (parse_int(_value(each, path), unit) for each in (before, after))
+        old, new = (parse_int(_parameter_or_delay(each, path), unit) for each in (before, after))
         if new is not None and new >= lowest and (old is None or old < lowest or new < old):
             yield path, f"PostgreSQL invalidates the slots that exceed {new}{unit}, and their unread changes are lost"
 
@@ -143,7 +143,7 @@ def _archiving(before: Settings, after: Settings) -> Losses:
 
     The section `backup` overrides the parameters. Without a command, PostgreSQL retains the WAL."""
     old, new = _parameters(before), _parameters(after)
-    if known_settings(after):
+    if known_settings(after):  # The section `backup` is in use.
         return
     commands = [each.get("archive_command") for each in (old, new)]
     gap = "so the present archive may get a gap, past which earlier backups cannot be restored"
@@ -212,19 +212,20 @@ def mistake(path: str, read: LocalConfig, before: Settings) -> str:
     """Return why the change of a setting in a member's file is a mistake, or '' if it may be deliberate.
 
     `before` is the configuration in use."""
-    file, places = read.merged, _possible_paths(path)
+    file, valid_paths = read.merged, _possible_paths(path)
     if path == DELAY and (finding := next(recovery_findings(file), None)):
         return finding.text
     if unit := _UNITS.get(path):
-        old, new = _value(before, path), _value(file, path)
+        old, new = _parameter_or_delay(before, path), _parameter_or_delay(file, path)
+        # The old value has a unit, and the new one is a far smaller bare number.
         if parse_int(old) is None and 0 < (parse_int(new) or 0) * _LOST_UNIT <= (parse_int(old, unit) or 0):
             return f"{new} has no unit, so it means {new}{unit}. Add the unit"
-    given = [each for each in _paths(file) if not each.startswith(("bootstrap.", "x-", f"{_PARAMETERS}_default."))]
-    if any(each.lower() in places for each in given):
-        return ""
+    in_file = [each for each in _paths(file) if not each.startswith(("bootstrap.", "x-", f"{_PARAMETERS}_default."))]
+    if any(each.lower() in valid_paths for each in in_file):
+        return ""  # The setting is in its proper place. Otherwise it is absent, perhaps overridden or misspelled.
     if twice := next((each for each, _, _ in read.file.duplicates if path.startswith(f"{each}.")), ""):
         return f"{twice} is set twice. Merge the two sections"
-    for each in given:
+    for each in in_file:
         for_role = path.startswith(_PARAMETERS) and each.startswith(f"{_PARAMETERS}_")
         if not for_role and _resembles(each.rpartition(".")[2], path.rpartition(".")[2]):
             return f"{each} has no effect. Did you mean {path}?"

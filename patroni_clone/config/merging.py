@@ -37,8 +37,8 @@ def merge(local: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing) 
 def _merge_postgresql(local: Mapping[str, Any], dynamic: Mapping[str, Any]) -> dict[str, Any]:
     result = {k: v for k, v in dynamic.items() if k not in schema.LOCAL_ONLY_POSTGRESQL and v is not None}
     result |= {k: v for k, v in local.items() if k != "use_slots" and v is not None}
-    shared = _overridden(_own(local, "parameters_default"), dynamic.get("parameters") or {})
-    result["parameters"] = _overridden(shared, _own(local, "parameters"))
+    shared = _overridden(_local_parameters(local, "parameters_default"), dynamic.get("parameters") or {})
+    result["parameters"] = _overridden(shared, _local_parameters(local, "parameters"))
     written = result.get("recovery_conf", {})
     if isinstance(written, Mapping) and (recovery := merge_recovery(written, result["parameters"])):
         result["recovery_conf"] = recovery
@@ -46,7 +46,7 @@ def _merge_postgresql(local: Mapping[str, Any], dynamic: Mapping[str, Any]) -> d
     return result
 
 
-def _own(local: Mapping[str, Any], key: str) -> dict[str, Any]:
+def _local_parameters(local: Mapping[str, Any], key: str) -> dict[str, Any]:
     """Return the parameters in a local section, except those that all members must share."""
     given = mapping_at(local, key)  # patronictl does not validate the file, so the value may have any type.
     return {name: value for name, value in given.items() if str(name).lower() not in schema.CONTROLLED_PARAMETERS}

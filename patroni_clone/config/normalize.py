@@ -27,7 +27,7 @@ def _normalize_value(path: str, key: Key, value: Any) -> Any:
         return value.strip()
     if key.kind == "options" and value:
         return _normalize_options(value)
-    if path.partition("parameters")[0] == "postgresql." and isinstance(value, Mapping):
+    if path.partition("parameters")[0] == "postgresql." and isinstance(value, Mapping):  # It is a set of parameters.
         return _normalize_parameters(value)
     return key.portable(value)
 

@@ -32,7 +32,7 @@ def meaning(key: Key, value: object) -> bool | str | None:
     if key.is_valid(value):
         return None
     if key.path in _TRUE_UNLESS_EMPTY:
-        unexpanded = re.search("[$<{]", str(value))
+        unexpanded = re.search("[$<{]", str(value))  # The value looks like a placeholder that was never replaced.
         return None if _is_negative(value) or unexpanded else True
     if key.path == "watchdog.mode":
         return "off" if _is_negative(value) else None

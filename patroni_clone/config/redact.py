@@ -114,24 +114,24 @@ def _has_mask(text: str, path: str) -> bool:
 def without_secrets(text: str, mask: str = HIDDEN) -> str:
     """Return a string without the passwords that it contains in URLs, assignments and command-line options."""
     text = _LOGIN_OPTION.sub(rf"\1{mask}", _URL.sub(rf"\1:{mask}@", text))
-    parts, at, found = [], 0, _ASSIGNED.search(text)
+    parts, copied_to, found = [], 0, _ASSIGNED.search(text)
     while found:
         begin = found.end()
         if _introduces_secret(text, found):
             value = _VALUE.match(text, begin)
-            parts += [text[at:begin], mask]
-            begin = at = value.end() if value else len(text)  # After an unclosed quote, hide the rest.
+            parts += [text[copied_to:begin], mask]
+            begin = copied_to = value.end() if value else len(text)  # After an unclosed quote, hide the rest.
         found = _ASSIGNED.search(text, begin)
-    return "".join((*parts, text[at:]))
+    return "".join((*parts, text[copied_to:]))
 
 
 def _introduces_secret(text: str, found: re.Match[str]) -> bool:
     """Return True for `PGPASSWORD=x`, `token = x` and `--any-password x`, but not for the plain words `password x`."""
-    rest, between = found.groups()
-    if "=" in between:
+    keyword_suffix, separator = found.groups()
+    if "=" in separator:
         return True
-    word = re.split(r"[^\w-]", text[max(0, found.start() - _LONGEST_OPTION) : found.start()])[-1]
-    return not rest and "--" in word
+    keyword_prefix = re.split(r"[^\w-]", text[max(0, found.start() - _LONGEST_OPTION) : found.start()])[-1]
+    return not keyword_suffix and "--" in keyword_prefix
 
 
 def changes(before: Mapping[str, Any], after: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, str]]:

@@ -61,13 +61,13 @@ def shown_default(key: Key) -> str:
 
 def find(path: str, table: Mapping[str, Key]) -> Key | None:
     """Return the key that describes a path. For `slots.mine.type`, that is the key `slots.*.type`."""
-    known = ""
+    table_path = ""
     for name in path.split("."):
-        exact, wild = _join(known, name), _join(known, "*")
-        known = exact if exact in table else wild
-        if known not in table:
+        exact, wild = _join(table_path, name), _join(table_path, "*")
+        table_path = exact if exact in table else wild
+        if table_path not in table:
             return None
-    return table.get(known)
+    return table.get(table_path)
 
 
 def _join(path: str, name: str) -> str:
@@ -107,15 +107,15 @@ def map_values(
 
 
 def _children(
-    data: Mapping[str, Any], table: Mapping[str, Key], prefix: str, known: str
+    data: Mapping[str, Any], table: Mapping[str, Key], prefix: str, table_path: str
 ) -> Iterator[tuple[str, str, Key | None, Any]]:
     """Yield the name, path, key and value of each direct child of a section."""
-    parent = table.get(known)
+    parent = table.get(table_path)
     for name, value in data.items():
-        path, exact = _join(prefix, str(name)), _join(known, str(name))
+        path, exact = _join(prefix, str(name)), _join(table_path, str(name))
         key = table.get(exact)
         if key is None:
-            key = table.get(_join(known, "*"))
+            key = table.get(_join(table_path, "*"))
             if key is not None and parent is not None and parent.open and not _matches_wildcard(key, value):
                 key = None
         if key is None and parent is not None and _is_free_form(parent, value, table):
@@ -163,15 +163,15 @@ class Suggestions:
     """Suggests corrections for unknown names. Comparing strings is slow, so it makes at most `limit` attempts."""
 
     def __init__(self, limit: int = 50) -> None:
-        self._left = limit
+        self._attempts_left = limit
 
     def among(self, name: str, known: Iterable[str], cutoff: float = 0.6) -> str | None:
-        self._left -= 1
-        return similar(name[:100], known, cutoff) if self._left >= 0 else None
+        self._attempts_left -= 1
+        return similar(name[:100], known, cutoff) if self._attempts_left >= 0 else None
 
     def nearest(self, path: str, table: Mapping[str, Key]) -> str | None:
-        self._left -= 1
-        return nearest(path, table) if self._left >= 0 else None
+        self._attempts_left -= 1
+        return nearest(path, table) if self._attempts_left >= 0 else None
 
 
 def is_typo_of(path: str, known: str) -> bool:

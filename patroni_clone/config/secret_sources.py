@@ -41,14 +41,14 @@ def read_secrets(
 ) -> tuple[dict[str, Any], list[_Warning]]:
     """Like `resolved`, but return each warning as a path and a problem. Raises SettingError."""
     warnings: list[_Warning] = []
-    sources: set[str] = set()
+    source_paths: set[str] = set()
     secrets: dict[str, str] = {}
     deadline = Deadline(COMMAND_SECONDS)
     for path, key, value in schema.walk(local, schema.LOCAL):
         if key is None or key.path not in schema.ALTERNATIVES or path.partition(".")[0] in leave:
             continue
-        sources.add(path)
-        name, _, source = path.rpartition("_")
+        source_paths.add(path)
+        name, _, source = path.rpartition("_")  # `source` is "file" or "command".
         if value in (None, ""):
             continue
         messages: list[_Warning] = []
@@ -60,7 +60,7 @@ def read_secrets(
             warnings.append((path, f"{error.problem} Continuing without it."))
             continue
         warnings += messages
-    result = schema.without_all(local, sources)
+    result = schema.without_all(local, source_paths)
     if secrets:
         sections = dict(_sections(result))
         for path, secret in secrets.items():

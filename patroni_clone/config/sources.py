@@ -105,14 +105,15 @@ def with_current_keys(local: Mapping[str, Any]) -> dict[str, Any]:
         if "name" in server:
             name = server.pop("name")
             result.setdefault("name", name)
-        if "authentication" not in server:
-            old = {role: server.pop(role) for role in ("replication", "superuser") if role in server}
+        if "authentication" not in server:  # The logins used to be located directly in `postgresql`.
+            logins = {role: server.pop(role) for role in ("replication", "superuser") if role in server}
+            # This former section held a superuser's login, and enabled pg_rewind.
             rewind = server.pop("pg_rewind", None)
             if isinstance(rewind, Mapping):
                 server["use_pg_rewind"] = True
-                old.setdefault("superuser", rewind)
-            if old:
-                server["authentication"] = old
+                logins.setdefault("superuser", rewind)
+            if logins:
+                server["authentication"] = logins
         rules = server.get("pg_hba")
         if rules and isinstance(rules, Mapping) and not any(rules.values()):  # The list is written in braces.
             server["pg_hba"] = list(rules)
@@ -131,11 +132,12 @@ def with_current_keys(local: Mapping[str, Any]) -> dict[str, Any]:
             user, _, password = str(rest["auth"]).partition(":")
             others = {key: value for key, value in rest.items() if key != "auth"}
             result[name] = {**others, "authentication": {"username": user, "password": password or None}}
-    used = [name for name in DCS_NAMES if isinstance(result.get(name), Mapping)]
-    while len(used) > 1 and used[0].startswith("etcd") and result[used[0]].keys() <= {"username", "password"}:
-        del result[used.pop(0)]  # Leftover variables have created this section.
-    if used and result.get("scope") is None and result[used[0]].get("scope") is not None:
-        result["scope"] = result[used[0]]["scope"]
+    present = [name for name in DCS_NAMES if isinstance(result.get(name), Mapping)]
+    while len(present) > 1 and present[0].startswith("etcd") and result[present[0]].keys() <= {"username", "password"}:
+        del result[present.pop(0)]  # Leftover variables have created this section.
+    # `scope` may also appear in the DCS's section.
+    if present and result.get("scope") is None and result[present[0]].get("scope") is not None:
+        result["scope"] = result[present[0]]["scope"]
     dcs_section = result.get("etcd")
     if isinstance(dcs_section, Mapping) and "srv" not in dcs_section:
         names = [name for name in ("discovery_srv", "srv_domain") if name in dcs_section]
@@ -189,7 +191,7 @@ class Source:
     def __init__(self, path: str | None, environ: MutableMapping[str, str]) -> None:
         self.path = path
         self._environ = environment.take(environ)
-        self._ignored: tuple[Finding, ...] | None = None
+        self._ignored: tuple[Finding, ...] | None = None  # These secret files have been unreadable at every read.
 
     def __str__(self) -> str:
         return self.path or "the environment"

@@ -99,20 +99,20 @@ def _findings_of_change(
     before: Mapping[str, Any], after: Mapping[str, Any], requested: Set[str], catalogue: Catalogue, citus: bool
 ) -> tuple[Finding, ...]:
     """Return the findings that are new or fatal, or that concern a path in `requested`, and the change's effects."""
-    known = {finding.text for finding in validate_dynamic(before, catalogue).findings}
+    existing = {finding.text for finding in validate_dynamic(before, catalogue).findings}
     found = [
         finding
         for finding in validate_dynamic(after, catalogue, citus=citus).findings
-        if finding.whole or finding.text not in known or finding.path in requested
+        if finding.whole or finding.text not in existing or finding.path in requested
     ]
-    lost = (*backup.removal(before, after), *losses.findings(before, after))
-    return (*mask_findings(after, before), *found, *lost, *restart_notes(before, after, catalogue))
+    irreversible = (*backup.removal(before, after), *losses.findings(before, after))
+    return (*mask_findings(after, before), *found, *irreversible, *restart_notes(before, after, catalogue))
 
 
 def mask_findings(data: Mapping[str, Any], before: Mapping[str, Any] | None = None) -> Iterator[Finding]:
     """Refuse each new value that was copied from an output in which a mask had replaced a secret or a command."""
-    known = set(masked_values(before))
-    for path in dict.fromkeys(path for path, value in masked_values(data) if (path, value) not in known):
+    existing = set(masked_values(before))
+    for path in dict.fromkeys(path for path, value in masked_values(data) if (path, value) not in existing):
         text = (
             "contains the mask of a hidden secret or command. Take the true value from patronictl show-config, or from "
             "GET /config with the password of the REST API"
@@ -130,8 +130,8 @@ def restart_notes(
     for name in (*new, *(name for name in old if name not in new)):
         if same_values(old.get(name), new.get(name)):
             continue
-        path, known = f"postgresql.parameters.{name}", catalogue.get(str(name).lower())
-        if known.restart if known is not None else str(name).lower() in CONTROLLED_AT_START:
+        path, parameter = f"postgresql.parameters.{name}", catalogue.get(str(name).lower())
+        if parameter.restart if parameter is not None else str(name).lower() in CONTROLLED_AT_START:
             text = f"{path}: takes effect when PostgreSQL is restarted (patronictl upgrade --pending)"
             yield Finding(path, new.get(name), text, "takes effect with a restart", refused=False, kind="restart")
 

@@ -79,8 +79,8 @@ def without_archive(section: Mapping[str, Any], written: Mapping[str, Any]) -> d
     `{version}` was replaced. Nothing changes if `{version}` gives each version its own archive. The same holds for
     pgBackRest without an archive hook, because pgBackRest knows to which cluster a WAL segment belongs.
     """
-    shared = [command for command in wal_commands(written).values() if MARK not in command]
-    if not shared or (all("pgbackrest" in command for command in shared) and not archive_hook(written)):
+    unversioned = [command for command in wal_commands(written).values() if MARK not in command]
+    if not unversioned or (all("pgbackrest" in command for command in unversioned) and not archive_hook(written)):
         return dict(section)
     result = dict(section)
     for name, value in section.items():
@@ -116,12 +116,13 @@ def present(section: Mapping[str, Any]) -> str:
     if MARK not in data_dir:
         return read_or_empty(os.path.join(data_dir, "PG_VERSION"))[:16].strip()
     # While an upgrade is being completed or rolled back, a note beside the old data directory marks it.
-    noted = [v for v in _matching_versions(data_dir, "") if _is_upgrade_note(data_dir.replace(MARK, v) + ".upgrade")]
-    if len({read_or_empty(data_dir.replace(MARK, version) + ".upgrade") for version in noted}) == 1:
-        noted = noted[:1]  # A rollback copies its note to the older version before it removes the original.
-    found = noted or _matching_versions(data_dir, os.path.join("global", "pg_control"))
+    marked = [v for v in _matching_versions(data_dir, "") if _is_upgrade_note(data_dir.replace(MARK, v) + ".upgrade")]
+    if len({read_or_empty(data_dir.replace(MARK, version) + ".upgrade") for version in marked}) == 1:
+        marked = marked[:1]  # A rollback copies its note to the older version before it removes the original.
+    found = marked or _matching_versions(data_dir, os.path.join("global", "pg_control"))
     if len(found) > 1:
         directories = {version: data_dir.replace(MARK, version) for version in found}
+        # Only a daemon writes the cache file, so it shows which directory is the member's.
         managed = [version for version, path in directories.items() if os.path.exists(os.path.join(path, CACHE))]
         others = [directory for version, directory in directories.items() if version not in managed]
         if len(managed) == 1 and all(map(_is_unused, others)):
@@ -141,8 +142,8 @@ def _is_unused(data_dir: str) -> bool:
         databases = os.listdir(base)
         files = (name for database in databases for name in os.listdir(os.path.join(base, database)))
         numbers = (name.partition("_")[0].partition(".")[0] for name in chain(databases, files))
-        made = any(int(number) >= _FIRST_USER_OID for number in numbers if number.isdigit())
-        return not made and not os.listdir(os.path.join(data_dir, "pg_tblspc"))
+        has_user_objects = any(int(number) >= _FIRST_USER_OID for number in numbers if number.isdigit())
+        return not has_user_objects and not os.listdir(os.path.join(data_dir, "pg_tblspc"))
     except OSError:
         return False
 

@@ -71,8 +71,8 @@ def findings(read: LocalConfig, *, ports: bool = True, other_machine: bool = Fal
     """Return all findings about a configuration, errors first."""
     local: Mapping[str, Any] = with_current_keys(read.merged)
     found = [*file_findings(read.file), *variable_findings(read.variables), *read.ignored]
-    known = {(finding.path, finding.message) for finding in found}
-    found += [finding for finding in content.findings(local) if (finding.path, finding.message) not in known]
+    reported = {(finding.path, finding.message) for finding in found}
+    found += [finding for finding in content.findings(local) if (finding.path, finding.message) not in reported]
     try:
         local = version_placeholder.of_this_machine(local)
     except SettingError as refused:

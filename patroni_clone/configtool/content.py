@@ -47,8 +47,8 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
         required += ["citus.group", "citus.database"]
     for path in required:
         parent = path.rpartition(".")[0]
-        inside = not parent or lookup(local, parent) is not None or parent.startswith("postgresql.auth")
-        if inside and lookup(local, path) is None:
+        has_section = not parent or lookup(local, parent) is not None or parent.startswith("postgresql.auth")
+        if has_section and lookup(local, path) is None:
             yield error(path, None, "is not defined.")
     supported = any(local.get(dcs) is not None for dcs in DCS_NAMES)
     foreign = [dcs for dcs in FOREIGN_SECTIONS if local.get(dcs) is not None]
@@ -91,6 +91,7 @@ def _yaml_types(data: Mapping[str, Any], table: Mapping[str, Key], prefix: str) 
         elif key.kind == "names" and isinstance(value, Mapping):
             hint = f"only its names are used; options belong under postgresql.{next(iter(value), '')}"
             yield warning(prefix + path, value, "is not a list", hint)
+        # The list is empty, and its default is not.
         elif value == [] != key.default and key.kind in ("list", "hosts", "names"):
             yield report("warning" if key.section == "raft" else level, prefix + path, value, "is an empty list")
         elif key.path == "thread_stack_size" and (parse_int(value, "B") or 0) % 65536:
@@ -164,6 +165,7 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
             )
     for path in _WITH_PORT:
         value = lookup(local, path)
+        # It parses only with a default port.
         if isinstance(value, str) and _host(value) is not None and _host(value, port=None) is None:
             missing = [error(path, value, "contains a wrong value", "expected HOST:PORT: the port is missing")]
             yield from as_advisory(missing) if path == "restapi.connect_address" else missing
@@ -182,6 +184,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _host(value: object, port: int | None = 1) -> str | None:
+    """Return the host of an address, or None if it is invalid. With `port=None`, the address must have a port."""
     try:
         return split_host_port(value, port)[0] if isinstance(value, str) else None
     except ValueError:

@@ -38,7 +38,7 @@ def _secrets(local: Mapping[str, Any]) -> Iterator[Finding]:
             base = path.rpartition("_")[0]
             others = [f"{base}{end}" for end in ("", "_file", "_command")]
             given = [name for name in others if name != path and lookup(local, name) is not None]
-            if given and path > max(given):
+            if given and path > max(given):  # Only the last key in the alphabet reports the conflict.
                 yield error(path, None, f"conflicts with {', '.join(given)}, because a secret can have only one source")
 
 
@@ -87,7 +87,7 @@ def _ports(local: Mapping[str, Any]) -> Iterator[Finding]:
     taken: dict[int, str] = {}
     for path in ("postgresql.listen", "restapi.listen", "raft.bind_addr", "raft.self_addr"):
         if path == "raft.self_addr" and "raft.bind_addr" in taken.values():
-            continue
+            continue  # With `bind_addr`, raft listens only there.
         value = lookup(local, path)
         try:
             port = split_host_port(value, 5432 if path.startswith("post") else None)[1] if value else None

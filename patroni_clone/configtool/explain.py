@@ -25,8 +25,8 @@ from ..domain.config_key import Key
 from ..domain.timing import MINIMA, Timing
 from ..domain.values import lookup, mapping_at
 
-_SHARED = "a cluster-wide setting; use patronictl edit-config"
-_OWN = "belongs in each member's configuration file"
+_BELONGS_IN_DCS = "a cluster-wide setting; use patronictl edit-config"
+_BELONGS_IN_FILE = "belongs in each member's configuration file"
 
 
 class Candidate(Struct, frozen=True):
@@ -131,15 +131,15 @@ def explained(read: LocalConfig, dynamic: Dynamic) -> Iterator[Explained]:
         for key in schema.KEYS
         if key.default not in (None, "", {}, []) and "*" not in key.path and _is_relevant(key, read.merged)
     }
-    own_defaults = {
+    member_defaults = {
         path.lower().replace("_default.", ".", 1): Candidate(file.pop(path), str(read.file.places.get(path) or "file"))
         for path in list(file)
         if path.startswith("postgresql.parameters_default.")
     }
-    for path in sorted({*defaults, *own_defaults, *file, *environment, *shared}, key=_sort_key):
+    for path in sorted({*defaults, *member_defaults, *file, *environment, *shared}, key=_sort_key):
         if path.startswith("bootstrap.dcs."):
             continue
-        candidates = []
+        candidates = []  # The layers are added in the order of their precedence.
         if path in environment:
             origin = read.variables.origins.get(path, "the environment")
             candidates.append(Candidate(environment[path], origin, _refused_local(path, environment[path])))
@@ -148,8 +148,8 @@ def explained(read: LocalConfig, dynamic: Dynamic) -> Iterator[Explained]:
             candidates.append(Candidate(file[path], origin, _refused_local(path, file[path])))
         if path in shared:
             candidates.append(Candidate(shared[path], dynamic.origin, _refused_dynamic(path) or unusable.get(path, "")))
-        if own := own_defaults.get(path):
-            candidates.append(Candidate(own.value, own.origin, _refused_local(path, own.value)))
+        if fallback := member_defaults.get(path):
+            candidates.append(Candidate(fallback.value, fallback.origin, _refused_local(path, fallback.value)))
         if path in defaults:
             candidates.append(Candidate(defaults[path], "default"))
         if row := _choose(path, _with_adjustment(path, candidates, timing)):
@@ -179,9 +179,9 @@ def _refused_local(path: str, value: object) -> str:
     """Return why a value from a file or the environment has no effect, or an empty string."""
     key = schema.find(path, schema.LOCAL)
     if key is None and schema.find(path, schema.DYNAMIC) is not None:
-        return _SHARED
+        return _BELONGS_IN_DCS
     if path.startswith("postgresql.parameters.") and path.rpartition(".")[2] in schema.CONTROLLED_PARAMETERS:
-        return _SHARED
+        return _BELONGS_IN_DCS
     if key is not None and not key.is_valid(value) and meaning(key, value) is None:
         return f"expected {key.expected}"
     return ""
@@ -200,9 +200,9 @@ def _invalid_values(dynamic: Mapping[str, Any]) -> dict[str, str]:
 def _refused_dynamic(path: str) -> str:
     section, _, name = path.partition(".")
     if section == "postgresql" and name.partition(".")[0] in schema.LOCAL_ONLY_POSTGRESQL:
-        return _OWN
+        return _BELONGS_IN_FILE
     if schema.find(path, schema.DYNAMIC) is None and schema.find(path, schema.LOCAL) is not None:
-        return _OWN
+        return _BELONGS_IN_FILE
     return ""
 
 

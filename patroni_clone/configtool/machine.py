@@ -108,8 +108,8 @@ def _creatable(local: Mapping[str, Any]) -> Iterator[Finding]:
         missing = parent = os.path.abspath(os.path.expanduser(directory)) if directory.strip() else "/"
         while not os.path.lexists(parent):
             parent = os.path.dirname(parent)
-        seen = parent != missing and os.path.isdir(parent) and os.access(parent, os.X_OK)
-        if seen and not os.access(parent, os.W_OK):
+        is_surely_missing = parent != missing and os.path.isdir(parent) and os.access(parent, os.X_OK)
+        if is_surely_missing and not os.access(parent, os.W_OK):
             text = f"{missing} does not exist, and cannot be created by this user"
             yield error(path, value, f"{_FAILED} {text}", f"{parent} is not writable")
 
@@ -200,8 +200,9 @@ def _listen(local: Mapping[str, Any]) -> Iterator[Finding]:
         except ValueError:
             continue
         for host in hosts.split(",") if port else ():
-            if problem := _bind(host, port, resolve if path.startswith("rest") else _resolve_like_postgresql):
-                yield replace(error(path, value, f"{_FAILED} {problem[0]}"), advisory=problem[1])
+            if failure := _bind(host, port, resolve if path.startswith("rest") else _resolve_like_postgresql):
+                reason, patroni_overlooks = failure
+                yield replace(error(path, value, f"{_FAILED} {reason}"), advisory=patroni_overlooks)
                 break
 
 
@@ -265,7 +266,7 @@ def _addresses(section: Mapping[str, Any], prefix: str, default: int) -> Iterato
             text = text.partition("/")[0]
             path = f"{prefix}{name}.{number}" if isinstance(value, list) else f"{prefix}{name}"
             yield path, text if ":" in text.rpartition("]")[2] else f"{text}:{port}"
-        return
+        return  # Only the first of these keys that is set is used.
 
 
 # ---------------------------------------------------------------- the server
@@ -374,7 +375,7 @@ def _existing_cluster(local: Mapping[str, Any], path: str, value: str, directory
         yield error(path, value, "doesn't look like a valid data directory")
         return
     version = (directory / "PG_VERSION").read_text(errors="replace").strip()
-    wal = "pg_xlog" if re.fullmatch(r"\d\.\d+", version) else "pg_wal"
+    wal = "pg_xlog" if re.fullmatch(r"\d\.\d+", version) else "pg_wal"  # A version with a dot is older than 10.
     if not (directory / wal).is_dir():
         message = f'data dir for the cluster is not empty, but doesn\'t contain "{wal}" directory'
         yield error(path, value, message)

@@ -25,6 +25,7 @@ _LOCAL_PARAMETERS = frozenset(
 )
 """The parameters that go into the member's own section. All others go into the dynamic configuration."""
 _FILES = ("config_file", "hba_file", "ident_file", "hosts_file")
+# These parameters are expressed by settings of the daemon, such as `scope` and `listen`.
 _MAPPED = frozenset(("cluster_name", "listen_addresses", "port", "data_directory", "synchronous_standby_names"))
 _SETTINGS = """
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
@@ -111,7 +112,7 @@ def _assemble(
     shared = _valid_parameters(
         {name: value for name, value in settings.items() if name not in _LOCAL_PARAMETERS | _MAPPED}
     )
-    own = {name: value for name, value in settings.items() if name in _LOCAL_PARAMETERS}
+    local = {name: value for name, value in settings.items() if name in _LOCAL_PARAMETERS}
     host = sample.own_address()
     listen = f"{settings.get('listen_addresses') or 'localhost'}:{settings.get('port', port)}"
     dynamic = base["bootstrap"]["dcs"]
@@ -130,7 +131,7 @@ def _assemble(
         "data_dir": data_dir,
         **_config_dir(Path(files["config_file"]), data_dir),
         "bin_dir": _bin_dir(data_dir),
-        "parameters": {name: value for name, value in own.items() if not _is_default_file(name, value, data_dir)},
+        "parameters": {name: value for name, value in local.items() if not _is_default_file(name, value, data_dir)},
     }
     server["authentication"]["superuser"] = dict(login)
     server["authentication"]["replication"] = {"username": FIXME, "password": FIXME}

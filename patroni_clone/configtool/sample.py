@@ -64,9 +64,9 @@ def _complete_login(config: Mapping[str, Any]) -> None:
     Members call each other with the REST API password, so it must be the same on all, as the replication password is.
     """
     login = lookup(config, "restapi.authentication")
-    shared = lookup(config, "postgresql.authentication.replication.password")
-    if login["password"] == FIXME and shared not in (None, FIXME):
-        secret = hashlib.pbkdf2_hmac("sha256", str(shared).encode(), str(config["scope"]).encode(), 200_000)
+    password = lookup(config, "postgresql.authentication.replication.password")
+    if login["password"] == FIXME and password not in (None, FIXME):
+        secret = hashlib.pbkdf2_hmac("sha256", str(password).encode(), str(config["scope"]).encode(), 200_000)
         login["password"] = secret.hex()[:32]
 
 

@@ -1,4 +1,6 @@
-"""The checks of the dynamic configuration. Each takes the configuration and the parameter catalogue of a server."""
+"""The checks of the dynamic configuration. Each takes the configuration and the parameter catalogue of a server.
+
+In a hint, `{}` stands for the path of the section, such as `bootstrap.dcs.`. See `Finding` for that and the flags."""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
     login = lookup(data, "postgresql.authentication")
     if login is not None:
         sections.append("postgresql.authentication")
-    whole = lookup(data, "bootstrap.dcs") is not None
+    whole_file = lookup(data, "bootstrap.dcs") is not None
     for name in sections:
         value = lookup(data, name)
         secret = any(is_secret(path) and given for path, _, given in schema.walk({name: value}, schema.LOCAL))
@@ -42,9 +44,9 @@ def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
         text = _BELONGS_IN_FILE
         if secret:
             text += ". It holds passwords, and every client of the DCS could read them"
-        if whole:
+        if whole_file:
             text += ". Only the section bootstrap.dcs of such a file belongs here"
-        yield Finding.at(name, value, text, _BELONGS_IN_FILE, refused=secret or whole, forcible=not secret)
+        yield Finding.at(name, value, text, _BELONGS_IN_FILE, refused=secret or whole_file, forcible=not secret)
 
 
 def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding]:
@@ -55,6 +57,7 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
     reported = {finding.path for finding in dotted}
     suggest = schema.Suggestions()
     for path, key, value in schema.walk(data, schema.DYNAMIC):
+        # The second case is an entry for one slot.
         if path in reported or (key is None and path.partition(".")[0] in _SLOT_SECTIONS and path.count(".") == 1):
             continue  # `permanent_slots` checks each slot as a whole.
         correct_path = _correct_path(path, catalogue) if key is None or key.path == "postgresql.*" else ""
@@ -65,7 +68,7 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
             yield refuse_if_dangerous(finding, value, data)
         elif key is None:
             yield from (refuse_if_dangerous(finding, value, data) for finding in _unknown_key(path, value, suggest))
-        elif path in MINIMA:
+        elif path in MINIMA:  # This is `ttl`, `loop_wait` or `retry_timeout`.
             if value is None or parse_amount(value, "s") is None:
                 text = (
                     f"{describe_value(value, path)} is not a whole number of seconds. The members would "
@@ -80,7 +83,7 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
             of_slot = path.partition(".")[0] in _SLOT_SECTIONS and "." in path
             no_default = of_slot or key.default in (None, {}, [])
             default = "" if no_default else f", so the default {schema.shown_default(key)} would apply"
-            if key.misread is not None:
+            if key.misread is not None:  # This value replaces an invalid one, instead of the default.
                 effect, default = f"It would be treated as {str(key.misread).lower()}", ""
             more, hint = f". {effect}{default}", f"expected {key.expected}"
             if mistake := key.mistake(value):
@@ -99,8 +102,8 @@ def _correct_path(path: str, catalogue: Catalogue) -> str:
         return name
     if not section and f"postgresql.{name}" in schema.DYNAMIC:
         return f"postgresql.{name}"
-    shared = name in schema.CONTROLLED_PARAMETERS or name in catalogue
-    return f"postgresql.parameters.{name}" if shared and name not in SET_BY_DAEMON else ""
+    is_parameter = name in schema.CONTROLLED_PARAMETERS or name in catalogue
+    return f"postgresql.parameters.{name}" if is_parameter and name not in SET_BY_DAEMON else ""
 
 
 def _unknown_key(path: str, value: object, suggest: schema.Suggestions) -> Iterator[Finding]:
@@ -181,7 +184,7 @@ def timers(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
         adjustments = adjusted_by_timer(data)[1]
     except ValueError:
         return  # `keys_and_values` reports the invalid timer.
-    for name, text in adjustments.items():
+    for name, text in adjustments.items():  # The name is empty if the combination of the timers was adjusted.
         message, hint = (WRONG_VALUE, f"expected {MINIMA[name]} or more") if name else (text, "")
         value = data.get(name)
         yield Finding(name, value, text, message, hint, refused=False, strict=bool(name), kind="adjustment")

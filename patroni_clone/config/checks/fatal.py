@@ -52,7 +52,7 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if path in _PUBLISHED and (not value or re.search("://|:[0-9]+,", str(value))):
             continue  # Patroni or earlier versions start with such an address, so it is only left out.
         if value is None:
-            needed = key.required and path != "postgresql.authentication"
+            needed = key.required and path != "postgresql.authentication"  # See `missing_login`.
             if needed and (not parent or isinstance(lookup(local, parent), Mapping)):
                 yield path, _missing_key_message(key)
         elif key.kind in _STRUCTURED and not key.is_valid(value):

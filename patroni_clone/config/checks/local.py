@@ -90,9 +90,9 @@ def names(data: Mapping[str, Any]) -> Iterator[Finding]:
         yield replace(error("name", name, problem, remedy, f"name: {name!r} {problem}: {remedy}"), advisory=True)
     for path in ("scope", "name", "namespace"):
         given = str(data.get(path) or "")
-        hidden = _INVISIBLE.search(given)
-        if hidden and hidden[0] not in "\0\r\n":  # `storable_values` reports these three.
-            what = unicodedata.name(hidden[0], "a control character").lower()
+        invisible = _INVISIBLE.search(given)
+        if invisible and invisible[0] not in "\0\r\n":  # `storable_values` reports these three.
+            what = unicodedata.name(invisible[0], "a control character").lower()
             text = (
                 f"{path} contains an invisible character ({what}), so it differs from the name without that character"
             )

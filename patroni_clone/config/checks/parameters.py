@@ -80,8 +80,8 @@ def parameter_findings(
     """Check a mapping of parameters. `section` is its path."""
     suggest = schema.Suggestions()
     given = {name: v for name, v in parameters.items() if v is not None} if isinstance(parameters, Mapping) else {}
-    if beyond := surplus(map(str, given)):
-        path = f"{section}.{beyond[-1].partition('.')[0]}.*"
+    if ignored := surplus(map(str, given)):
+        path = f"{section}.{ignored[-1].partition('.')[0]}.*"
         text = f"too many parameters, so some would be ignored ({TOO_MANY}). Keep such values in a table"
         yield Finding.at(path, None, text, "are too many", TOO_MANY)
     for name, value in given.items():
@@ -104,8 +104,8 @@ def parameter_findings(
 
 def _check_parameter(section: str, name: str, value: object, catalogue: Catalogue) -> Iterator[Finding]:
     path, lower = f"{section}.{name}", name.lower()
-    known = catalogue.get(lower)
-    shared = CONTROLLED_BY_NAME.get(lower)
+    in_catalogue = catalogue.get(lower)
+    shared_key = CONTROLLED_BY_NAME.get(lower)
     if isinstance(value, list) and join_list(name, value) is not None:
         return
     if isinstance(value, (Mapping, list)):
@@ -120,19 +120,19 @@ def _check_parameter(section: str, name: str, value: object, catalogue: Catalogu
         text = f"not a valid parameter name, so it would be ignored. {hint[0].upper()}{hint[1:]}"
         yield Finding.at(path, value, text, "is not a valid parameter name", hint)
     elif lower in SET_BY_DAEMON:
-        if lower != "hot_standby":
+        if lower != "hot_standby":  # This one is not reported. Even the generated sample sets it.
             text = "has no effect, because the daemon sets it from each member's configuration file"
             yield Finding.at(path, value, text, "has no effect, because the daemon sets it", refused=False)
-    elif shared is not None:
-        if not shared.is_valid(value):
-            effect = f"It would have no effect, so the default {shared.default} would apply"
-            text = f"{value!r} is not {shared.expected}. {effect}"
-            number = parse_int(value, shared.unit) if shared.kind == "integer" else 0
+    elif shared_key is not None:
+        if not shared_key.is_valid(value):
+            effect = f"It would have no effect, so the default {shared_key.default} would apply"
+            text = f"{value!r} is not {shared_key.expected}. {effect}"
+            number = parse_int(value, shared_key.unit) if shared_key.kind == "integer" else 0
             message = "is not an integer" if number is None else WRONG_VALUE
             strict = number is None or number < _LOWEST_VALID.get(lower, 0)
-            yield Finding.at(path, value, text, message, f"expected {shared.expected}", strict=strict)
-    elif known is not None:
-        yield from _check_value(path, value, known, catalogue)
+            yield Finding.at(path, value, text, message, f"expected {shared_key.expected}", strict=strict)
+    elif in_catalogue is not None:
+        yield from _check_value(path, value, in_catalogue, catalogue)
 
 
 def _unknown_parameter(path: str, value: object, catalogue: Catalogue, suggest: schema.Suggestions) -> Finding:
@@ -144,30 +144,30 @@ def _unknown_parameter(path: str, value: object, catalogue: Catalogue, suggest: 
 
 
 def _check_value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> Iterator[Finding]:
-    """Report a value that the server cannot parse, or that is outside the range of its parameter."""
-    text, wanted = str(value).strip(), ""
+    """Report a value that the server cannot parse, or that is out of range. `known` is its row of pg_settings."""
+    text, expected = str(value).strip(), ""
     if known.vartype == "bool" and not _is_boolean(text.lower()):
-        wanted = "on or off"
+        expected = "on or off"
     elif known.vartype in ("integer", "real"):
         number = parse_real(value, known.unit)
         if number is None:
             unit = f", with a unit like {'5min' if known.unit in ('ms', 's', 'min') else '64MB'}" if known.unit else ""
-            wanted = f"a number{unit}"
+            expected = f"a number{unit}"
         elif known.low is not None and known.high is not None and not float(known.low) <= number <= float(known.high):
             limit = known.low if number < float(known.low) else known.high
             range_ = f"from {known.low} to {known.high}{f' ({known.unit})' if known.unit else ''}"
             sentence = f"{value} is outside the range {range_}. {limit} would be used"
             yield Finding.at(path, value, sentence, "is out of range", f"expected {range_}", refused=False)
     elif known.choices and not _is_choice(text.lower(), _all_choices(known, catalogue)):
-        wanted = f"one of {', '.join(known.choices)}"
-    if wanted:
-        sentence = f"{value!r} is not {wanted}. It would be ignored"
-        yield Finding.at(path, value, sentence, "is not a valid value for this parameter", f"expected {wanted}")
+        expected = f"one of {', '.join(known.choices)}"
+    if expected:
+        sentence = f"{value!r} is not {expected}. It would be ignored"
+        yield Finding.at(path, value, sentence, "is not a valid value for this parameter", f"expected {expected}")
 
 
-def _all_choices(known: Parameter, catalogue: Catalogue) -> Set[str]:
-    choices = {choice.lower() for choice in known.choices or ()}
-    if known.name == "password_encryption" and "operator_precedence_warning" in catalogue:  # Before PostgreSQL 14.
+def _all_choices(parameter: Parameter, catalogue: Catalogue) -> Set[str]:
+    choices = {choice.lower() for choice in parameter.choices or ()}
+    if parameter.name == "password_encryption" and "operator_precedence_warning" in catalogue:  # Before PostgreSQL 14.
         return choices | {"on", "true", "yes", "1"}
     return choices
 
@@ -176,7 +176,7 @@ def _is_choice(text: str, choices: Set[str]) -> bool:
     """Return True if an enum parameter accepts the value. PostgreSQL accepts some values that it does not list."""
     if text in choices or ({"on", "off"} & choices and text in _BOOLEANS):
         return True
-    return "debug1" in choices and text in ("debug", "info", "fatal", "panic")
+    return "debug1" in choices and text in ("debug", "info", "fatal", "panic")  # These are log levels.
 
 
 def _is_boolean(text: str) -> bool:

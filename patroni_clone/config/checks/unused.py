@@ -21,7 +21,7 @@ _OLD_ROLES = ("replication", "superuser", "pg_rewind")
 
 def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
     """Report each key of the local configuration that has no effect there, and name the remedy."""
-    suggest, compare = schema.Suggestions(), schema.Suggestions(200)
+    suggestions, typo_search = schema.Suggestions(), schema.Suggestions(200)
     dotted = list(dotted_names(data, schema.LOCAL))
     yield from dotted
     reported = {finding.path for finding in dotted}
@@ -35,9 +35,9 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
             )
             hint = "set it in bootstrap.dcs, or in a running cluster with patronictl edit-config"
             yield Finding(path, value, text, "has no effect in the local configuration", hint, refused=False)
-        elif _is_unknown(path, key, data, compare):
+        elif _is_unknown(path, key, data, typo_search):
             home = path.replace(".", ".users.", 1) if _describes_role(path, value) else _correct_path(path)
-            similar = home or suggest.nearest(path, schema.LOCAL) or _correct_parameter_path(path, value, data)
+            similar = home or suggestions.nearest(path, schema.LOCAL) or _correct_parameter_path(path, value, data)
             more = f" Did you mean {similar}?" if similar else ""
             text = f"Unknown key {path} in the configuration is ignored.{more}"
             hint = f"did you mean {similar}?" if similar else ""
@@ -56,22 +56,23 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
                     yield warning(f"{path}.{name}", given, message, "change it with patronictl edit-config", text)
 
 
-def _is_unknown(path: str, key: Key | None, local: Mapping[str, Any], compare: schema.Suggestions) -> bool:
+def _is_unknown(path: str, key: Key | None, local: Mapping[str, Any], typo_search: schema.Suggestions) -> bool:
     """Return True if a key is not in the table, and is not the section of a method that creates a data directory."""
     name = path.rpartition(".")[2]
     if key is None:
         known = (*FOREIGN_SECTIONS, "postgresql.name")
         return path not in known and not path.startswith("x-") and name not in _OLD_ROLES
     if key.path == "postgresql.*":
-        in_use = (*replica_methods(local), *_OLD_ROLES)
+        methods_in_use = (*replica_methods(local), *_OLD_ROLES)
     elif key.path == "bootstrap.*":
-        in_use = (str(lookup(local, "bootstrap.method")),)
+        methods_in_use = (str(lookup(local, "bootstrap.method")),)
     else:
         return False
-    if name in in_use:
+    if name in methods_in_use:
         return False
+    # Any name is valid for a method that is not in use, so the section is reported only if it looks like a mistake.
     return bool(
-        _describes_role(path, lookup(local, path)) or _correct_path(path) or compare.nearest(path, schema.LOCAL)
+        _describes_role(path, lookup(local, path)) or _correct_path(path) or typo_search.nearest(path, schema.LOCAL)
     )
 
 
