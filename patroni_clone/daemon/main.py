@@ -104,16 +104,20 @@ class Daemon:
         self._config, self._logs, self._notifier, self._scripts = config, logs, notifier, scripts
         self._stopping = False
         self._stop_cause = ""
-        self._serving = False
-        self._settled = False
-        self._reload_wanted = False
+        self._serving = False  # It becomes True when all parts exist, so that other threads may call the loop.
+        self._gc_frozen = False
+        self._reload_wanted = False  # A SIGHUP that arrives during the start is passed to the loop later.
         self._reload_failed = False
         self._reload_listener = ReloadListener()
-        self._own_remarks = Remarks()
+        self._daemon_remarks = Remarks()
         self._claims: list[Claim] = []
         """The claims on all data directories used since the start. A path with `{version}` changes in an upgrade."""
 
     def run(self) -> int:
+        """Start the parts, run the loop until the daemon is stopped, and return the exit code.
+
+        A `Claim` reserves the data directory. Unless another daemon holds it, the `StartupGuard` supervises a running
+        server until the DCS responds. `_guard` is something else: the client of the guardian process."""
         self._stop_alarm = EventAlarm()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_stop_signal)
@@ -158,7 +162,7 @@ class Daemon:
                     view = self._first_view()
                     self._choose_configuration(view)
                 self._make_parts(view)
-            if guard is not None and guard.promised is not None:
+            if guard is not None and guard.promised is not None:  # It has consented to a leader in failsafe mode.
                 self._loop.accept_failsafe(guard.promised)
             return self._serve()
         finally:
@@ -177,7 +181,7 @@ class Daemon:
         A token may have expired during a power cut, and the process that renews it does not restart daemons."""
         while True:
             try:
-                if dcs_reading.choose(self._config):
+                if dcs_reading.choose(self._config):  # The settings are ambiguous, so the client may be wrong.
                     self._dcs.close()
                     self._choose_dcs()
                 return self._dcs.start(self._dcs_changed)
@@ -189,7 +193,7 @@ class Daemon:
             self._choose_dcs()
 
     def _first_view(self) -> Cluster:
-        """Wait for the DCS's first response, however long it takes, and return it."""
+        """Wait without limit for the DCS's first response. Raises Fatal if a new Citus group must not be created."""
         while True:
             try:
                 view = self._dcs.get_cluster()
@@ -204,7 +208,6 @@ class Daemon:
             time.sleep(RETRY_SECONDS)
 
     def _choose_configuration(self, view: Cluster) -> None:
-        """Choose the first dynamic configuration."""
         from ..postgresql.directory.unfinished import has_interrupted_bootstrap
 
         stored = view.config.data if view.config is not None and view.config.valid else None
@@ -250,9 +253,9 @@ class Daemon:
         )
         self._features = [self._versions, *member_features(self._config, self._server)]
         if runs_as_primary(settings):
-            self._dcs.inherit_lock()
+            self._dcs.inherit_lock()  # A leader lock with this member's name then counts as this daemon's.
         if (previous := view.member(self._config.effective["name"])) and previous.conn_url != settings.conn_url:
-            self._server.published_url = previous.conn_url
+            self._server.published_url = previous.conn_url  # The running server may still listen at the former address.
 
     def _make_supervision(self) -> None:
         """Create the parts that watch the server and the other members, and the recorder."""
@@ -375,14 +378,14 @@ class Daemon:
 
     def _unapplied(self) -> list[str]:
         """Return what the daemon has refused or failed to do."""
-        remarks = self._own_remarks
+        remarks = self._daemon_remarks
         remarks.put("configuration", *self._config.unapplied.values())
         remarks.put("DCS files", *self._dcs.remarks)
         remarks.put("DCS settings", self._dcs.backend.reload_failure)
         if (obs := self._loop.last) is not None:
             remarks.put("slot definitions", *slots.complaints(obs))
             diverged = obs.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN)
-            text = COMMITS_KEPT if obs.memory.election.note.broken else DIVERGED
+            text = COMMITS_KEPT if obs.memory.election.note.broken else DIVERGED  # See `ElectionNote.broken`.
             remarks.put("divergence", text if diverged else "")
         return [*remarks.all(), *self._server.runtime.remarks.all()]
 
@@ -469,6 +472,7 @@ class Daemon:
             self._inspector.after_cycle(status)
             self._reporter.after_cycle()
         self._peers.prepare(status.cluster, status.name)
+        # The member is settled if it has data and runs no long action.
         settled = status.action is None and server.data_dir is DataDir.PRESENT and server.role is not Role.UNINITIALIZED
         # Nothing is written into a directory that belongs to another cluster.
         system_id = status.cluster.initialize if status.cluster else None
@@ -482,8 +486,8 @@ class Daemon:
             self._config.version_proved = True  # If these data are removed, those of another version must not be used.
         elif status.action is None and server.data_dir is DataDir.EMPTY:
             self._versions.follow_late_volume()
-        if settled and not self._settled:
-            self._settled = True
+        if settled and not self._gc_frozen:
+            self._gc_frozen = True
             # Exempt long-lived objects, such as modules, from garbage collection. A scan blocks all threads for 20 ms.
             gc.collect()
             gc.freeze()
@@ -497,13 +501,13 @@ class Daemon:
         self._notifier.status("; ".join([member, *(note for note, applies in notes.items() if applies)]))
         postmaster = self._server.runtime.held_postmaster
         remark = foreign_unit.remark(postmaster.pid) if postmaster else ""
-        if self._own_remarks.put("unit", remark) and remark:
+        if self._daemon_remarks.put("unit", remark) and remark:
             logger.warning("%s", remark)
 
     # ---------------------------------------------------------------- called from other threads
 
     def _dcs_changed(self, key: str, kind: ChangeKind) -> None:
-        if kind == "evicted":
+        if kind == "evicted":  # Only Kubernetes reports this.
             self._request_stop("its pod has been deleted or replaced")
         elif self._serving and key == STATUS and _is_position_stale(self._loop.status()):
             self._loop.wake()
@@ -534,13 +538,13 @@ class Daemon:
     # ---------------------------------------------------------------- reload
 
     def _reload(self, local: bool) -> None:
-        """Pass the configuration to all parts. A failure in one part does not affect the others."""
+        """Pass the configuration to all parts, even if one fails. `local` is True if the files were read again."""
         config, effective = self._config, self._config.effective
 
         def reload_dcs() -> Sequence[str]:
             return self._dcs.reload(section) if (section := client_section(effective, self._dcs_section)) else ()
 
-        def reload(step: Callable[[], Sequence[str] | None]) -> list[str]:
+        def try_reload(step: Callable[[], Sequence[str] | None]) -> list[str]:
             """Run one part's reload, and return its failures."""
             try:
                 return list(step() or ())
@@ -550,19 +554,19 @@ class Daemon:
                 logger.exception(text := f"Failed to reload {config.place}")
                 return [text]
 
-        log_failures = reload(lambda: self._logs.reload(effective["log"]))
+        log_failures = try_reload(lambda: self._logs.reload(effective["log"]))
         # The timers precede the parts that may wait, because the lock keeper needs them.
-        failures = reload(lambda: self._watchdog.reload(effective["watchdog"], config.timing))
-        failures += reload(lambda: self._dcs.set_timing(config.timing))
-        failures += reload(lambda: self._peers.reload(effective))
-        failures += reload(lambda: self._survey.reload(effective))
-        failures += reload(lambda: self._leader_watch.reload(effective))
-        failures += reload(self._reload_rest)
+        failures = try_reload(lambda: self._watchdog.reload(effective["watchdog"], config.timing))
+        failures += try_reload(lambda: self._dcs.set_timing(config.timing))
+        failures += try_reload(lambda: self._peers.reload(effective))
+        failures += try_reload(lambda: self._survey.reload(effective))
+        failures += try_reload(lambda: self._leader_watch.reload(effective))
+        failures += try_reload(self._reload_rest)
         # The server publishes its own remark.
-        server_failed = reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))
-        failures += reload(self._inspector.reload)
-        failures += reload(reload_dcs)
-        self._own_remarks.put("log", *log_failures)
+        server_failed = try_reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))
+        failures += try_reload(self._inspector.reload)
+        failures += try_reload(reload_dcs)
+        self._daemon_remarks.put("log", *log_failures)
         self._server.runtime.remarks.put("daemon settings", *failures)  # Unlike those of the log, they harm a restart.
         if local:
             self._reload_failed = bool(log_failures or failures or server_failed or config.unapplied.get("local"))

@@ -56,8 +56,8 @@ def is_in_use(dcs: Dcs, view: Cluster, config: Mapping[str, Any]) -> bool:
     member = view.member(config["name"])
     if member is None or not may_be_in_use(view, config):
         return False
-    would_release = view.leader_name == member.name and not controldata.major_version(config["postgresql"]["data_dir"])
-    if would_release and not (_is_own_address(member, config) or address_reused(member, config)):
+    empty_leader = view.leader_name == member.name and not controldata.major_version(config["postgresql"]["data_dir"])
+    if empty_leader and not (_is_own_address(member, config) or address_reused(member, config)):
         return True  # No commits are here, and a primary that has lost the DCS may still rely on its lock.
     return _is_still_written(dcs, member, _timing(view))
 
@@ -107,7 +107,7 @@ def _is_still_written(dcs: Dcs, member: Member, timing: Timing) -> bool:
             view = dcs.get_cluster()
             if (current := view.member(member.name)) is None:
                 return False
-            if _MARK not in current.data and current.revision != member.revision:
+            if _MARK not in current.data and current.revision != member.revision:  # Another daemon has written it.
                 return not _has_shut_down(view, current)
             if not marked:
                 dcs.overwrite_member({**current.data, _MARK: True})

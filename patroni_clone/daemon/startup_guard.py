@@ -45,16 +45,16 @@ class StartupGuard:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._answered = threading.Event()
+        self._dcs_answered = threading.Event()
         self._promises = FailsafeState(str(config.effective["name"]), time.monotonic)
 
     def __enter__(self) -> None:
-        self._answered.clear()
+        self._dcs_answered.clear()
         self._thread = Thread(target=self._work, name="unattended")
         self._thread.start()
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._answered.set()
+        self._dcs_answered.set()
         if kind is None:
             self._thread.join()  # from now on the loop controls the server
 
@@ -66,7 +66,7 @@ class StartupGuard:
     def _work(self) -> None:
         try:
             self._config.start_dynamic(None)  # use the local copy
-            if self._answered.wait(_CONSENT_SECONDS):
+            if self._dcs_answered.wait(_CONSENT_SECONDS):
                 return
             settings = PgSettings.read(self._config.effective, self._config.dynamic, self._config.timing)
         except (ConfigError, ValueError, OSError) as problem:
@@ -77,6 +77,7 @@ class StartupGuard:
 
     @contextmanager
     def _consenting(self, settings: PgSettings) -> Iterator[None]:
+        """Run a provisional REST API during the block, through which a leader in failsafe mode can get consent."""
         failsafe_mode = Dynamic(self._config.dynamic).failsafe_mode
 
         def promise(ping: FailsafePing) -> str | None:
@@ -99,9 +100,10 @@ class StartupGuard:
                 api.close()
 
     def _supervise(self, settings: PgSettings) -> None:
+        """Wait for the DCS for the rest of `retry_timeout`, and then keep any primary demoted until it responds."""
         timing = self._config.timing
         try:
-            if self._answered.wait(timing.retry_timeout - _CONSENT_SECONDS):
+            if self._dcs_answered.wait(timing.retry_timeout - _CONSENT_SECONDS):
                 return
             if self._another_daemon_runs():
                 return
@@ -115,12 +117,12 @@ class StartupGuard:
             logger.error("PostgreSQL is not supervised until the DCS is reachable: %s", problem)
             return
         with closing(server):  # two supervisors of one standby would terminate each other's connections
-            while not self._answered.is_set():
+            while not self._dcs_answered.is_set():
                 try:
                     self._demote_if_primary(server)
                 except Exception:
                     logger.exception("Unexpected exception raised, please report it as a BUG")
-                self._answered.wait(timing.loop_wait)
+                self._dcs_answered.wait(timing.loop_wait)
 
     def _another_daemon_runs(self) -> bool:
         """Return True if another daemon already manages this server."""
@@ -131,7 +133,7 @@ class StartupGuard:
         return True
 
     def _demote_if_primary(self, server: Postgresql) -> None:
-        if not server.observe().primary or self._answered.is_set():
+        if not server.observe().primary or self._dcs_answered.is_set():
             return
         logger.warning(
             "Demoting PostgreSQL until the DCS is reachable, because another member may be the primary by now"
