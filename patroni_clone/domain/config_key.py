@@ -117,11 +117,11 @@ class Key(Struct, frozen=True):
 
     def is_valid(self, value: object) -> bool:
         """Return True if the value is valid in any accepted spelling. Null is valid, and means that it is not set."""
-        if self._is_series(value):
+        if self._is_comma_separated(value):
             return all(self.is_valid(part) for part in value.split(","))
         return value is None or (self._has_valid_type(value) and self._is_in_range(value))
 
-    def _is_series(self, value: object) -> TypeGuard[str]:
+    def _is_comma_separated(self, value: object) -> TypeGuard[str]:
         return self.several and isinstance(value, str) and "," in value
 
     def _has_valid_type(self, value: object) -> bool:
@@ -215,12 +215,12 @@ class Key(Struct, frozen=True):
             return ",".join(map(str, value)) + ("," if len(value) == 1 else "")  # one entry is still a list
         if self.kind == "host":
             return ",".join(map(_bare_host, value.split(","))) if isinstance(value, str) else value
-        if self._is_series(value):
+        if self._is_comma_separated(value):
             return value
         if self.kind == "integer" and (number := parse_real(value)) is not None and not number.is_integer():
-            return parse_int(value)
+            return parse_int(value)  # A fraction is rounded.
         if self.kind in ("integer", "number") and parse_real(value, self.unit) is None:
-            return self._respelled(value)
+            return self._respelled(value)  # The unit has a spelling that PostgreSQL rejects, such as `10M`.
         return value
 
     @property
@@ -277,14 +277,14 @@ def mistake_in_host(value: object) -> str | None:
     if isinstance(value, (Mapping, list, bool)):
         return ""
     for part in map(str.strip, str(value).split(",")):
-        bare = part.partition("://")[2].rpartition("@")[2].partition("/")[0] if "://" in part else part
+        without_url = part.partition("://")[2].rpartition("@")[2].partition("/")[0] if "://" in part else part
         if not part or part.startswith(("/", "@")):  # a Unix socket directory
             continue
         try:
-            host, port = split_host_port(bare, 0)
+            host, port = split_host_port(without_url, 0)
         except ValueError:
             return "write only the name or the address of the server"
-        if port or bare != part or part.endswith(":"):
+        if port or without_url != part or part.endswith(":"):
             return f"write host: {host} and port: {port or 5432}"
         if not re.fullmatch(r"[^\s/@\[\]]+", host) or (":" in host and not is_ipv6(host)):
             return "write only the name or the address of the server"

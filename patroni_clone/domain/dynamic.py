@@ -43,7 +43,7 @@ class Setting(Generic[T]):
         formerly: tuple[str, ...] = (),
         **options: Any,
     ) -> None:
-        self._read = read or self._plain
+        self._read = read or self._read_plain
         self._formerly = formerly
         self.key = Key(path, kind, default, description, "dynamic", **options)
 
@@ -66,7 +66,7 @@ class Setting(Generic[T]):
     def __get__(self, instance: Any, owner: type | None = None) -> Setting[T] | T:
         if instance is None:
             return self
-        result = instance.__dict__[self._name] = self._read(instance)
+        result = instance.__dict__[self._name] = self._read(instance)  # Later reads bypass this descriptor.
         return result
 
     def given(self, data: Mapping[str, Any]) -> Any:
@@ -79,7 +79,7 @@ class Setting(Generic[T]):
                 return self.key.misread
         return self.key.default
 
-    def _plain(self, dynamic: Dynamic) -> Any:
+    def _read_plain(self, dynamic: Dynamic) -> Any:
         value = self.given(dynamic.data)
         if self.key.kind == "boolean":
             return parse_bool(value)

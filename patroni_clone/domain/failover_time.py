@@ -91,13 +91,13 @@ def change_for_faults(config: Mapping[str, Any], seconds: int) -> dict[str, obje
 
     A cluster with `fast_failover` and `unable_primary.count_switchovers` has received the values before. If one is
     missing there, the operator has removed it, so it is not added again."""
-    fast, wanted = minima(config) is FAST_MINIMA, dict(config)
+    is_fast, wanted = minima(config) is FAST_MINIMA, dict(config)
     if has_former_crash_failover(config):
         wanted["crash_failover_after"] = _FOR_FAULTS["crash_failover_after"]
     if not CHOICES[seconds]["fast_failover"]:
         defaults = {**_FOR_FAULTS, **_FOR_CRASHES} if _FOR_CRASHES.items() <= config.items() else _FOR_FAULTS
-        wanted = _without_defaults(wanted, defaults) if fast else wanted
-    elif not fast or lookup(config, "unable_primary.count_switchovers") is None:
+        wanted = _without_defaults(wanted, defaults) if is_fast else wanted
+    elif not is_fast or lookup(config, "unable_primary.count_switchovers") is None:
         wanted = _with_defaults(wanted, _FOR_FAULTS)
     return {key: wanted.get(key) for key in {**_FOR_FAULTS, **_FOR_CRASHES} if wanted.get(key) != config.get(key)}
 
@@ -118,10 +118,10 @@ def steps(config: Mapping[str, Any], seconds: int, *, for_faults: bool = True) -
     failsafe mode, so that all members give their consent by the time the short lease depends on it. The value None
     removes a setting. Without `for_faults`, only the timers and failsafe mode change."""
     settings = {key: value for key, value in CHOICES[seconds].items() if key not in _OPTIONAL}
-    faults = change_for_faults(config, seconds) | change_for_replay(config, seconds) if for_faults else {}
+    optional = change_for_faults(config, seconds) | change_for_replay(config, seconds) if for_faults else {}
     old, new = Dynamic(config).timing, Dynamic(settings).timing
     fast = minima(config) is FAST_MINIMA or parse_bool(settings["fast_failover"])
-    between = {
+    intermediate = {
         **settings,
         "ttl": max(old.ttl, new.ttl),
         "loop_wait": min(old.loop_wait, new.loop_wait),
@@ -129,6 +129,6 @@ def steps(config: Mapping[str, Any], seconds: int, *, for_faults: bool = True) -
         "fast_failover": bool(fast),
     }
     if choice_of(config) == seconds and minima(config) is minima(settings):
-        return [faults] if faults else []
-    last = {**settings, **faults}
-    return [last] if Dynamic(between).timing == new else [between, last]
+        return [optional] if optional else []  # The timers are already those of the choice.
+    last = {**settings, **optional}
+    return [last] if Dynamic(intermediate).timing == new else [intermediate, last]

@@ -114,7 +114,7 @@ class Watch(Struct, frozen=True):
     """This member holds the leader lock, so the probes run more often and include a commit."""
     after: float
     """The seconds without a successful probe after which a leader counts as unable."""
-    reserve: bool = True
+    reserve: bool = True  # Keep a ballast file, which reserves disk space for the shutdown checkpoint.
     often: bool = False
     """The failover time is short, so a leader is probed every few seconds."""
     replicated: int = 0
@@ -199,7 +199,7 @@ PLACES = ("data", "wal")
 """The keys of `Vitals.rooms` that every member has."""
 SCARCE = 1 << 20
 """A disk with fewer free bytes counts as full, because 8 kB may still fit while every INSERT fails."""
-_BESIDE_SEGMENT = 64 << 10  # a promotion writes this much in addition to the segment
+_PROMOTION_OVERHEAD = 64 << 10  # a promotion writes this much in addition to the segment
 
 
 def segment_fits(free: int, wal_segment: int) -> bool:
@@ -208,7 +208,7 @@ def segment_fits(free: int, wal_segment: int) -> bool:
     A promotion copies the last segment to the new timeline. Without space for it the server exits, and it exits again
     at the next promotion.
     """
-    return free >= wal_segment + _BESIDE_SEGMENT
+    return free >= wal_segment + _PROMOTION_OVERHEAD
 
 
 def sizes(vitals: Vitals, field: str) -> dict[str, Any]:

@@ -120,7 +120,7 @@ class Member(Struct, frozen=True, dict=True):
         raw = self.data.get("tags")
         if not isinstance(raw, dict):
             return _NO_TAGS
-        return Tags(raw | {name: True for name in TRUE_UNLESS_EMPTY if raw.get(name)})
+        return Tags(raw | {name: True for name in TRUE_UNLESS_EMPTY if raw.get(name)})  # Read them as Patroni does.
 
     @computed_once
     def lsn(self) -> int | None:

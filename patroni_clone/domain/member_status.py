@@ -21,7 +21,7 @@ class ReportedFault(Struct, frozen=True):
 
     why: str
     probe: str
-    no_room: bool
+    no_room: bool  # The disk is full. The JSON field is named `room`, although it is true if there is none.
     unable: bool
 
 
@@ -67,7 +67,7 @@ class MemberStatus(dict[str, Any]):
 
         positions = get("xlog", get("wal"))
         self.has_wal, wal = isinstance(positions, Mapping), _mapping(positions)
-        self.writes_wal = "location" in wal
+        self.writes_wal = "location" in wal  # Only a primary reports this field.
         self.replayed = _number(wal.get("replayed_location"))
         self.position = max(_number(wal.get("location")), _number(wal.get("received_location")), self.replayed)
         self.replayed_timestamp = _string(wal.get("replayed_timestamp"))
@@ -84,13 +84,13 @@ class MemberStatus(dict[str, Any]):
         """The application name and the state of each WAL sender."""
 
         self.watchdog_failed = is_true(get("watchdog_failed"))
-        self.stored_commit_end = _number(get("stored_commit_end"))
+        self.stored_commit_end = _number(get("stored_commit_end"))  # See `ServerSnapshot` for this field.
         self.vetoes = {code: _string(text) for code, text in _mapping(get("election_vetoes")).items()}
-        self.able = is_true(self["able"]) if "able" in self else None
+        self.able = is_true(self["able"]) if "able" in self else None  # See `health.reported_health`.
         self.fault = _fault(get("unable") or get("doubtful"), "unable" in self)
         self.free, self.size = _sizes(get("free")), _sizes(get("size"))
         """The free and the total disk space in bytes, for the data directory and for WAL."""
-        self.lacks_reserve = get("reserve") is False
+        self.lacks_reserve = get("reserve") is False  # The ballast file for a full disk is missing.
 
     @property
     def program(self) -> str:

@@ -46,7 +46,7 @@ class NodeStatus(Struct, frozen=True):
 
     name: str
     scope: str
-    serial: int = 0
+    serial: int = 0  # It increases with each published status; see `Node.wait_for_change`.
     published_at: float = 0.0
     server: ServerSnapshot = field(default_factory=ServerSnapshot)
     cluster: Cluster | None = None
@@ -57,7 +57,7 @@ class NodeStatus(Struct, frozen=True):
     next_run_at: float = 0.0
     dynamic: Dynamic = field(default_factory=Dynamic)
     tags: Tags = field(default_factory=Tags)
-    action: str | None = None
+    action: str | None = None  # This is the name of the running long action.
     scheduled_restart: ScheduledRestart | None = None
     watchdog_failed: bool = False
     failsafe_active: bool = False

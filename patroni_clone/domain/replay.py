@@ -63,14 +63,14 @@ class RateMeter:
     def __init__(self) -> None:
         self.rate = 0
         """The last result in bytes per second, or 0 if there is none."""
-        self._start = (-inf, 0, 0)
+        self._start = (-inf, 0, 0)  # This is the time, replayed and received position at the interval's start.
 
     def sample(self, now: float, replayed: int, received: int, *, waiting: bool) -> None:
         """Add a sample. `waiting` means that a query, a pause or a delay holds the replay, so it shows no rate."""
         since, replayed_before, received_before = self._start
-        if not waiting and now < since + READY_SECONDS:
+        if not waiting and now < since + READY_SECONDS:  # The interval is still too short.
             return
-        self._start = (-inf, 0, 0) if waiting else (now, replayed, received)
+        self._start = (-inf, 0, 0) if waiting else (now, replayed, received)  # This sample begins the next interval.
         if waiting or not 0 < replayed_before < replayed:
             return
         rate = round((replayed - replayed_before) / (now - since))

@@ -87,13 +87,13 @@ def _parse(text: str, local: tzinfo | None, today: date) -> datetime:
     return _localize(moment, zone or local)
 
 
-def _check_complete(text: str, read: list[datetime]) -> None:
+def _check_complete(text: str, probes: list[datetime]) -> None:
     """Raise ValueError unless the string has a complete date, a weekday or a time of day.
 
-    `read` holds the results of parsing it with two different default dates. Any part in which they differ is missing
+    `probes` holds the results of parsing it with two different default dates. Any part in which they differ is missing
     from the string.
     """
-    first, second = read
+    first, second = probes
     if first.date() == second.date() or _WEEKDAY.search(text):
         return
     only_time = (first.month, first.day, second.month, second.day) == (1, 1, 2, 2)
@@ -104,10 +104,10 @@ def _check_complete(text: str, read: list[datetime]) -> None:
 
 def _with_year_first(match: re.Match[str]) -> str:
     one, separator, two, year = match[1], match[2], match[3], match[4]
-    number = int(year) + (2000 if len(year) == 2 else 0) if year else date.today().year
-    orders = [(number, int(two), int(one))]
+    full_year = int(year) + (2000 if len(year) == 2 else 0) if year else date.today().year
+    orders = [(full_year, int(two), int(one))]  # Each is year, month, day. The first reads the day first.
     if separator != ".":
-        orders.append((number, int(one), int(two)))
+        orders.append((full_year, int(one), int(two)))
         if year and len(year) == 2 and separator == "-":
             orders.append((2000 + int(one), int(two), int(year)))
     found = list(dict.fromkeys(_dates(orders)))
@@ -154,13 +154,13 @@ def _in_named_zone(moment: datetime, name: str) -> datetime:
     """Apply an abbreviation. One that is out of season is ambiguous, because people say CET when they mean CEST."""
     from dateutil import tz
 
-    here = moment.replace(tzinfo=tz.gettz(_UNAMBIGUOUS_ZONES[name]))
-    fixed = _with_fixed_offset(here)
-    if here.tzname() == name:
-        return fixed
+    in_zone = moment.replace(tzinfo=tz.gettz(_UNAMBIGUOUS_ZONES[name]))
+    local = _with_fixed_offset(in_zone)
+    if in_zone.tzname() == name:
+        return local
     summer = (name.endswith("ST") and name not in ("NZST", "JST")) or name == "NZDT"
-    strict = fixed.replace(tzinfo=timezone((fixed.utcoffset() or timedelta()) + timedelta(hours=1 if summer else -1)))
-    raise TwoReadings(strict.isoformat(), fixed.isoformat())
+    literal = local.replace(tzinfo=timezone((local.utcoffset() or timedelta()) + timedelta(hours=1 if summer else -1)))
+    raise TwoReadings(literal.isoformat(), local.isoformat())
 
 
 def _localize(moment: datetime, zone: tzinfo | None) -> datetime:

@@ -124,7 +124,7 @@ class SlotInfo(Struct, frozen=True):
     name: str
     type: str
     active: bool = False
-    xmin: bool = False
+    xmin: bool = False  # True if the slot has an xmin, and so holds back vacuum.
     restart_lsn: int | None = None
     confirmed_flush_lsn: int | None = None
     wal_status: str | None = None
@@ -363,7 +363,7 @@ class ServerSnapshot(Struct, frozen=True):
     @property
     def outdated(self) -> bool:
         """True if the running version differs from the installed one, so that a restart would change it."""
-        return 0 < self.server_version != self.installed_version > 0
+        return 0 < self.server_version != self.installed_version > 0  # Both must be known.
 
     @property
     def position(self) -> int:

@@ -1,4 +1,6 @@
-"""The interface through which the loop observes and controls the local PostgreSQL server. See also `ports`."""
+"""The interface through which the loop observes and controls the local PostgreSQL server. See also `ports`.
+
+`postgresql.facade` implements it. The values that it accepts and returns are described in `domain.server`."""
 
 from __future__ import annotations
 

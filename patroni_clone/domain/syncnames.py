@@ -49,7 +49,7 @@ def standby_name(member: str) -> str:
     if len(member) <= _LONGEST and member.isascii() and member.isprintable():
         return member
     plain = "".join(letter if letter.isascii() and letter.isprintable() else "_" for letter in member)
-    return f"{plain[: _LONGEST - 9]}{ALTERED}{crc32(member.encode(errors='replace')):08x}"
+    return f"{plain[: _LONGEST - 9]}{ALTERED}{crc32(member.encode(errors='replace')):08x}"  # The suffix takes 9 bytes.
 
 
 @lru_cache(maxsize=1024)
@@ -99,7 +99,7 @@ def _name_list(tokens: list[tuple[str, str]]) -> tuple[tuple[str, ...], bool] | 
     """Return the names in a comma-separated list and whether it has `*`, or None if it is not such a list."""
     names, star = [], False
     for index, (kind, text) in enumerate(tokens):
-        if index % 2:
+        if index % 2:  # Names and commas alternate.
             if text != "," or kind != "mark":
                 return None
         elif kind in ("star", "name") and text == "*":  # quoted or not, it means any standby
@@ -108,7 +108,7 @@ def _name_list(tokens: list[tuple[str, str]]) -> tuple[tuple[str, ...], bool] | 
             names.append(text)
         else:
             return None
-    return (tuple(names), star) if len(tokens) % 2 else None
+    return (tuple(names), star) if len(tokens) % 2 else None  # The list must not be empty or end in a comma.
 
 
 @lru_cache(maxsize=64)
@@ -127,5 +127,5 @@ def parse_standby_names(value: str) -> SyncNames | None:
     if len(rest) > 3 and rest[0][0] == "number" and rest[1] == ("mark", "(") and rest[-1] == ("mark", ")"):
         listed = _name_list(rest[2:-1])
         return SyncNames(type_, int(rest[0][1]), *listed) if listed else None
-    listed = _name_list(rest) if rest is tokens else None
+    listed = _name_list(rest) if rest is tokens else None  # A plain list is valid only without FIRST or ANY.
     return SyncNames("priority", 1, *listed) if listed else None

@@ -113,5 +113,5 @@ class Tags(Struct, frozen=True, dict=True):
             if name not in _FLAGS:
                 result[name] = value
             elif value is not None and (is_true(value) or self.raw.get(_FLAGS[name]) is not None):
-                result[name] = is_true(value)
+                result[name] = is_true(value)  # False has an effect only if it overrides a priority tag.
         return result

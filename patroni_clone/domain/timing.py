@@ -90,7 +90,7 @@ def adjusted_by_timer(dynamic: Mapping[str, Any]) -> tuple[Timing, dict[str, str
         values[name] = value
     ttl, loop_wait, retry_timeout = values["ttl"], values["loop_wait"], values["retry_timeout"]
     rule = 'Violated the rule "loop_wait + 2*retry_timeout <= ttl", where'
-    if 1 + 2 * retry_timeout > ttl:
+    if 1 + 2 * retry_timeout > ttl:  # Even the shortest `loop_wait` would not fit.
         fitting = (ttl - 1) // 2
         warnings[""] = (
             f"{rule} ttl={ttl}. Adjusting loop_wait from {loop_wait} to 1 and retry_timeout from "

@@ -143,12 +143,12 @@ def _in_base_unit(number: str, unit: str, base_unit: str | None) -> float | None
     factor = _unit_factor(unit, base_unit)
     if factor is None:
         return None
-    below = _smaller_unit(unit)
-    if below and amount != int(amount):
+    smaller = _smaller_unit(unit)
+    if smaller and amount != int(amount):
         # PostgreSQL rounds a fractional value to the next smaller unit before it converts it.
-        below_factor = _unit_factor(below[0], base_unit)
-        if below_factor is not None:
-            return round(amount * below[1]) * below_factor
+        smaller_factor = _unit_factor(smaller[0], base_unit)
+        if smaller_factor is not None:
+            return round(amount * smaller[1]) * smaller_factor
     return amount * factor
 
 
@@ -189,8 +189,8 @@ def in_units_of_postgres(value: object, base_unit: str | None) -> str | None:
     match = _NUMBER.match(value) if isinstance(value, str) and len(value) < 100 else None
     if match is None or not match[2] or not base_unit:
         return None
-    sized = base_unit.lstrip("0123456789") in _MEMORY_UNITS
-    unit = (_SIZES if sized else _TIMES).get(match[2] if not sized and len(match[2]) == 1 else match[2].lower())
+    is_size = base_unit.lstrip("0123456789") in _MEMORY_UNITS
+    unit = (_SIZES if is_size else _TIMES).get(match[2] if not is_size and len(match[2]) == 1 else match[2].lower())
     return None if unit is None else f"{match[1]}{unit}"
 
 
@@ -223,7 +223,7 @@ def split_host_port(address: str, default_port: int | None = None) -> tuple[str,
         raise AddressError(address, "the host is missing")
     host, separator, port = text.rpartition(":")
     if not separator or text.endswith("]") or (text.count(":") > 1 and is_ipv6(text) and not _ends_in_port(host, port)):
-        host, port = text, ""
+        host, port = text, ""  # There is no port, and any colons belong to an IPv6 address.
     if not port.strip():
         if default_port is None:
             hint = f". Write [{text}]:PORT" if is_ipv6(text) else ""
@@ -235,10 +235,10 @@ def split_host_port(address: str, default_port: int | None = None) -> tuple[str,
         number = int(port)
     hosts = [part.strip() for part in host.split(",")]
     for n, part in enumerate(hosts[:-1]):
-        own = re.fullmatch(r"([^:]+|\[.*\]):([0-9]+)", part)
-        if own and int(own[2]) != number:
+        with_port = re.fullmatch(r"([^:]+|\[.*\]):([0-9]+)", part)
+        if with_port and int(with_port[2]) != number:
             raise AddressError(address, "all hosts share one port, which must come last", "HOST,HOST:PORT")
-        hosts[n] = own[1] if own else part
+        hosts[n] = with_port[1] if with_port else part
     return ",".join(part.strip("[]") for part in hosts), number
 
 
@@ -296,8 +296,8 @@ def format_time(time: datetime) -> str:
 
 def format_error(error: BaseException) -> str:
     """Return the message of an exception. That of a system call has no ``[Errno 111]``, which only repeats it."""
-    system = isinstance(error, OSError) and error.filename is None
-    return (system and getattr(error, "strerror", None)) or str(error) or type(error).__name__
+    is_system_call = isinstance(error, OSError) and error.filename is None
+    return (is_system_call and getattr(error, "strerror", None)) or str(error) or type(error).__name__
 
 
 def format_version(number: int) -> str:

@@ -62,13 +62,13 @@ def _drop_implausible_timelines(
     """Return the history without timelines far beyond those of the members, and a message if there were any.
 
     Such rows would demote the leader, and the next promotion would skip all timeline numbers up to them."""
-    known = max((m.timeline or 0 for m in members), default=0)
-    known = max(known, announced or 0)
-    if not known or history.timeline <= known + _MISSED_TIMELINES:
+    newest = max((m.timeline or 0 for m in members), default=0)
+    newest = max(newest, announced or 0)
+    if not newest or history.timeline <= newest + _MISSED_TIMELINES:
         return history, None
-    rows = tuple(row for row in history.rows if (parse_int(row[0]) or 0) < known + _MISSED_TIMELINES)
+    rows = tuple(row for row in history.rows if (parse_int(row[0]) or 0) < newest + _MISSED_TIMELINES)
     problem = (
-        f"history: timeline {history.timeline} is far beyond {known}, the newest timeline of any member, so the key "
+        f"history: timeline {history.timeline} is far beyond {newest}, the newest timeline of any member, so the key "
         "is ignored"
     )
     return History(rows, history.revision), problem
@@ -76,9 +76,9 @@ def _drop_implausible_timelines(
 
 def _parse(key: str, raw: RawKey) -> tuple[Any, str | None]:
     """Return the parsed value of a key, or None if it has no usable one, and a description of any problem."""
-    limit = unreadable(raw.value)
-    if limit is not None:
-        return _parse(key, RawKey("", raw.revision, raw.session))[0], f"{key}: {limit}, ignored"
+    why_unreadable = unreadable(raw.value)
+    if why_unreadable is not None:
+        return _parse(key, RawKey("", raw.revision, raw.session))[0], f"{key}: {why_unreadable}, ignored"
     if key.startswith(MEMBERS):
         name = key[len(MEMBERS) :]
         return parse_member(name, raw) if name and "/" not in name else (None, None)
@@ -125,30 +125,30 @@ class ViewBuilder:
             self._members = tuple([values[key] for key in sorted(values) if key.startswith(MEMBERS)])
 
     def _assemble(self) -> Cluster:
-        keys, found, problems = self._keys, self._values, self._problems
-        leader, status, initialize = keys.get(LEADER), found.get(STATUS), keys.get(INITIALIZE)
+        keys, parsed, problems = self._keys, self._values, self._problems
+        leader, status, initialize = keys.get(LEADER), parsed.get(STATUS), keys.get(INITIALIZE)
         if LEGACY_OPTIME in keys:  # it is used only if `/status` does not exist
             if STATUS not in keys:
-                status = found.get(LEGACY_OPTIME)
+                status = parsed.get(LEGACY_OPTIME)
             else:
                 problems = {key: problem for key, problem in problems.items() if key != LEGACY_OPTIME}
-        history, status = found.get(HISTORY), status or Status()
+        history, status = parsed.get(HISTORY), status or Status()
         if history is not None:
             history, problem = _drop_implausible_timelines(history, self._members, status.announced)
             problems = {**problems, HISTORY: problem} if problem else problems
         return Cluster(
             initialize=initialize.value if initialize else None,
-            config=found.get(CONFIG),
+            config=parsed.get(CONFIG),
             leader=Leader(leader.value, leader.revision, leader.session) if leader and leader.value else None,
             status=status,
             members=self._members,
-            failover=found.get(FAILOVER),
-            sync=found.get(SYNC) or SyncState(),
+            failover=parsed.get(FAILOVER),
+            sync=parsed.get(SYNC) or SyncState(),
             history=history,
-            failsafe=found.get(FAILSAFE),
+            failsafe=parsed.get(FAILSAFE),
             problems=tuple(sorted(problems.values())),
             initialize_revision=initialize.revision if initialize else 0,
-            upgrade=found.get(UPGRADE),
+            upgrade=parsed.get(UPGRADE),
             unread=tuple(sorted(problems)),
-            restore=found.get(RESTORE),
+            restore=parsed.get(RESTORE),
         )

@@ -91,12 +91,12 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
                 problem = f"scheduled_at {data['scheduled_at']!r} is not a timestamp with a time zone"
                 return None, f"failover: {problem}, so it is ignored"
         names = [data.get(k) if isinstance(data.get(k), str) else None for k in ("leader", "member", "site")]
-        site = None if names[1] else names[2] or None
+        site = None if names[1] else names[2] or None  # A named candidate overrides the site.
         hold = data["hold"] if data.get("hold") in HOLD_MODES else ""
         replay_wait = parse_wait_seconds(data.get(REPLAY_WAIT))
         request = Failover(names[0] or None, names[1] or None, scheduled, raw.revision, site, hold, replay_wait)
         return (None if request.empty else request), None
-    if data is None and ":" in text and not text.startswith(("{", "[", '"')):
+    if data is None and ":" in text and not text.startswith(("{", "[", '"')):  # The old form is `leader:candidate`.
         leader, _, candidate = text.partition(":")
         request = Failover(leader.strip() or None, candidate.strip() or None, None, raw.revision)
         return (None if request.empty else request), None
@@ -149,13 +149,13 @@ def parse_history(raw: RawKey) -> tuple[History | None, str | None]:
     if not isinstance(data, list) or not all(isinstance(row, list) and len(row) >= 3 for row in data):
         return None, "history: not a list of [timeline, LSN, reason, ...], so it is ignored"
     rows: list[tuple[Any, ...]] = []
-    newest: int | None = None
+    later: int | None = None
     for row in reversed(data):  # in a conflict, the newer row wins
         timeline, lsn = parse_int(row[0]), parse_int(row[1])
-        if timeline is not None and (not lsn or lsn < 0 or timeline < 1 or (newest is not None and timeline >= newest)):
+        if timeline is not None and (not lsn or lsn < 0 or timeline < 1 or (later is not None and timeline >= later)):
             continue  # an LSN must be positive, and timelines must increase from 1
         rows.append(tuple(row))
-        newest = newest if timeline is None else timeline
+        later = later if timeline is None else timeline
     problem = None if len(rows) == len(data) else "history: contains impossible entries, which are ignored"
     return History(tuple(reversed(rows)), raw.revision), problem
 

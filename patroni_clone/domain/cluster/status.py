@@ -41,7 +41,7 @@ class CleanStop(Struct, frozen=True):
             return False  # WAL past the end of an older timeline has diverged
         if timeline == self.timeline and begun and self.begun and begun != self.begun:
             return False  # the remote server and a member of its standby cluster have used the same timeline number
-        return position >= self.needed or 0 < self.timeline < timeline
+        return position >= self.needed or 0 < self.timeline < timeline  # A later timeline counts as sufficient.
 
 
 class Followed(Struct, frozen=True):
@@ -154,7 +154,10 @@ class Status(Struct, frozen=True):
         return encode_often(content)
 
     def filled_from(self, last: Status) -> Status:
-        """Return this status with the fields that are None filled in from the last known status."""
+        """Return this status with the fields that are None filled in from the last known status.
+
+        An empty value, such as a `Demotion` with timeline 0, removes the field. `announced_by` and `lossless_since` are
+        kept or replaced together with `announced`."""
         return Status(
             self.optime,
             last.slots if self.slots is None else self.slots,
@@ -177,16 +180,16 @@ class Status(Struct, frozen=True):
 
         The cluster may have been promoted for a while and then demoted again. A member that was down during the
         demotion still has the WAL of that period, on a timeline that all others have abandoned. A later leader's
-        timeline is different: it never begins before `followed`, because each promotion lowers `followed` to the new
+        timeline is different: it never begins before `last`, because each promotion lowers `last` to the new
         leader's position."""
         last = self.followed
         if last is None:
             return timeline, position, begun
-        if timeline > last.timeline:
-            apart = timeline <= (self.announced or 0) and 0 < begun < last.position
-        else:
-            apart = 0 < last.begun < position and (timeline < last.timeline or begun not in (0, last.begun))
-        if not apart or not timeline:
+        if timeline > last.timeline:  # It has diverged if a member began that timeline before the followed position.
+            diverged = timeline <= (self.announced or 0) and 0 < begun < last.position
+        else:  # It has diverged if it has WAL past the start of the followed timeline, but on another one.
+            diverged = 0 < last.begun < position and (timeline < last.timeline or begun not in (0, last.begun))
+        if not diverged or not timeline:
             return timeline, position, begun
         return last.timeline, min(filter(None, (position, begun, last.begun))), last.begun
 

@@ -75,8 +75,8 @@ class SyncState(Struct, frozen=True):
     """The members that can be promoted without losing a commit. `revision` is None if the key does not exist."""
 
     leader: str | None = None
-    voters: tuple[str, ...] = ()
-    quorum: int = 0
+    voters: tuple[str, ...] = ()  # These are the synchronous standbys.
+    quorum: int = 0  # In quorum mode, a candidate needs the votes of this many other members.
     revision: int | None = None
     cross_site_mode: str = "any"
     """The value of `synchronous_cross_site` that the leader applied when it wrote the key."""
@@ -121,7 +121,7 @@ class Cluster(Struct, frozen=True, dict=True):
     failover: Failover | None = None
     sync: SyncState = SyncState()
     history: History | None = None
-    failsafe: Mapping[str, str] | None = None
+    failsafe: Mapping[str, str] | None = None  # This maps the members of failsafe mode to their REST API URLs.
     problems: tuple[str, ...] = ()
     initialize_revision: int = 0
     upgrade: Upgrade | None = None
