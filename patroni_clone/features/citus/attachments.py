@@ -52,7 +52,7 @@ class CitusMember:
         if context.group == COORDINATOR:
             coordinator = Coordinator(context)
             self._wake = coordinator.wake
-            self.hooks = Hooks(prepare=lambda plan: False)
+            self.hooks = Hooks(prepare=lambda plan: False)  # A stop of the coordinator holds no writes.
             self.rest = RestFeature(endpoints=events.endpoints(coordinator.receive), members=coordinator.members)
         else:
             worker = Worker(context)
@@ -72,11 +72,11 @@ class CitusMember:
     def _check(self) -> None:
         """Publish a primary's warnings as remarks. They are checked once a minute, and after each reload."""
         runtime = self._context.server
-        settings, (checked, valid) = runtime.settings, self._checked
+        settings, (checked_settings, next_check) = runtime.settings, self._checked
         if not self._context.is_primary():
-            runtime.remarks.put("citus")
-            self._checked = None, valid
-        elif checked is not settings or not valid.remaining():
+            runtime.remarks.put("citus")  # Without a text, this removes the remarks.
+            self._checked = None, next_check
+        elif checked_settings is not settings or not next_check.remaining():
             with suppress(QueryError):  # the core reports a server that does not answer
                 found = list(server.warnings(self._context))
                 for text in found:

@@ -1,7 +1,9 @@
 """Keeps pg_dist_node equal to the DCS, and holds the writes to a worker while its primary changes.
 
-One thread changes the table, so at most one transaction is open, and the HA loop never waits for it.
-"""
+One thread changes the table, so at most one transaction is open, and the HA loop never waits for it. A *hold* is such a
+transaction that stays open. It has changed the row of a worker's primary, so Citus makes the writes to that worker
+wait. The event `before_demote` or `before_promote` begins it (see `events`). It is committed when the group has a
+primary again, and rolled back at its timeout."""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ _ATTEMPTS = 3
 
 @dataclass
 class _Request:
-    """An event that waits for its turn."""
+    """An event that waits for its turn. `timeout` and `cooldown` are those of the `Event`, with their defaults."""
 
     event: Event
     timeout: float
@@ -69,9 +71,9 @@ class Coordinator:
         self._lock = threading.Lock()
         self._requests: dict[int, _Request] = {}  # the newest of each group
         self._hold: _Hold | None = None
-        self._members: tuple[tuple[Member, ...], Deadline] = (), Deadline(0)
+        self._members: tuple[tuple[Member, ...], Deadline] = (), Deadline(0)  # They expire at the deadline.
         self._log = LogOnce(logger)
-        self._failed: set[Change] = set()
+        self._failed: set[Change] = set()  # These changes failed in the last run of `_reconcile`.
 
     # ------------------------------------------------------------------------------------ for other threads
 
@@ -104,8 +106,8 @@ class Coordinator:
 
     def members(self) -> Sequence[Member]:
         """Return the members of all groups, if they were read within `ttl`."""
-        members, valid = self._members
-        return members if valid.remaining() else ()
+        members, expiry = self._members
+        return members if expiry.remaining() else ()
 
     def _refresh_members(self) -> None:
         """Read the members for the allowlist before they expire. A change of the table may take longer than `ttl`."""
@@ -122,6 +124,7 @@ class Coordinator:
             raise
 
     def _work_once(self) -> float | None:
+        """Handle the events, then check the hold or else reconcile the table. Return the seconds until the next run."""
         if not self._context.is_primary():
             self._step_down()
             return None
@@ -131,11 +134,11 @@ class Coordinator:
             self._check_hold(self._hold)
         if self._hold is not None:
             return _POLL_SECONDS
-        return 0 if self._requests else self._reconcile()
+        return 0 if self._requests else self._reconcile()  # With 0, the task runs again at once.
 
     def _step_down(self) -> None:
         self._roll_back()
-        self._context.server.remarks.put(_REMARKS)
+        self._context.server.remarks.put(_REMARKS)  # Without a text, this removes the remarks.
         with self._lock:
             requests, self._requests = self._requests, {}
         for request in requests.values():
@@ -191,21 +194,21 @@ class Coordinator:
         event, hold = request.event, self._hold
         leader = self._read_group(event.group).leader_member
         address = rules.address_of(leader)
-        if leader is None or leader.name != event.leader or address is None:
+        if leader is None or leader.name != event.leader or address is None:  # The event is outdated or unusable.
             return
         stopping = event if event.type == "before_demote" else None
         if hold is not None and event.type == "after_promote":
             self._end_hold(hold, address)
-        elif hold is not None:
+        elif hold is not None:  # The writes are already held.
             hold.stopping = stopping
         elif (row := rules.primary_row(rows := self._table.rows(), event.group)) is None:
-            return
-        elif event.type != "after_promote":
+            return  # The group is not in the table yet, and `_reconcile` adds it.
+        elif event.type != "after_promote":  # Begin a hold, by an update that is not committed.
             self._table.begin(request.cooldown, idle=request.timeout)
             self._table.update(Move(row, row.address.demoted), request.cooldown)
             self._hold = _Hold(row, request.cooldown, Deadline(request.timeout), stopping)
             logger.info("Holding the writes to group %d for at most %g seconds", event.group, request.timeout)
-        elif row.address != address:
+        elif row.address != address:  # The promotion has happened without a hold.
             self._apply(rules.move_to(rows, row, address), request.cooldown)
 
     def _check_hold(self, hold: _Hold) -> None:
@@ -219,7 +222,7 @@ class Coordinator:
             cluster = self._context.state.parts.dcs.read_group(group, max(hold.deadline.remaining(), _POLL_SECONDS))
             address = rules.running_primary(cluster)
             if address is None:
-                hold.stopping = None
+                hold.stopping = None  # The announced stop has happened, so the next running primary ends the hold.
             elif not hold.awaits_stop(cluster.leader_member):
                 self._end_hold(hold, address)
         except DcsError as error:
@@ -262,11 +265,11 @@ class Coordinator:
             tried.add(change)
             if problem := self._try(change):
                 failed[change] = problem
-        urgent = any(isinstance(change, Move) for change in failed.keys() - self._failed)
+        has_new_failed_move = any(isinstance(change, Move) for change in failed.keys() - self._failed)
         # A single failure is normal while a server starts or stops, so only a repeated one becomes a remark.
         self._context.server.remarks.put(_REMARKS, *(text for change, text in failed.items() if change in self._failed))
         self._failed = set(failed)
-        return _RETRY_SECONDS if urgent else None
+        return _RETRY_SECONDS if has_new_failed_move else None
 
     def _plan(self) -> list[Change]:
         wanted = rules.wanted_rows(self._read_groups())

@@ -111,11 +111,11 @@ def wanted_rows(groups: Mapping[int, Cluster]) -> dict[int, Wanted]:
         - set(primaries.values())
         for group in primaries
     }
-    claims = Counter([*primaries.values(), *(address for found in standbys.values() for address in found)])
+    uses = Counter([*primaries.values(), *(address for found in standbys.values() for address in found)])
     return {
-        group: Wanted(primary, frozenset(address for address in standbys[group] if claims[address] == 1))
+        group: Wanted(primary, frozenset(address for address in standbys[group] if uses[address] == 1))
         for group, primary in primaries.items()
-        if claims[primary] == 1
+        if uses[primary] == 1
     }
 
 
@@ -148,6 +148,7 @@ def plan(rows: Sequence[Row], wanted: Mapping[int, Wanted]) -> list[Change]:
 
 
 def _secondary_changes(rows: Sequence[Row], group: int, goal: Wanted, taken: set[Address]) -> list[Change]:
+    """Return the changes to a group's secondaries. Surplus rows are reused for missing addresses where possible."""
     surplus = [r for r in rows if r.group == group and r.role == SECONDARY and r.address not in goal.secondaries]
     missing = sorted(goal.secondaries - taken)
     return [

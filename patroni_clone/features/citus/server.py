@@ -38,8 +38,8 @@ def missing_extension(settings: PgSettings) -> str:
     if _DIRECTORY_PARAMETERS & {str(name).lower() for name in settings.parameters}:
         return ""
     answer = run_tool([settings.program("initdb"), "--show"], data_dir=os.devnull)
-    shared = re.search(r"^share_path=(.+)$", answer.stderr, re.MULTILINE)
-    if shared is None or os.path.exists(control := os.path.join(shared[1], "extension", "citus.control")):
+    share_path = re.search(r"^share_path=(.+)$", answer.stderr, re.MULTILINE)
+    if share_path is None or os.path.exists(control := os.path.join(share_path[1], "extension", "citus.control")):
         return ""
     return (
         f"The configuration has a citus section, but the Citus extension is not installed: {control} does not exist. "
@@ -57,7 +57,7 @@ def required_parameters(settings: PgSettings, configured: Mapping[str, str]) -> 
         "wal_level": "logical",
         "citus.local_hostname": str(settings.local_conn_kwargs().get("host") or "localhost"),
     }
-    if given["max_prepared_transactions"] == "0":
+    if given["max_prepared_transactions"] == "0":  # Citus needs two-phase commits.
         required["max_prepared_transactions"] = str(2 * int(given["max_connections"]))
     return {name: value for name, value in configured.items() if name.lower() not in required} | required
 

@@ -46,7 +46,7 @@ SELECT pid, pg_cancel_backend(pid) FROM (
 """
 """Citus records the replication slot (type 3) of each move or split in pg_dist_cleanup, and the session that runs the
 operation holds an advisory lock of class 10 on its number."""
-_CANCELLED = "57014"
+_QUERY_CANCELED = "57014"
 _MARGIN_SECONDS = 10.0
 """The time for a statement that waits for nothing, and by which each outer limit exceeds the inner one."""
 _WATCH_SECONDS = 0.5
@@ -66,8 +66,8 @@ class NodeTable:
         self._conn_kwargs, self._stepped_down = conn_kwargs, stepped_down
         self._session = Connection(conn_kwargs, "Patroni citus")
         self._in_transaction = False
-        self._seconds = _MARGIN_SECONDS
-        self._add_seconds = _FIRST_ADD_SECONDS
+        self._query_timeout = _MARGIN_SECONDS
+        self._add_timeout = _FIRST_ADD_SECONDS
         self._log = LogOnce(logger)
 
     def rows(self) -> list[Row]:
@@ -100,10 +100,10 @@ class NodeTable:
 
         A new primary receives the definitions of all distributed objects, which can take long. Its time limit
         therefore doubles each time that it was too short."""
-        slow = isinstance(change, Add) and change.role == PRIMARY
-        self._set_limits(self._add_seconds if slow else cooldown + _MARGIN_SECONDS, cooldown, 0)
+        adds_primary = isinstance(change, Add) and change.role == PRIMARY
+        self._set_limits(self._add_timeout if adds_primary else cooldown + _MARGIN_SECONDS, cooldown, 0)
         # Citus changes secondaries only in transactional mode. The other mode exists for adding a primary.
-        self._query(_SYNC_MODE, (None if slow else "transactional",))
+        self._query(_SYNC_MODE, (None if adds_primary else "transactional",))
         arguments: tuple[object, ...]
         if isinstance(change, Add):
             statement = "SELECT pg_catalog.citus_add_node(%s, %s, %s, %s, 'default')"
@@ -115,8 +115,8 @@ class NodeTable:
         try:
             self._run_watched(str(change), statement, arguments, must_cancel)
         except QueryError as error:
-            if slow and error.sqlstate == _CANCELLED and time.monotonic() >= began + self._add_seconds:
-                self._add_seconds = min(2 * self._add_seconds, 86400)
+            if adds_primary and error.sqlstate == _QUERY_CANCELED and time.monotonic() >= began + self._add_timeout:
+                self._add_timeout = min(2 * self._add_timeout, 86400)
             raise
 
     def cancel_shard_moves(self, group: int) -> list[int]:
@@ -124,12 +124,13 @@ class NodeTable:
         return [pid for pid, cancelled in self._query(_CANCEL_SHARD_MOVES, (group,)) if cancelled]
 
     def _set_limits(self, statement: float, lock: float, idle: float) -> None:
+        """Set the session's statement, lock and idle-in-transaction timeouts, in seconds. 0 means no limit."""
         self._query(_LIMITS, [str(round(seconds * 1000)) for seconds in (statement, lock, idle)])
-        self._seconds = statement + _MARGIN_SECONDS
+        self._query_timeout = statement + _MARGIN_SECONDS
 
     def _query(self, statement: str, arguments: Sequence[object] | None = None) -> list[tuple[Any, ...]]:
         # A new session would run the rest of a transaction in autocommit mode.
-        return self._session.query(statement, arguments, timeout=self._seconds, connect=not self._in_transaction)
+        return self._session.query(statement, arguments, timeout=self._query_timeout, connect=not self._in_transaction)
 
     def _run_watched(
         self, what: str, statement: str, arguments: Sequence[object], must_cancel: Callable[[], bool] = lambda: False

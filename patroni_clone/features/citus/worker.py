@@ -1,8 +1,9 @@
 """Reports each change of a worker's primary to the coordinator.
 
-One thread sends the events, so they arrive in order. None is repeated, and a promotion never waits for one, because
-the coordinator also learns of every change from the DCS.
-"""
+One thread sends the events, so they arrive in order. None is repeated, and a promotion never waits for one, because the
+coordinator also learns of every change from the DCS. In a planned stop, the hand-over calls `_prepare` and then
+`_before_stop`, which waits until the coordinator holds the writes. `after_promote` releases them, so it is also sent
+after an aborted stop."""
 
 from __future__ import annotations
 
@@ -37,11 +38,11 @@ class Worker:
         self._task = Task("citus", self._send_due)
         self.wake = self._task.wake
         self._lock = threading.Lock()
-        self._due: tuple[EventType, threading.Event] | None = "after_promote", threading.Event()
+        self._next_event: tuple[EventType, threading.Event] | None = "after_promote", threading.Event()
         """The next event, which replaces an unsent one, and the signal that it has been sent."""
         self._plan: Plan | None = None
-        self._waiting = False
-        self._stop = self._stop_ended = ""
+        self._awaits_hold = False
+        self._stop_id = self._ended_stop_id = ""
         """The IDs of the last announced stop, and of the last one that is over. See `STOP_ENDED`."""
         self.hooks = Hooks(
             prepare=self._prepare,
@@ -52,7 +53,7 @@ class Worker:
         )
 
     def member_fields(self) -> dict[str, object]:
-        fields = {PREPARING: self._waiting, STOP_ENDED: self._stop_ended}
+        fields = {PREPARING: self._awaits_hold, STOP_ENDED: self._ended_stop_id}
         return {name: value for name, value in fields.items() if value}
 
     def _prepare(self, plan: Plan) -> bool:
@@ -60,7 +61,7 @@ class Worker:
         request = candidates.requested(self._context.state.view)
         if not plan.planned and plan.name == SWITCHOVER.name and request and not request.leader:
             self._hold_writes(plan, _SHORT_SECONDS)  # a manual failover, although this primary may be healthy
-        return plan.planned
+        return plan.planned  # If this is False, the hand-over skips `_before_stop`.
 
     def _before_stop(self, name: str) -> None:
         if self._plan is not None:
@@ -70,33 +71,33 @@ class Worker:
         """Wait until the coordinator holds the writes. The wait ends at once if the leader lock is not renewed."""
         if plan.cancelled():
             return
-        sent, deadline, quiet = self._queue("before_demote"), Deadline(seconds), Deadline(_ANNOUNCE_SECONDS)
+        sent, deadline, log_after = self._queue("before_demote"), Deadline(seconds), Deadline(_ANNOUNCE_SECONDS)
         try:
             while not sent.wait(_POLL_SECONDS) and deadline.remaining() and not plan.cancelled():
-                if plan.planned and not self._waiting and not quiet.remaining():
+                if plan.planned and not self._awaits_hold and not log_after.remaining():
                     logger.info("Waiting for the coordinator to hold the writes to this group")
-                    self._waiting = True
+                    self._awaits_hold = True
                     self._context.state.wake()  # the loop publishes that, because a DCS write could block this thread
         finally:
-            self._waiting = False
+            self._awaits_hold = False
 
     def _queue(self, kind: EventType) -> threading.Event:
         sent = threading.Event()
         with self._lock:
-            self._due = kind, sent
+            self._next_event = kind, sent
             if kind == "before_demote":
-                self._stop = os.urandom(4).hex()
+                self._stop_id = os.urandom(4).hex()
             elif kind == "after_promote":
-                self._stop_ended = self._stop
+                self._ended_stop_id = self._stop_id
         self.wake()
         return sent
 
     def _send_due(self) -> None:
         """Send the next event. `after_promote` stays due until the server is running as the primary."""
         with self._lock:
-            if self._due is None or (self._due[0] == "after_promote" and not self._context.is_primary()):
+            if self._next_event is None or (self._next_event[0] == "after_promote" and not self._context.is_primary()):
                 return
-            (kind, sent), self._due = self._due, None
+            (kind, sent), self._next_event = self._next_event, None
         try:
             if problem := self._send(kind):
                 logger.warning("Could not send %s to the Citus coordinator, continuing without it: %s", kind, problem)
@@ -106,7 +107,7 @@ class Worker:
     def _send(self, kind: EventType) -> str:
         """Send one event, and return an error message or ''."""
         context, timing = self._context, self._context.config.timing
-        event = Event(kind, context.group, context.name, timing.ttl, timing.retry_timeout, self._stop)
+        event = Event(kind, context.group, context.name, timing.ttl, timing.retry_timeout, self._stop_id)
         seconds = timing.ttl if kind == "before_demote" else _SHORT_SECONDS
         try:
             leader = context.state.parts.dcs.read_group(COORDINATOR).leader_member

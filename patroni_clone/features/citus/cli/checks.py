@@ -1,4 +1,6 @@
-"""Compares pg_dist_node with the DCS, and looks for conditions that block or endanger a Citus cluster."""
+"""Compares pg_dist_node with the DCS, and looks for conditions that block or endanger a Citus cluster.
+
+The last argument of a warning, "citus", is a broader ID by which `accepted_findings` can also accept it."""
 
 from __future__ import annotations
 
@@ -154,8 +156,8 @@ def _check_leader(group: int, name: str | None, facts: GroupFacts, database: str
         yield _UNQUERIED(name, database=database, group=group, problem=facts.problem)
     elif not facts.installed:
         yield _NO_EXTENSION(name, database=database, group=group)
-    if old := [(gid, seconds) for gid, seconds in facts.prepared if seconds >= OLD_PREPARED_SECONDS]:
-        (gid, seconds), more = old[0], f" and {len(old) - 1} more" if len(old) > 1 else ""
+    if old_prepared := [(gid, seconds) for gid, seconds in facts.prepared if seconds >= OLD_PREPARED_SECONDS]:
+        (gid, seconds), more = old_prepared[0], f" and {len(old_prepared) - 1} more" if len(old_prepared) > 1 else ""
         yield _OLD_PREPARED(name, gid=gid, more=more, group=group, seconds=seconds)
     if facts.password_differs:
         yield _PASSWORD(name, group=group)

@@ -37,7 +37,7 @@ class GroupFacts(Struct, frozen=True):
     login_missing: bool = False
     """The superuser has a password in the configuration, but no row in pg_dist_authinfo."""
     password_differs: bool = False
-    plugin_refused: bool = False
+    plugin_refused: bool = False  # The parameter `output_plugin_libraries` lacks citus.
 
 
 def collect(groups: Mapping[int, Cluster], database: str, login: Credentials) -> dict[int, GroupFacts]:
