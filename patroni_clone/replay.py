@@ -44,21 +44,21 @@ class Replayed(Struct, frozen=True):
     place: str
     obs: Observation
     decision: Decision
-    recorded: Any
+    recorded: Any  # This and `now` are the two decisions in their JSON form.
     now: Any
     reworded: bool = False
     """Another release has made the recording, so its messages may be worded differently."""
 
     @property
     def same(self) -> bool:
-        return bool(self._wording(_comparable(self.recorded)) == self._wording(_comparable(self.now)))
+        return bool(self._without_wording(_comparable(self.recorded)) == self._without_wording(_comparable(self.now)))
 
-    def _wording(self, value: Any) -> Any:
+    def _without_wording(self, value: Any) -> Any:
         """Return the encoded value, with its sentences blanked if they may have been reworded."""
         if self.reworded and isinstance(value, dict):
             shared = ((k, v) for k, v in value.items() if (value.get("$"), k) not in _LATER_FIELDS)
-            return {k: "" if k in _SENTENCES and isinstance(v, str) else self._wording(v) for k, v in shared}
-        return [self._wording(item) for item in value] if self.reworded and isinstance(value, list) else value
+            return {k: "" if k in _SENTENCES and isinstance(v, str) else self._without_wording(v) for k, v in shared}
+        return [self._without_wording(item) for item in value] if self.reworded and isinstance(value, list) else value
 
 
 def _comparable(decision: Any) -> Any:
@@ -149,12 +149,12 @@ class _Printer:
 
     def __init__(self, *, everything: bool, only_differences: bool) -> None:
         self._everything, self._only_differences = everything, only_differences
-        self._messages: dict[str, str | None] = {}
-        self._quiet = 0
+        self._last_messages: dict[str, str | None] = {}
+        self._omitted = 0
 
     def show(self, found: Replayed) -> None:
         if found.same and (self._only_differences or (self._is_routine(found) and not self._everything)):
-            self._quiet += 1
+            self._omitted += 1
             return
         self.end()
         obs, decision = found.obs, found.decision
@@ -168,9 +168,9 @@ class _Printer:
 
     def end(self) -> None:
         """Print the number of decisions that were left out."""
-        if self._quiet and not self._only_differences:
-            print(f"    ({self._quiet} more that changed nothing)")
-        self._quiet = 0
+        if self._omitted and not self._only_differences:
+            print(f"    ({self._omitted} more that changed nothing)")
+        self._omitted = 0
 
     def _is_routine(self, found: Replayed) -> bool:
         decision, name = found.decision, found.obs.name
@@ -178,8 +178,8 @@ class _Printer:
             return False
         if decision.message is None:
             return not decision.reasons
-        before, self._messages[name] = self._messages.get(name), decision.message
-        return decision.message == before or decision.idle
+        previous, self._last_messages[name] = self._last_messages.get(name), decision.message
+        return decision.message == previous or decision.idle
 
 
 def argument_parser() -> argparse.ArgumentParser:
@@ -215,12 +215,12 @@ def main(argv: Sequence[str] | None = None) -> int:
                 _print_entry(entry)
             return 0
         for path in arguments.files:
-            before = count
+            count_before = count
             for found in replay(path, damaged.append):
                 count += 1
                 different += not found.same
                 printer.show(found)
-            if count == before:
+            if count == count_before:
                 raise RecordingError(damaged[0] if damaged else f"{path} is empty")
     except (OSError, RecordingError) as error:
         print(f"error: {error}", file=sys.stderr)

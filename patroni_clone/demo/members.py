@@ -186,14 +186,14 @@ def end_all(members: Sequence[Member], seconds: float = 30.0) -> None:
     """Stop all daemons and servers cleanly, and kill those that are still running after `seconds`."""
     for member in members:
         member.send(signal.SIGTERM)
-        member.send(signal.SIGCONT)
+        member.send(signal.SIGCONT)  # A suspended daemon could not act on SIGTERM.
     end = time.monotonic() + seconds
     for member in members:
         if member.running and member.wait(max(0.1, end - time.monotonic())) is None:
             member.send(signal.SIGKILL)
             member.wait(5)
-    left = [member for member in members if member.kill_postmaster(signal.SIGQUIT)]
-    for member in left:
+    leftovers = [member for member in members if member.kill_postmaster(signal.SIGQUIT)]
+    for member in leftovers:
         member.kill_postmaster(signal.SIGCONT)
         try:
             wait_until(lambda member=member: not member.postmaster(), 5, "a server to stop")  # type: ignore[misc]

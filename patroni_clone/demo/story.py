@@ -36,7 +36,7 @@ def _all_stream(view: list[dict[str, Any]]) -> bool:
     return len([row for row in view if row.get("state") == "streaming"]) == len(NAMES) - 1
 
 
-def _all_confirm(view: list[dict[str, Any]]) -> bool:
+def _all_in_quorum(view: list[dict[str, Any]]) -> bool:
     return len([row for row in view if row.get("role") == "quorum_standby"]) == len(NAMES) - 1
 
 
@@ -47,7 +47,7 @@ class Story:
         self.directory = directory
         self.bin_dir = bin_dir
         self.passwords = {who: secrets.token_hex(12) for who in ("postgres", "replicator", "rewinder", "admin", "raft")}
-        ports = programs.free_ports(3 * len(NAMES))
+        ports = programs.free_ports(3 * len(NAMES))  # These are for PostgreSQL, the REST API and raft, in this order.
         count = len(NAMES)
         self.raft = [f"{LOCALHOST}:{port}" for port in ports[2 * count :]]
         self.members = [
@@ -58,7 +58,7 @@ class Story:
         with open(os.open(self.passfile, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
             file.write(f"{LOCALHOST}:*:*:postgres:{self.passwords['postgres']}\n")
         self.writer = Writer([m.pg_port for m in self.members], "postgres", self.passwords["postgres"])
-        self._shown: dict[str, str] = {}
+        self._printed_states: dict[str, str] = {}
 
     def _config(self, name: str, pg_port: int, rest_port: int, raft: str) -> dict[str, Any]:
         return {
@@ -135,7 +135,7 @@ class Story:
         others = {m.name for m in self.members if m is not leader}
         self._wait(lambda: streaming(self.members) >= others, 120, "two streaming standbys")
         show(f"   both standbys stream after {time.monotonic() - began:.1f} s")
-        self._print_table(lambda view: _all_stream(view) and _all_confirm(view))
+        self._print_table(lambda view: _all_stream(view) and _all_in_quorum(view))
         return leader
 
     def write(self) -> None:
@@ -177,7 +177,7 @@ class Story:
     def _wait(self, condition: Callable[[], T | None], seconds: float, what: str, *, progress: bool = False) -> T:
         printed_at = time.monotonic()
 
-        def watched() -> T | None:
+        def check_and_report() -> T | None:
             nonlocal printed_at
             if any(m.process is not None and m.process.poll() not in (None, -signal.SIGKILL) for m in self.members):
                 raise NotInTime("a daemon exited unexpectedly; see its log")
@@ -190,13 +190,13 @@ class Story:
                     self._print_states()
             return value
 
-        return wait_until(watched, seconds, what)
+        return wait_until(check_and_report, seconds, what)
 
     def _print_states(self) -> None:
         for row in cluster_view(self.members):
             state = f"{row.get('name')}: {row.get('role')}, {row.get('state')}"
-            if self._shown.get(row["name"]) != state:
-                self._shown[row["name"]] = state
+            if self._printed_states.get(row["name"]) != state:
+                self._printed_states[row["name"]] = state
                 show(f"   {state}")
 
     def _print_table(self, ready: Callable[[list[dict[str, Any]]], bool]) -> None:

@@ -36,12 +36,12 @@ def argument_parser() -> argparse.ArgumentParser:
     """Return the parser of the command line. The reference page and the man page are generated from it."""
     parser = Parser(prog="patroni_barman", description=__doc__)
     add = parser.add_argument
-    add("--api-url", required=True, type=_url, metavar="URL", help="the URL of pg-backup-api")
+    add("--api-url", required=True, type=_parse_url, metavar="URL", help="the URL of pg-backup-api")
     add("--cert-file", metavar="FILE", help="the client certificate for an https URL")
     add("--key-file", metavar="FILE", help="the key of the client certificate")
     add(
         "--retry-wait",
-        type=_seconds,
+        type=_parse_seconds,
         default=2,
         metavar="SECONDS",
         help="the wait before a request is repeated (default: %(default)s)",
@@ -71,7 +71,7 @@ def _add_recover_options(parser: argparse.ArgumentParser) -> None:
     add("--data-directory", "--datadir", required=True, metavar="DIRECTORY", help="the directory to restore into")
     add(
         "--loop-wait",
-        type=_seconds,
+        type=_parse_seconds,
         default=10,
         metavar="SECONDS",
         help="the interval between checks of the operation (default: %(default)s)",
@@ -96,20 +96,20 @@ def _add_switch_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _url(text: str) -> str:
+def _parse_url(text: str) -> str:
     try:
         parts = urlsplit(text)
         valid = parts.hostname and parts.scheme in ("http", "https") and parts.port != 0
     except ValueError:
         valid = False
     if not valid and "//" not in text:
-        return _url(f"http://{text}")
+        return _parse_url(f"http://{text}")
     if not valid:
         raise argparse.ArgumentTypeError("it must be a URL such as https://barman.example.com:7480")
     return text
 
 
-def _seconds(text: str) -> float:
+def _parse_seconds(text: str) -> float:
     try:
         seconds = float(text)
     except ValueError:

@@ -62,10 +62,10 @@ class BarmanApi:
         UnusableResponse."""
         path = f"servers/{quote(server, safe='')}/operations"
         # A POST without a response is not repeated, because two recoveries would write into the same directory.
-        identifier = self._field("operation_id", "POST", path, operation)
+        identifier = self._request_field("operation_id", "POST", path, operation)
         logger.info("Barman has started the %s operation %s on server %s", operation["type"], identifier, server)
         path += f"/{quote(identifier, safe='')}"
-        while (state := self._field("status", "GET", path, allowed=_STATES)) == "IN_PROGRESS":
+        while (state := self._request_field("status", "GET", path, allowed=_STATES)) == "IN_PROGRESS":
             logger.info("Operation %s is in progress", identifier)
             time.sleep(poll_seconds)
         if state == "DONE":
@@ -74,7 +74,7 @@ class BarmanApi:
             logger.error("Operation %s has ended as %s. Barman's log on its machine has the cause", identifier, state)
         return state == "DONE"
 
-    def _field(
+    def _request_field(
         self, name: str, method: str, path: str, body: Mapping[str, object] | None = None, allowed: Sequence[str] = ()
     ) -> str:
         """Return a field of the response, and repeat the request while it is missing or not among `allowed`."""

@@ -27,8 +27,8 @@ from ..system.notify import Notifier
 
 logger = logging.getLogger(__name__)
 
-_ENDS = (signal.SIGTERM, signal.SIGINT)
-_SIGNALS = (*_ENDS, signal.SIGHUP)
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_SIGNALS = (*_STOP_SIGNALS, signal.SIGHUP)
 _RETRY_SECONDS = 5
 
 
@@ -130,7 +130,7 @@ def _run(section: Mapping[str, Any], source: Source, logs: Logs, notifier: Notif
             break
         except NoNetworkYet as error:
             logger.warning("%s. Trying again", error)
-        if signal.sigtimedwait(_ENDS, _RETRY_SECONDS):
+        if signal.sigtimedwait(_STOP_SIGNALS, _RETRY_SECONDS):
             return
     logger.info("Raft voter %s has started", node.settings.self_addr)
     notifier.ready()

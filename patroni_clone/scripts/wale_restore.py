@@ -165,20 +165,20 @@ def _latest(rows: list[dict[str, str]]) -> Backup | None:
 
 def _is_recent(backup: Backup, options: argparse.Namespace) -> bool:
     """Return True if the WAL since the backup is below both thresholds."""
-    distance = _wal_since(backup, options.connstring, options.retries) if options.connstring else 0
-    if distance is None and not options.no_leader:
+    wal_bytes = _wal_since(backup, options.connstring, options.retries) if options.connstring else 0
+    if wal_bytes is None and not options.no_leader:
         logger.error("Nothing is restored without the server's WAL position. Set no_leader to restore regardless")
         return False
-    distance = distance or 0
+    wal_bytes = wal_bytes or 0
     limit = options.threshold_megabytes * 2**20
     if backup.size is None:
         logger.info("WAL-E does not report the backup's size, so only threshold_megabytes applies")
     else:
         limit = min(limit, backup.size * options.threshold_backup_size_percentage / 100)
-    recent = bool(distance < limit)
+    recent = bool(wal_bytes < limit)
     logger.info(
         "The backup is %s, because the WAL since its start is %s and the threshold is %s",
-        *("restored" if recent else "not restored", format_size(distance), format_size(max(int(limit), 0))),
+        *("restored" if recent else "not restored", format_size(wal_bytes), format_size(max(int(limit), 0))),
     )
     return recent
 
@@ -207,7 +207,7 @@ def _fetch(wale: Sequence[str], data_dir: str) -> int:
     code = subprocess.run([*wale, "backup-fetch", data_dir, "LATEST"]).returncode
     if code:
         logger.error("wal-e backup-fetch failed with code %d", code)
-        return code if code > 0 else 128 - code
+        return code if code > 0 else 128 - code  # A negative code is a signal, which is reported as a shell would.
     wal = os.path.join(data_dir, "pg_wal")
     if not os.path.exists(wal):  # WAL-E omits the directory, or restores a link to a place on another machine.
         if os.path.islink(wal):
