@@ -160,11 +160,11 @@ class RestApi:
         settings = self.settings
         if not settings.open:
             return
-        anybody = settings.in_pod or settings.commands_without_authentication
+        any_client = settings.in_pod or settings.commands_without_authentication
         logger.warning(
             "The REST API is open: every client %sthat reaches %s can restart, fail over and reconfigure the "
             "cluster. Set restapi.authentication, with username and password, on all members",
-            "" if anybody else "on this machine or on a member ",
+            "" if any_client else "on this machine or on a member ",
             settings.address,
         )
         if settings.commands_without_authentication:
@@ -177,18 +177,18 @@ class RestApi:
         """Move the listener to a new address. Return the settings that are in use afterwards, and the failures."""
         old = self.settings
         same_port = settings.port == old.port
-        released, failures = False, []
+        old_closed, failures = False, []
         try:
             numeric = dataclasses.replace(settings, host=look_up(settings))
-            if same_port:
+            if same_port:  # The two addresses may overlap, so the old socket must be closed first.
                 server.replace_listener(None)
-                released = True
+                old_closed = True
             server.replace_listener(bind(numeric))
             self._bound_host = numeric.host
         except RestConfigError as error:
             failures = log_failure(logger, f"The REST API keeps listening on '{old.address}': {error}")
             settings = dataclasses.replace(settings, host=old.host, port=old.port)
-        if failures and released:
+        if failures and old_closed:  # Return to the old address, without another DNS lookup.
             try:
                 server.replace_listener(bind(dataclasses.replace(settings, host=self._bound_host)))
             except RestConfigError:
@@ -217,7 +217,7 @@ class RestApi:
         if endpoint is None:
             if method not in _READ_METHODS:
                 return error_page(501, "Server does not support this operation", f"Unsupported method ({method!r})")
-            endpoint = CHECK
+            endpoint = CHECK  # Any unknown path is treated as a health check.
         if endpoint.handler in _LIVE_CHECKS and self._status_outdated():
             endpoint = replace(endpoint, handler=_LIVE_CHECKS[endpoint.handler], pool=STATUS)
         forwarded = endpoint.forwarded and self._forwarder.concerns_other(request)
@@ -232,7 +232,7 @@ class RestApi:
             return Response(response.status, bare=True) if status_only and not response.bare else response
 
         if endpoint.last_view and request.query.get("view") == "last":
-            pool = ACCESS if endpoint.secrets else None
+            pool = ACCESS if endpoint.secrets else None  # No DCS call is needed, but an access check may block.
         if pool is None:
             return respond()
         query = [request.query.get(name) for name in endpoint.query]
@@ -246,7 +246,9 @@ class RestApi:
         server = self._node.status().server
         if server.starting and server.role is Role.PRIMARY:
             return True
-        return server.running and (not server.error if server.in_recovery is None else self._services.session_lost())
+        if server.in_recovery is None:  # The loop has no query result. Without an error, it has yet to ask.
+            return server.running and not server.error
+        return server.running and self._services.session_lost()
 
     def _record_operation(self, endpoint: Endpoint, request: HttpRequest, response: Response) -> None:
         """Record a granted or refused change in the decision log.
@@ -281,9 +283,10 @@ class RestApi:
         access, status = self._access, self._node.status()
         view = status.view(time.monotonic())
         others = [member for feature in self._features for member in feature.members()]
-        known = replace(view, members=(*view.members, *others)) if view and others else view
+        # The allowlist also admits the members that a feature adds, such as those of other Citus groups.
+        wider = replace(view, members=(*view.members, *others)) if view and others else view
         trusted = partial(self._trusted_urls, others)
-        refusal = access.check(request, known, members_allowed=endpoint.members_allowed, peers=self._peer_urls(others))
+        refusal = access.check(request, wider, members_allowed=endpoint.members_allowed, peers=self._peer_urls(others))
         restricted = endpoint.method != "GET" or endpoint.routine or endpoint.secrets
         if refusal is None and restricted and not endpoint.any_client:
             refusal = access.check_trusted(request, status.cluster, trusted, routine=endpoint.routine)
@@ -302,7 +305,7 @@ class RestApi:
                     refusal = self._handlers.meant_for_another(request, member=endpoint.forwarded)
                 if refusal is not None:
                     return refusal
-            if endpoint.secrets:
+            if endpoint.secrets:  # This is /config, which shows secrets only to a client that passes the strict check.
                 handler = self._handlers.config if endpoint.method == "GET" else self._handlers.change_config
                 strict = replace(endpoint, routine=False, commands=False)
                 return handler(request, lambda: self._check_access(strict, request) is None)

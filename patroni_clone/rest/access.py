@@ -29,8 +29,8 @@ ORIGIN = "x-patroni-client"
 
 Both the client and the forwarding member must be allowed, so this header can only restrict access.
 """
-_OWN_PAGE = "x-patroni-page"
-_AMONG_MEMBERS = ("failsafe", "vote", "hold", "citus", "mpp", "cache")
+_OWN_PAGE = "x-patroni-page"  # The member's own web page sends this header; see `_is_cross_site`.
+_AMONG_MEMBERS = ("failsafe", "vote", "hold", "citus", "mpp", "cache")  # Members call these paths on each other.
 
 Peers = Callable[[], Iterable[str]]
 """Returns the URLs of further members. It is called only if the known ones do not admit the client."""
@@ -53,6 +53,7 @@ class Access:
                 start_thread("allowlist", self._read_allowlist).join(RESOLVE_SECONDS)
 
     def _read_allowlist(self) -> None:
+        """Read literal addresses first, so that they take effect even while a host name is still being resolved."""
         for entry in sorted(self._settings.allowlist, key=lambda e: _address(e.partition("/")[0]) is None):
             self._networks += tuple(_networks(entry))
         if self._ignored_by_patroni:
@@ -83,8 +84,8 @@ class Access:
         if _is_cross_site(request, settings):
             return text(403, "Access is denied")
         by_members = settings.allowlist_include_members and members_allowed
-        refused = (settings.allowlist or by_members) and not self._allowed(request, view if by_members else None)
-        if refused and not self._is_exempt(request, peers):
+        unlisted = (settings.allowlist or by_members) and not self._allowed(request, view if by_members else None)
+        if unlisted and not self._is_exempt(request, peers):
             return text(403, "Access is denied")
         if settings.tls and settings.tls.verify_client != "none" and not request.certified:
             return text(403, CERTIFICATE_WANTED)
@@ -101,16 +102,16 @@ class Access:
             return None
         current = view.config.data if view and view.config and view.config.valid else {}
         content = json_object(request, required=True)
-        if request.segment != "upgrade":
-            found = ", ".join(new_commands(content, current))
-            if not found and changes_backups(content, current, patch=request.method != "PUT"):
+        if request.segment != "upgrade":  # The body changes the dynamic configuration.
+            risky_keys = ", ".join(new_commands(content, current))
+            if not risky_keys and changes_backups(content, current, patch=request.method != "PUT"):
                 return self._refuse_untrusted(request, view, peers, "backup: a change can end or expire the backups")
-        elif content.get("action") != "check":
+        elif content.get("action") != "check":  # Every other action of an upgrade needs a trusted client.
             return self.check_trusted(request, view, peers)
         else:
-            found = "bin_dir" if content.get("bin_dir") else ""
-        danger = f"{found}: this runs programs, loads libraries or admits logins"
-        return self._refuse_untrusted(request, view, peers, danger) if found else None
+            risky_keys = "bin_dir" if content.get("bin_dir") else ""  # Even a check runs the programs in bin_dir.
+        danger = f"{risky_keys}: this runs programs, loads libraries or admits logins"
+        return self._refuse_untrusted(request, view, peers, danger) if risky_keys else None
 
     def check_confidential(self) -> Response | None:
         """Return a refusal unless the API uses TLS, and `check` has required a password or a client certificate."""
@@ -160,7 +161,7 @@ class Access:
         given = request.headers.get("authorization")
         if given is None:
             return text(401, "no auth header received", challenge)
-        matches = hmac.compare_digest(given[6:].encode(), credentials)
+        matches = hmac.compare_digest(given[6:].encode(), credentials)  # The slice skips "Basic ".
         if not given.startswith("Basic ") or not matches:
             return text(401, WRONG_PASSWORD, challenge)
         return None
@@ -221,13 +222,13 @@ def _may_be_rebinding(request: HttpRequest, view: Cluster | None) -> bool:
     if "sec-fetch-site" not in request.headers and "origin" not in request.headers:
         return False
     host = _host(f"//{request.headers.get('host', '')}") or ""
-    known = {"localhost", socket.gethostname().lower(), *(name.lower() for name in _member_hosts(view))}
-    return _address(host) is None and host.lower() not in known
+    known_hosts = {"localhost", socket.gethostname().lower(), *(name.lower() for name in _member_hosts(view))}
+    return _address(host) is None and host.lower() not in known_hosts
 
 
 def _address(value: str) -> Address | None:
     try:
-        address = ipaddress.ip_address(value.partition("%")[0])
+        address = ipaddress.ip_address(value.partition("%")[0])  # An IPv6 address may end with a zone, as in %eth0.
     except ValueError:
         return None
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None

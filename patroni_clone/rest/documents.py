@@ -72,13 +72,13 @@ def failsafe_ping(content: Mapping[str, Any], ttl: str | None) -> FailsafePing:
     texts = {key: content.get(key) for key in ("name", "conn_url", "api_url")}
     if not texts["name"] or not all(value is None or isinstance(value, str) for value in texts.values()):
         raise Reply(error_page(400, "name, conn_url and api_url must be strings, and name must not be empty"))
-    known = {k: v for k, v in mapping_at(content, "slots").items() if isinstance(v, int)}
+    slot_positions = {k: v for k, v in mapping_at(content, "slots").items() if isinstance(v, int)}
     seconds = parse_int(ttl) if ttl else None
     return FailsafePing(
         str(texts["name"]),
         texts["conn_url"] or "",
         texts["api_url"] or "",
-        known,
+        slot_positions,
         min(max(seconds or 0, 0), MAX_TTL),
         content.get("checkpoint_after_promote") is not False,
     )

@@ -70,7 +70,7 @@ def _time(query: Mapping[str, str], name: str) -> datetime | None:
     text = query.get(name)
     if not text:
         return None
-    if text[-6:-5] == " " and text[-3:-2] == ":" and len(text) > 16:
+    if text[-6:-5] == " " and text[-3:-2] == ":" and len(text) > 16:  # It ends with an offset such as " 02:00".
         text = f"{text[:-6]}+{text[-5:]}"  # In a query string, an unescaped plus sign is a space.
     try:
         time = parse_age(text, datetime.now(UTC)) or datetime.fromisoformat(text.replace("Z", "+00:00"))

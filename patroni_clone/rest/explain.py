@@ -67,13 +67,13 @@ def explain_cluster(query: Mapping[str, str], node: Node, sources: ExplainSource
     status, now = node.status(), time.monotonic()
     timing = status.dynamic.timing
     cluster, age = status.cluster, now - status.cluster_at
-    silent = status.store_silent or age > timing.loop_wait + timing.retry_timeout
+    dcs_silent = status.store_silent or age > timing.loop_wait + timing.retry_timeout
     if cluster is None:
         try:
-            cluster, age, silent = node.fresh_cluster(), 0.0, False
+            cluster, age, dcs_silent = node.fresh_cluster(), 0.0, False
         except DcsError as error:
             refuse(503, f"{status.name} has not read the cluster state yet, because the DCS is unreachable: {error}")
-    return explain_view(node, cluster, status.dynamic, request, sources, age=age, silent=silent)
+    return explain_view(node, cluster, status.dynamic, request, sources, age=age, silent=dcs_silent)
 
 
 def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
@@ -113,10 +113,10 @@ def explain_view(
     others = [m for m in cluster.members if m.name != status.name and m.api_url]
     answers = comparable(node.ask_members(others, quiet=True), cluster.upgrade)
     server = node.live_status()
-    what = "the server runs, and does not answer its daemon" if server.postmaster_alive else "the server is down"
-    problem = what if server.in_recovery is None else None
+    cause = "the server runs, and does not answer its daemon" if server.postmaster_alive else "the server is down"
+    problem = cause if server.in_recovery is None else None
     streaming = server.replication_state == "streaming" if server.in_recovery else None
-    answers[status.name] = PeerAnswer(
+    answers[status.name] = PeerAnswer(  # This member answers for itself without a request.
         *(status.name, problem, bool(server.in_recovery), server.position, server.timeline, status.watchdog_failed),
         streaming=streaming,
         able=False if status.health.unable else None,
@@ -128,25 +128,26 @@ def explain_view(
         recovery_seconds=server.recovery_seconds,
     )
     # Asking a member again that has not answered would double the wait.
-    members = sources.survey([m for m in cluster.members if m.name in answers and not answers[m.name].error])
-    silent = silent and not leader_confirms_view(status, members)
-    own = next((each.inspection for each in members if each.name == status.name), None)
-    connection_limit = () if problem or (own and own.probes) else describe_connection_limit(node)
+    surveyed = sources.survey([m for m in cluster.members if m.name in answers and not answers[m.name].error])
+    silent = silent and not leader_confirms_view(status, surveyed)
+    own_inspection = next((each.inspection for each in surveyed if each.name == status.name), None)
+    # If this member's probes have run, they already report the connection limit.
+    connection_limit = () if problem or (own_inspection and own_inspection.probes) else describe_connection_limit(node)
     facts = ExplainFacts(
         *(status.scope, cluster, dynamic, answers, datetime.now(UTC), age, request, silent),
         told_by=status.name,
         decided=status.message,
         trouble=(*describe_faults(status, now), *describe_crashes(status), *connection_limit),
-        inspection=Inspection() if request or silent else own or sources.inspect(),
-        members=members,
+        inspection=Inspection() if request or silent else own_inspection or sources.inspect(),
+        members=surveyed,
     )
     candidate, site = (request.candidate, request.site) if request else (None, None)
     slot_warnings = () if silent else slot_copies.before_promotion(cluster, dynamic, candidate, site)
-    found = explain(facts, features=sources.awaited)
+    explanation = explain(facts, features=sources.awaited)
     # Without a request, a standby that would yield now may have most WAL when the leader fails.
-    successors = {each.name for each in found.candidates if each.able or (each.yields_to and request is None)}
-    candidates = [each for each in members if each.name in successors]
-    added = [line for lines in sources.expectations for each in candidates for line in lines(each)]
-    guarantees = replace(found.guarantees, texts=(*found.guarantees.texts, *added))
+    successors = {each.name for each in explanation.candidates if each.able or (each.yields_to and request is None)}
+    candidates = [each for each in surveyed if each.name in successors]
+    feature_lines = [line for lines in sources.expectations for each in candidates for line in lines(each)]
+    guarantees = replace(explanation.guarantees, texts=(*explanation.guarantees.texts, *feature_lines))
     slots = tuple(map(without_commands, slot_warnings))
-    return replace(found, guarantees=guarantees, sites=site_losses(facts), slot_warnings=slots)
+    return replace(explanation, guarantees=guarantees, sites=site_losses(facts), slot_warnings=slots)

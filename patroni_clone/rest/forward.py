@@ -35,11 +35,11 @@ class Forwarder:
 
     def reload(self, config: Mapping[str, Any]) -> None:
         self._clients = {
-            (certified, secret): ApiClient(
-                config if secret else among_members(config), certified=certified, authenticated=False
+            (certified, has_password): ApiClient(
+                config if has_password else among_members(config), certified=certified, authenticated=False
             )
             for certified in (False, True)
-            for secret in (False, True)
+            for has_password in (False, True)
         }
 
     def client_for(self, request: HttpRequest) -> ApiClient:

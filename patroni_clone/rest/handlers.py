@@ -100,7 +100,7 @@ class Handlers:
         self._facts: Facts | None = None
         self._page_files = read_page_files()
         self._inspection_pool = WorkerPool("api-inspection-parts", 2, limit=8, rare=True)
-        self._catalogue: tuple[str | None, Catalogue] = None, {}
+        self._catalogue: tuple[str | None, Catalogue] = None, {}  # The string is the server's start time.
         self._changed_at = float("-inf")
         """The time of the last configuration change through this API. Its client must not get an older view."""
         self._bad_queries = LogOnce(logger, debug_repeats=False)
@@ -129,7 +129,7 @@ class Handlers:
     def _live_facts(self) -> Facts:
         """Query the server, and return the published status with its answer. Only a worker thread may call this."""
         serial, server = self.node.status().serial, self.node.live_status()
-        if server.postmaster_alive and server.in_recovery is None and not server.starting:
+        if server.postmaster_alive and server.in_recovery is None and not server.starting:  # It may be exiting.
             self.node.wait_for_change(serial, _EXIT_SECONDS)
             server = self.node.live_status()
         if server.state is PgState.RUNNING and not server.postmaster_alive:
@@ -226,10 +226,10 @@ class Handlers:
             parts["remarks"] = json.loads(self.remarks(request).body)
             ready.set()
 
-        reading = wanted.complete and self._inspection_pool.submit(read_parts)
+        submitted = wanted.complete and self._inspection_pool.submit(read_parts)
         document = to_builtins(self.reporter.inspect(wanted))
-        if reading:
-            ready.wait(max(0.0, deadline.remaining()))
+        if submitted:
+            ready.wait(max(0.0, deadline.remaining()))  # A part that is not ready by then is omitted.
         return json_response(200, document | parts)
 
     def events(self, request: HttpRequest) -> Response:
@@ -258,8 +258,8 @@ class Handlers:
         """Answer GET /remarks. It is requested often, so the server's parameters are read only once for each start."""
         if request.query.get("reload") == "true":
             return json_response(200, list(self._services.reload_losses()))
-        started, (read_for, catalogue) = self.node.status().server.postmaster_start_time, self._catalogue
-        if not (started and started == read_for and catalogue):
+        started, (cached_start, catalogue) = self.node.status().server.postmaster_start_time, self._catalogue
+        if not (started and started == cached_start and catalogue):  # The cache is empty, or from an earlier start.
             catalogue = self.node.parameters()
             self._catalogue = started, catalogue
         return json_response(200, list(self._services.remarks(catalogue)))
@@ -275,10 +275,10 @@ class Handlers:
     # ---------------------------------------------------------------- changes
 
     def change_config(self, request: HttpRequest, may_read_secrets: Callable[[], bool] = lambda: False) -> Response:
-        newer = self.node.status().cluster_at < self._changed_at
-        config = self.node.fresh_cluster().config if newer else None
-        before = config.data if config and config.valid else None
-        answer = operations.change_config(request, self.waiter, before, shows_secrets=may_read_secrets())
+        loop_is_behind = self.node.status().cluster_at < self._changed_at  # It has yet to read the last change.
+        config = self.node.fresh_cluster().config if loop_is_behind else None
+        current = config.data if config and config.valid else None
+        answer = operations.change_config(request, self.waiter, current, shows_secrets=may_read_secrets())
         self._changed_at = time.monotonic()
         return answer
 
@@ -310,8 +310,8 @@ class Handlers:
 
     def hand_over(self, request: HttpRequest) -> Response:
         handler = operations.SwitchoverHandler(request, self.node, self.waiter, self._services.check_switchover)
-        known = (*unknown_fields.HANDOVER_WITH_SITE, "hold", "replay_wait", "without_archive")
-        return unknown_fields.report_ignored(request, known, handler.run)
+        known_fields = (*unknown_fields.HANDOVER_WITH_SITE, "hold", "replay_wait", "without_archive")
+        return unknown_fields.report_ignored(request, known_fields, handler.run)
 
     def cancel_switchover(self, request: HttpRequest) -> Response:
         return operations.cancel_switchover(self.waiter)
@@ -341,7 +341,7 @@ class Handlers:
         if status.dynamic.synchronous_mode == "off":
             return text(409, "synchronous_mode is off on this member")
         until = time.monotonic() + _VOTE_SECONDS
-        while (answer := self.node.request_vote(candidate)) is None:
+        while (answer := self.node.request_vote(candidate)) is None:  # The standby has yet to detach.
             if time.monotonic() >= until:
                 return text(503, "This member has not detached from the former primary")
             status = self.node.wait_for_change(status.serial, until - time.monotonic())

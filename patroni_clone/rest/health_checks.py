@@ -41,15 +41,15 @@ def _parse_size(text: str) -> int | None:
     match = _SIZE.fullmatch(text)
     if size is not None or match is None:
         return size
-    return int(float(match[1]) * (1 << 10 * " kmgt".index(match[2].lower() or " ")))
+    return int(float(match[1]) * (1 << 10 * " kmgt".index(match[2].lower() or " ")))  # Units are powers of 1024.
 
 
 def health(path: str, query: Query, facts: Facts) -> int:
     """Return 200 or 503 for the path of a health check, which must not include the query string."""
-    if facts.silent and not facts.lease:
+    if facts.silent and not facts.lease:  # The HA loop has stopped publishing, so the status may be wrong.
         return 503
-    good, filtered = _check(path, query, facts)
-    return 200 if good and (not filtered or _tags_match(query, facts)) else 503
+    passes, tags_apply = _check(path, query, facts)
+    return 200 if passes and (not tags_apply or _tags_match(query, facts)) else 503
 
 
 def _check(path: str, query: Query, facts: Facts) -> tuple[bool, bool]:
@@ -85,8 +85,8 @@ def _by_synchronous_state(path: str, query: Query, facts: Facts) -> bool:
 
 
 def _standby_leader(facts: Facts) -> bool:
-    follows = facts.role in (Role.REPLICA, Role.STANDBY_LEADER)
-    return facts.standby_cluster and follows and facts.acts_as_leader(Role.STANDBY_LEADER)
+    is_standby = facts.role in (Role.REPLICA, Role.STANDBY_LEADER)
+    return facts.standby_cluster and is_standby and facts.acts_as_leader(Role.STANDBY_LEADER)
 
 
 def _primary(facts: Facts) -> bool:
@@ -100,7 +100,7 @@ def _any_leader(facts: Facts) -> bool:
 def _replica(query: Query, facts: Facts) -> bool:
     if facts.role is not Role.REPLICA or not facts.running or facts.status.tags.noloadbalance:
         return False
-    if facts.status.diverged:
+    if facts.status.diverged:  # It has replayed WAL that the cluster has discarded.
         return False
     if (facts.standby_cluster and facts.lease) or facts.status.server.role is Role.PRIMARY:
         return False  # The member has just been promoted, and the monitoring result is older than that.
@@ -118,6 +118,7 @@ def _lag_limit(query: Query) -> int | None:
 
 
 def _tags_match(query: Query, facts: Facts) -> bool:
+    """Return True if the member has the tag NAME with the given value for each parameter `tag_NAME` in the query."""
     wanted = {key[4:]: value for key, value in query.items() if key.startswith("tag_")}
     if not wanted:
         return True
@@ -129,8 +130,8 @@ def _tags_match(query: Query, facts: Facts) -> bool:
 def liveness(facts: Facts) -> int:
     """Return 503 if the HA loop is overdue. A running primary gets less time, because it may lose the leader lock."""
     server = facts.status.server
-    grace = 1 if server.role is Role.PRIMARY and server.postmaster_alive else 2
-    overdue = facts.now >= facts.status.next_run_at + grace * facts.status.dynamic.timing.ttl
+    ttl_periods = 1 if server.role is Role.PRIMARY and server.postmaster_alive else 2
+    overdue = facts.now >= facts.status.next_run_at + ttl_periods * facts.status.dynamic.timing.ttl
     return 503 if overdue and not facts.paused else 200
 
 
@@ -152,7 +153,7 @@ def _why_not_ready(query: Query, facts: Facts) -> str | None:
         return "PostgreSQL is not running"
     if status.server.replication_state != "streaming":
         return "PostgreSQL replication state is not streaming"
-    if facts.view is None and not status.server.latest_end_lsn:
+    if facts.view is None and not status.server.latest_end_lsn:  # No source has the leader's current position.
         return None if status.failsafe_active else "DCS is not accessible"
     limit = _lag_limit(query)
     if limit is None:

@@ -149,18 +149,18 @@ def json_object(request: HttpRequest, *, required: bool) -> dict[str, Any]:
 
 def _check_storable(value: Any) -> Any:
     """Return the value if it can be stored in the DCS and read by all members. Raises ValueError otherwise."""
-    level, depth = [value], 0
-    while level:
-        containers = [item for item in level if isinstance(item, dict | list)]
+    values, depth = [value], 0
+    while values:  # The walk is breadth first, so that deep nesting needs no recursion.
+        containers = [item for item in values if isinstance(item, dict | list)]
         depth += bool(containers)
         if depth > MAX_DEPTH:
             raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
-        for part in (*level, *(key for item in containers if isinstance(item, dict) for key in item)):
+        for part in (*values, *(key for item in containers if isinstance(item, dict) for key in item)):
             if isinstance(part, str):
                 part.encode()  # This raises an error for an unpaired surrogate.
             elif isinstance(part, float) and not math.isfinite(part):
                 raise ValueError("a number is too large. Write it as a string")
-        level = [child for item in containers for child in (item.values() if isinstance(item, dict) else item)]
+        values = [child for item in containers for child in (item.values() if isinstance(item, dict) else item)]
     return value
 
 
@@ -204,7 +204,7 @@ class Head(Struct, frozen=True):
             return None
         if not (value.isascii() and value.isdigit()):
             raise Reply(error_page(400, f"Content-Length {value[:40]!r} is not a number"))
-        if len(value) > 9 or int(value) > MAX_BODY_BYTES:
+        if len(value) > 9 or int(value) > MAX_BODY_BYTES:  # The first test avoids converting a huge number.
             raise Reply(error_page(413, f"the body is larger than {MAX_BODY_BYTES} bytes"))
         return int(value)
 
@@ -236,31 +236,31 @@ def parse_head(raw: bytes) -> Head:
     line = lines[0]
     words = line.split()
     if len(words) == 2 and words[0] == "GET":
-        words.append("HTTP/0.9")
+        words.append("HTTP/0.9")  # A request line of HTTP/0.9 has no version.
     if len(words) != 3:
         raise Reply(error_page(400, phrase=f"Bad request syntax ({_printable(line)!r})"))
     method, target, version = words
     match = _VERSION.fullmatch(version)
     if not match:
         raise Reply(error_page(400, phrase=f"Bad request version ({_printable(version)!r})"))
-    number = int(match[1]), int(match[2])
-    if number >= (2, 0):
+    version_number = int(match[1]), int(match[2])
+    if version_number >= (2, 0):
         raise Reply(error_page(505, phrase=f"Invalid HTTP version ({match[1]}.{match[2]})"))
     if len(lines) > MAX_HEADERS + 1:
         raise Reply(error_page(431, f"more than {MAX_HEADERS} headers", phrase="Too many headers"))
-    if not target.startswith("/") and "://" in target:
+    if not target.startswith("/") and "://" in target:  # Reduce an absolute URL to its path.
         target = "/" + target.partition("://")[2].partition("/")[2]
     headers: dict[str, str] = {}
-    sloppy = number < (1, 0)
+    sloppy = version_number < (1, 0)
     for header in lines[1:]:
         name, colon, value = header.partition(":")
         key, value = name.strip().lower(), value.strip()
-        sloppy |= not colon or name != name.strip()
+        sloppy |= not colon or name != name.strip()  # The header is malformed.
         if key in ("content-length", "transfer-encoding") and method in ("GET", "HEAD", "OPTIONS"):
             sloppy |= value != "0"  # No such request needs its body, and the announced one may never arrive.
         elif colon and headers.setdefault(key, value) != value and key == "content-length":
             raise Reply(error_page(400, "two different Content-Length headers"))
-    return Head(method, target, headers, _printable(line), number >= (1, 1), number < (1, 0), sloppy)
+    return Head(method, target, headers, _printable(line), version_number >= (1, 1), version_number < (1, 0), sloppy)
 
 
 def _printable(value: str) -> str:
@@ -281,17 +281,17 @@ class Encoder:
         status = response.status
         if response.bare:
             return f"HTTP/1.0 {status} {_PHRASES[status][0]}\r\n\r\n".encode()
-        page = response.content_type is ERROR_PAGE
+        is_error_page = response.content_type is ERROR_PAGE
         phrase = _printable(response.phrase) if response.phrase else _PHRASES.get(status, ("", ""))[0]
-        special = "".join(f"{name}: {value}\r\n" for name, value in response.headers)
+        own_headers = "".join(f"{name}: {value}\r\n" for name, value in response.headers)
         length = f"Content-Length: {len(response.body)}\r\n"
-        before = "Connection: close\r\n" if page else ""
-        after = length if page else self._extra
+        leading_headers = "Connection: close\r\n" if is_error_page else ""
+        trailing_headers = length if is_error_page else self._extra
         if keep_alive:
-            after += f"Connection: keep-alive\r\n{length}"
+            trailing_headers += f"Connection: keep-alive\r\n{length}"
         date = formatdate(usegmt=True)
         head = (
-            f"HTTP/1.0 {status} {phrase}\r\nServer: {self._server}\r\nDate: {date}\r\n{before}{special}"
-            f"Content-Type: {response.content_type}\r\n{after}\r\n"
+            f"HTTP/1.0 {status} {phrase}\r\nServer: {self._server}\r\nDate: {date}\r\n{leading_headers}{own_headers}"
+            f"Content-Type: {response.content_type}\r\n{trailing_headers}\r\n"
         )
         return head.encode("latin-1", "replace") + response.body

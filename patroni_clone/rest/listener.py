@@ -17,7 +17,7 @@ from .settings import RestConfigError, Settings, TlsSettings
 
 logger = logging.getLogger(__name__)
 
-_ECHO_SECONDS = 1.0
+_ECHO_SECONDS = 1.0  # This is the timeout of each step of the request that `leads_here` sends to itself.
 # Accepted connections inherit these options, so the socket of a vanished client does not stay open for hours.
 _KEEPALIVE = (
     (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
@@ -62,7 +62,7 @@ def look_up(settings: Settings) -> str:
         found = _names.lookup(settings.host, _RELOAD_SECONDS) if settings.host else ("",)
     except (OSError, UnicodeError) as error:
         raise RestConfigError(f"restapi.listen '{settings.address}': {error}") from None
-    return min(found, key=lambda address: ":" in address)
+    return min(found, key=lambda address: ":" in address)  # Prefer IPv4, as `_bind_host` does.
 
 
 def bind(settings: Settings) -> socket.socket:
@@ -128,8 +128,8 @@ def _bind_host(host: str, port: int) -> socket.socket:
             except OSError:
                 raise error from None
     found = resolve(host, port, listening=True)
-    found.sort(key=lambda item: item[0] != socket.AF_INET)
-    return _bind_address(found[0][0], found[0][4])
+    found.sort(key=lambda item: item[0] != socket.AF_INET)  # Prefer IPv4.
+    return _bind_address(found[0][0], found[0][4])  # These fields of getaddrinfo are the family and the address.
 
 
 def _bind_address(family: int, address: tuple[object, ...]) -> socket.socket:
@@ -151,7 +151,7 @@ def tls_context(settings: TlsSettings | None) -> ssl.SSLContext | None:
     """Read the TLS files and return the server's context. Raises RestConfigError, which names the faulty setting."""
     if settings is None:
         return None
-    setting = "restapi.cafile"
+    setting = "restapi.cafile"  # This tracks which setting an error must name.
     try:
         context = trusting(settings.cafile, ssl.Purpose.CLIENT_AUTH)
         setting = "restapi.certfile, keyfile or keyfile_password"

@@ -26,7 +26,7 @@ _STATES = ", ".join(f"{state.metric}={state.name.lower()}" for state in PgState)
 Metric = tuple[str, str, str, object]
 """The name without `patroni_`, the type, the help text and the value."""
 Labelled = tuple[str, str, str, str, Mapping[str, float]]
-"""The name, the type, the help text, the name of a label, and a sample for each value of the label."""
+"""The name, the type, the help text, the name of a label (or "" for none), and a sample for each of its values."""
 MetricSource = Callable[[Facts], Iterable[Metric]]
 
 
@@ -53,8 +53,8 @@ def metrics(
     for name, kind, help_text, label, values in (*overall, *_health(facts), *inspected):
         lines += [f"# HELP patroni_{name} {help_text}", f"# TYPE patroni_{name} {kind}"]
         for key, number in values.items():
-            more = f',{label}="{_escaped(key)}"}}' if label else "}"
-            lines.append(f"patroni_{name}{labels[:-1]}{more} {number}")
+            last_label = f',{label}="{_escaped(key)}"}}' if label else "}"  # It replaces the final brace of `labels`.
+            lines.append(f"patroni_{name}{labels[:-1]}{last_label} {number}")
     return "\n".join(lines) + "\n"
 
 
@@ -63,7 +63,7 @@ def _version_number(version: str) -> str:
 
 
 def _server(facts: Facts) -> Iterator[Metric]:
-    server, known, role = facts.status.server, facts.known, facts.role
+    server, known, role = facts.status.server, facts.known, facts.role  # `known` means that the query has succeeded.
     primary = known and role is Role.PRIMARY
     standby = known and role is not Role.PRIMARY
     started = _epoch(server.postmaster_start_time) if known else 0
@@ -73,18 +73,10 @@ def _server(facts: Facts) -> Iterator[Metric]:
     yield "postgres_running", "gauge", "1 if PostgreSQL is running, else 0.", facts.running
     yield "postmaster_start_time", "gauge", "Unix time at which PostgreSQL was started.", started
     yield "primary", "gauge", "1 if PostgreSQL is a primary, else 0.", role is Role.PRIMARY
-    yield (
-        "xlog_location",
-        "counter",
-        "WAL position in bytes on a primary, and 0 on a standby.",
-        server.flush_lsn * primary,
-    )
-    yield (
-        "standby_leader",
-        "gauge",
-        "1 if this member is the leader of a standby cluster, else 0.",
-        role is Role.STANDBY_LEADER,
-    )
+    flushed = server.flush_lsn * primary
+    yield "xlog_location", "counter", "WAL position in bytes on a primary, and 0 on a standby.", flushed
+    standby_leader = role is Role.STANDBY_LEADER
+    yield "standby_leader", "gauge", "1 if this member is the leader of a standby cluster, else 0.", standby_leader
     yield "replica", "gauge", "1 if PostgreSQL is a replica, else 0.", role is Role.REPLICA
     yield "sync_standby", "gauge", "1 if this member is a synchronous standby, else 0.", facts.sync_standby
     yield "quorum_standby", "gauge", "1 if this member is a quorum standby, else 0.", facts.quorum_standby
@@ -98,14 +90,10 @@ def _server(facts: Facts) -> Iterator[Metric]:
         yield "postgres_streaming", "gauge", "1 if the standby is streaming, else 0.", state == "streaming"
         archive = state == "in archive recovery"
         yield "postgres_in_archive_recovery", "gauge", "1 if the standby restores from the archive, else 0.", archive
-    yield (
-        "postgres_server_version",
-        "gauge",
-        "Version of PostgreSQL as a number, or 0 if it is unknown.",
-        (server.server_version if known else 0),
-    )
-    installed = "Version of the installed PostgreSQL programs as a number, or 0 if it is unknown."
-    yield "postgres_installed_version", "gauge", installed, server.installed_version
+    version = server.server_version if known else 0
+    yield "postgres_server_version", "gauge", "Version of PostgreSQL as a number, or 0 if it is unknown.", version
+    installed_help = "Version of the installed PostgreSQL programs as a number, or 0 if it is unknown."
+    yield "postgres_installed_version", "gauge", installed_help, server.installed_version
 
 
 def _cluster(facts: Facts) -> Iterator[Metric]:
@@ -150,13 +138,8 @@ def _inspected(found: Inspection, facts: Facts) -> Iterator[Labelled]:
         found = replace(found, certificates={}, certificate_lifetimes={})
     wait = {"": found.commit_wait.seconds if found.commit_wait else 0}
     yield "commit_wait_seconds", "gauge", "Time for which commits have been waiting for a standby, or 0.", "", wait
-    yield (
-        "unfenced",
-        "gauge",
-        "1 if the guardian is needed but cannot run, else 0.",
-        "",
-        {"": int(bool(found.unfenced))},
-    )
+    unfenced = {"": int(bool(found.unfenced))}
+    yield "unfenced", "gauge", "1 if the guardian is needed but cannot run, else 0.", "", unfenced
     failed = sum(not (accepted(r) or (r.definition and r.definition.quiet)) for r in server_findings(own))
     yield "failed_checks", "gauge", "Checks of patronictl doctor that this server fails.", "", {"": failed}
     if ends := {what.replace(" ", "_"): end for what, end in found.certificates.items()}:
@@ -179,24 +162,13 @@ def _health(facts: Facts) -> Iterator[Labelled]:
     yield "able", "gauge", "0 if PostgreSQL fails its health probes, even if it is running, else 1.", "", able
     ages = {str(p): round(facts.now - t.succeeded_at, 1) for p, t in vitals.tried.items() if t.succeeded_at is not None}
     yield "proof_age_seconds", "gauge", "Time since the last success of each probe.", "proof", ages
-    disk_spaces = {where: float(disk_space.free) for where, disk_space in vitals.rooms.items()}
-    yield (
-        "free_bytes",
-        "gauge",
-        "Free disk space of the data directory, the WAL and the tablespaces.",
-        "where",
-        disk_spaces,
-    )
+    free = {where: float(disk_space.free) for where, disk_space in vitals.rooms.items()}
+    yield "free_bytes", "gauge", "Free disk space of the data directory, the WAL and the tablespaces.", "where", free
     crashes = {"": float(len(vitals.crashes))}
     yield "crashes_total", "counter", "Crashes, and failed starts as the leader, since the daemon's start.", "", crashes
     if facts.status.gave_way:
-        yield (
-            "gave_way_total",
-            "counter",
-            "How often this member stepped down because it was unhealthy.",
-            "why",
-            facts.status.gave_way,
-        )
+        help_text = "How often this member stepped down because it was unhealthy."
+        yield "gave_way_total", "counter", help_text, "why", facts.status.gave_way
 
 
 def _epoch(value: str | None) -> float:

@@ -95,10 +95,10 @@ class Waiter:
         timing = self.node.status().dynamic.timing
         limit = timing.ttl if seconds is None else seconds
         future = self.node.submit(request)
-        either: tuple[Future[Any], ...] = (future, self._closing)
-        concurrent.futures.wait(either, limit, concurrent.futures.FIRST_COMPLETED)
-        if not future.done() and not future.cancel():
-            concurrent.futures.wait(either, timing.retry_timeout, concurrent.futures.FIRST_COMPLETED)
+        answer_or_close: tuple[Future[Any], ...] = (future, self._closing)
+        concurrent.futures.wait(answer_or_close, limit, concurrent.futures.FIRST_COMPLETED)
+        if not future.done() and not future.cancel():  # The loop has begun the request.
+            concurrent.futures.wait(answer_or_close, timing.retry_timeout, concurrent.futures.FIRST_COMPLETED)
         if future.done() and not future.cancelled():
             return future.result()
         what = type(request).__name__
@@ -165,18 +165,18 @@ def _refuse_harmful_change(node: Node, before: Mapping[str, Any], after: Mapping
     """Raise a Reply with status 412 if the change would leave the cluster without its primary or its data."""
     status = node.status()
     refusal = config_changes.own_source(status.cluster, before, after) if status.cluster else ""
-    if config_changes.ends_pause(before, after):
+    if config_changes.ends_pause(before, after):  # The daemons will act on what was done by hand during the pause.
         cluster = node.fresh_cluster()
         leader = config_changes.remaining_primary(cluster, after)
         suspects = config_changes.primaries_without_lock(cluster)
         asked = [*suspects, *([leader] if leader and leader.name != status.name else [])]
         answers = node.ask_members(asked) if asked else {}
-        found = {m.name: answers[m.name].system_identifier for m in suspects if m.name in answers}
-        refusal = refusal or config_changes.refusal(status.scope, cluster, found)
+        identifiers = {m.name: answers[m.name].system_identifier for m in suspects if m.name in answers}
+        refusal = refusal or config_changes.refusal(status.scope, cluster, identifiers)
         if leader is not None:
             answer = answers.get(leader.name)
-            failed = answer.watchdog_failed if answer else leader.name == status.name and status.watchdog_failed
-            refusal = refusal or (config_changes.without_watchdog(leader.name) if failed else "")
+            lacks_watchdog = answer.watchdog_failed if answer else leader.name == status.name and status.watchdog_failed
+            refusal = refusal or (config_changes.without_watchdog(leader.name) if lacks_watchdog else "")
     if refusal:
         refuse(412, refusal)
 
@@ -237,7 +237,7 @@ def _check_version(version: str) -> None:
     parts = version.split(".")
     if not all(part.isascii() and part.isdigit() and len(part) < 6 for part in parts):
         refuse(400, f"Invalid PostgreSQL version: {version}")
-    if len(parts) != 3 and not (len(parts) == 2 and int(parts[0]) >= 10):
+    if len(parts) != 3 and not (len(parts) == 2 and int(parts[0]) >= 10):  # Versions have two parts since 10.
         refuse(400, f"Invalid PostgreSQL version format: X.Y or X.Y.Z is accepted: {version}")
 
 
@@ -270,7 +270,7 @@ class SwitchoverHandler:
     """Handles one POST /switchover or /failover. It validates the request, writes the failover key, and waits."""
 
     def __init__(self, request: HttpRequest, node: Node, waiter: Waiter, check: SwitchoverCheck | None = None) -> None:
-        self._check = check
+        self._commit_check = check  # It returns why commits would stop after a switchover, or an empty string.
         content = json_object(request, required=True)
         self._node, self._waiter, self._content = node, waiter, content
         self.action = "failover" if request.segment == "failover" else "switchover"
@@ -298,12 +298,13 @@ class SwitchoverHandler:
         to_itself = self.action == "failover" and self.candidate == cluster.leader_name == self._node.status().name
         skips_archive = to_itself and is_true(self._content.get("without_archive"))
         seconds = 2 * max(10, dynamic.timing.loop_wait)
+        # A failover to the lock holder itself tells its pending promotion to stop waiting for the WAL archive.
         if skips_archive and self._waiter.ask(GiveUpArchive()).status == 200:
             return self._wait_for_promotion(seconds)
         if self.scheduled_at is None:
             cluster = self._await_sync_standby(cluster, dynamic)
             self._check_feasible(cluster, dynamic)
-        serial = self._node.status().serial
+        serial = self._node.status().serial  # Read it before the write, so that no status update is missed.
         self._write_failover_key()
         if self.scheduled_at is not None:
             return text(202, "Switchover scheduled")
@@ -349,7 +350,7 @@ class SwitchoverHandler:
         """Return True if the switchover needs a synchronous standby, and the leader is about to add one to `/sync`."""
         if dynamic.synchronous_mode == "off" or self.action != "switchover" or self.leader != cluster.leader_name:
             return False
-        if dynamic.synchronous_mode == "quorum" and self.candidate:
+        if dynamic.synchronous_mode == "quorum" and self.candidate:  # A named candidate need not be in /sync then.
             return False
         wanted = [m for m in cluster.members if m.name != self.leader and self.candidate in (None, m.name)]
         is_full = len(cluster.sync.voters) >= dynamic.synchronous_node_count
@@ -394,31 +395,31 @@ class SwitchoverHandler:
         refusal = f"{self.action} is not possible: no good candidates have been found"
         while True:
             answers = self._node.ask_members(members)
-            found = None
-            if problems := self._problems(dynamic, members, answers):
+            forecast = None  # It stays None unless a member passes the simple tests.
+            if exclusions := self._exclusions(dynamic, members, answers):
                 worth_waiting = any(answers[m.name].starting for m in members if m.name in answers)
             else:
                 request = Failover(self.leader, self.candidate, site=self.site)
-                found = explain_view(self._node, cluster, dynamic, request, ExplainSources())
-                if self._leader_is_gone(cluster) or (not found.refusal and found.able):
-                    self._check_commits(cluster, requested_successors(cluster, request, found.candidates))
+                forecast = explain_view(self._node, cluster, dynamic, request, ExplainSources())
+                if self._leader_is_gone(cluster) or (not forecast.refusal and forecast.able):
+                    self._check_commits(cluster, requested_successors(cluster, request, forecast.candidates))
                     return
-                worth_waiting = any(reason.test in (Code.STREAMING, Code.TIMELINE) for reason in found.refusal)
+                worth_waiting = any(reason.test in (Code.STREAMING, Code.TIMELINE) for reason in forecast.refusal)
             if not worth_waiting or time.monotonic() > until or self._waiter.closing:
                 break
             self._node.wait_for_change(self._node.status().serial, 1.0)
             cluster = self._node.fresh_cluster()
             members = [cluster.member(m.name) or m for m in members]
-        for problem in problems:
+        for problem in exclusions:
             logger.warning("%s", problem)
-        if found is not None:
-            reasons = found.refusal or tuple(reason for one in found.candidates for reason in one.reasons)
+        if forecast is not None:
+            reasons = forecast.refusal or tuple(reason for one in forecast.candidates for reason in one.reasons)
             refusal += "".join(f"{'; ' if n else ': '}{reason.text}" for n, reason in enumerate(reasons))
-        raise Reply(replace(text(412, refusal), headers=((REMARKS, as_header(problems)),) if problems else ()))
+        raise Reply(replace(text(412, refusal), headers=((REMARKS, as_header(exclusions)),) if exclusions else ()))
 
     def _check_commits(self, cluster: Cluster, successors: list[str]) -> None:
         """Refuse a switchover that would stop all commits. The leader repeats this for every request in the DCS."""
-        if self._check and self.action == "switchover" and (reason := self._check(cluster, successors)):
+        if self._commit_check and self.action == "switchover" and (reason := self._commit_check(cluster, successors)):
             refuse(412, f"switchover is not possible: {reason}")
 
     def _leader_is_gone(self, cluster: Cluster) -> bool:
@@ -432,7 +433,7 @@ class SwitchoverHandler:
         answer = self._node.ask_members([leader]).get(leader.name)
         return answer is None or answer.error is not None
 
-    def _problems(self, dynamic: Dynamic, members: list[Member], answers: Mapping[str, PeerAnswer]) -> list[str]:
+    def _exclusions(self, dynamic: Dynamic, members: list[Member], answers: Mapping[str, PeerAnswer]) -> list[str]:
         """Return the reason why each member is not a candidate, or an empty list if at least one of them is."""
         problems = []
         for member in members:
@@ -457,42 +458,44 @@ class SwitchoverHandler:
         refuse(503, "failed to write failover key into DCS")
 
     def _wait_for_outcome(self, before: Cluster, seconds: float, serial: int) -> Response:
-        """Wait for the outcome. Read the DCS after each status update, and at least every `POLL_SECONDS`."""
-        began, former, extended = time.monotonic(), before.leader_name, seconds + PREPARATION_SECONDS
-        extended += handover_readiness.wait_seconds(dynamic_of(before, self._node), self._replay_wait)
-        seen, waits, cluster = False, "", before
-        name = self.action.capitalize()
+        """Wait up to `seconds` for a new leader, or until the failover key is cleared without one, which is a failure.
+
+        The DCS is read after each status newer than `serial`, and at least every `POLL_SECONDS`."""
+        began, former_leader, extended_seconds = time.monotonic(), before.leader_name, seconds + PREPARATION_SECONDS
+        extended_seconds += handover_readiness.wait_seconds(dynamic_of(before, self._node), self._replay_wait)
+        request_seen, wait_note, cluster = False, "", before
+        title = self.action.capitalize()
         while (elapsed := time.monotonic() - began) < seconds and not self._waiter.closing:
             serial = self._node.wait_for_change(serial, min(POLL_SECONDS, seconds - elapsed)).serial
             try:
                 cluster = self._node.fresh_cluster()
             except DcsError as error:
-                logger.info("%s: the DCS cannot be read; retrying: %s", name, error)
+                logger.info("%s: the DCS cannot be read; retrying: %s", title, error)
                 continue
             leader = cluster.leader_name
-            if leader and leader != former:
+            if leader and leader != former_leader:
                 return self._success(leader, cluster)
-            if _leader_field(cluster, PREPARING):
-                seconds = extended
-            waits = ""
+            if _leader_field(cluster, PREPARING):  # The leader delays its stop, for example for a hook.
+                seconds = extended_seconds
+            wait_note = ""
             if not leader and (stop := cluster.status.clean_stop):
                 awaited = " or ".join(stop.members)
-                waits = f". There is no leader yet, because the cluster is waiting for {awaited}, which has all WAL"
+                wait_note = f". There is no leader yet, because the cluster is waiting for {awaited}, which has all WAL"
             if cluster.failover is None or cluster.failover.empty:
-                if former and not leader:
+                if former_leader and not leader:
                     continue  # The old primary has stopped, and an election will follow.
-                for field in (REFUSED, REPLAY_REFUSED):
+                for field in (REFUSED, REPLAY_REFUSED):  # A refusal counts only if it is new since the request.
                     refusal = _leader_field(cluster, field)
                     if isinstance(refusal, Mapping) and refusal != _leader_field(before, field):
-                        return text(503, f"{name} failed, and no server was stopped: {refusal.get('reason')}")
+                        return text(503, f"{title} failed, and no server was stopped: {refusal.get('reason')}")
                 if _leader_field(cluster, REPLAY_WAIT):
                     continue  # The leader has yet to notice that the request was withdrawn.
-                if seen or time.monotonic() - began > SETTLE_SECONDS:
-                    return text(503, f"{name} failed{self._objections(cluster)}")
+                if request_seen or time.monotonic() - began > SETTLE_SECONDS:
+                    return text(503, f"{title} failed{self._objections(cluster)}")
             else:
-                seen = True
-        unknown = f"{name} status unknown after {seconds:.0f} seconds; operation may still be in progress"
-        return text(503, unknown + waits + self._objections(cluster))
+                request_seen = True
+        unknown = f"{title} status unknown after {seconds:.0f} seconds; operation may still be in progress"
+        return text(503, unknown + wait_note + self._objections(cluster))
 
     def _objections(self, cluster: Cluster) -> str:
         """Return a sentence on why the candidate does not take the free leader lock, or an empty string."""

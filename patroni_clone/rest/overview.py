@@ -83,15 +83,15 @@ class Reporter:
         self._node, self._ask, self._addresses, self._group = node, ask, addresses, group
         self.pool = WorkerPool("api-overview", 1, rare=True)
         """The only thread that may call `current` and `summary`."""
-        self._inspected = -inf, Inspection()
-        self._last: tuple[float, Overview] | None = None
-        self._summarized: tuple[float, _Basis, Summary] | None = None
+        self._inspected = -inf, Inspection()  # Each cached result is paired with the monotonic time of its creation.
+        self._last_overview: tuple[float, Overview] | None = None
+        self._last_summary: tuple[float, _Basis, Summary] | None = None
         self._refreshing, self._scraped_at = False, -inf
 
     def inspect(self, request: InspectionRequest | None = None) -> Inspection:
         """Run this member's own checks. Any worker thread may call this."""
         found = self._inspect(request)
-        if not (request and request.successor):
+        if not (request and request.successor):  # The result for a switchover has only a few probes.
             self._inspected = time.monotonic(), found
         return found
 
@@ -105,31 +105,31 @@ class Reporter:
         if members is None:
             members = members_to_ask(self._node.status().cluster or Cluster(), self._addresses())
         ask = self._ask_for_metrics if monitoring else self._ask
-        return [self._own(facts, InspectionRequest(monitoring=monitoring)) for facts in ask(members)]
+        return [self._with_own_status(facts, InspectionRequest(monitoring=monitoring)) for facts in ask(members)]
 
     def current(self, *, monitoring: bool = False) -> Overview:
         """Ask the members, unless that has just been done, and return the result."""
-        if self._last is not None and time.monotonic() < self._last[0] + SHARED_SECONDS:
-            return self._last[1]
+        if self._last_overview is not None and time.monotonic() < self._last_overview[0] + SHARED_SECONDS:
+            return self._last_overview[1]
         facts = self.survey(monitoring=monitoring)
-        evidence = self._published(facts)  # A failover may have happened meanwhile.
-        known = evidence.cluster.initialized and not evidence.dcs_error
-        findings = configuration(evidence.cluster, citus=self._group is not None) if known else ()
+        evidence = self._published_evidence(facts)  # A failover may have happened meanwhile.
+        has_config = evidence.cluster.initialized and not evidence.dcs_error
+        findings = configuration(evidence.cluster, citus=self._group is not None) if has_config else ()
         result = overview(replace(evidence, facts=facts, findings=tuple(findings)))
-        self._last = time.monotonic(), result
+        self._last_overview = time.monotonic(), result
         basis = _Basis(evidence.cluster.leader_name, bool(evidence.dcs_error))
-        self._summarized = time.monotonic(), basis, _summary(evidence, result)
+        self._last_summary = time.monotonic(), basis, _summary(evidence, result)
         return result
 
     def summary(self, max_age: float) -> Summary | None:
         """Return the summary for another member. Only a leader that can use the DCS has one."""
         status = self._node.status()
-        leading = _Basis(status.name, without_dcs=False)
-        if _basis(status) == leading and self._recent(leading, max_age) is None:
+        as_leader = _Basis(status.name, without_dcs=False)
+        if _basis(status) == as_leader and self._recent_summary(as_leader, max_age) is None:
             self.current(monitoring=True)
-        if self._summarized is None or not self._summarized[1] == leading == _basis(self._node.status()):
-            return None
-        at, _, found = self._summarized
+        if self._last_summary is None or not self._last_summary[1] == as_leader == _basis(self._node.status()):
+            return None  # This member is not the leader, or was not when it computed the summary.
+        at, _, found = self._last_summary
         return replace(found, age=round(time.monotonic() - at, 3))
 
     def last_summary(self) -> Summary | None:
@@ -139,20 +139,22 @@ class Reporter:
         from the member keys. They can show a fault, but never a healthy cluster. Without the DCS, that result is None.
         """
         now, basis = time.monotonic(), _basis(self._node.status())
-        interval, self._scraped_at = now - self._scraped_at, now
-        max_age = max(SHARED_SECONDS, min(interval, MAX_AGE) if interval < _INSPECTION_SECONDS else 0)
-        recent = self._recent(basis, METRIC_SECONDS)
-        if self._recent(basis, max_age) is None or self._needs_inspection(max_age):
+        scrape_interval, self._scraped_at = now - self._scraped_at, now
+        # A result may be as old as the previous scrape. The first scrape, or one after a long gap, needs a new one.
+        max_age = max(SHARED_SECONDS, min(scrape_interval, MAX_AGE) if scrape_interval < _INSPECTION_SECONDS else 0)
+        recent = self._recent_summary(basis, METRIC_SECONDS)
+        if self._recent_summary(basis, max_age) is None or self._needs_inspection(max_age):
             self._start_refresh(max_age)
         if recent is not None:
             return recent
-        evidence = self._published()
+        evidence = self._published_evidence()
         return None if evidence.dcs_error else _summary(evidence, overview(evidence))
 
     def after_cycle(self) -> None:
         """Keep the result recent for a client that reads the metrics only every few minutes. This does not wait."""
-        now, at = time.monotonic(), self._summarized[0] if self._summarized else -inf
-        if now < self._scraped_at + _INSPECTION_SECONDS and now >= at + METRIC_SECONDS / 2:
+        now, summarized_at = time.monotonic(), self._last_summary[0] if self._last_summary else -inf
+        # While a client still scrapes, renew the summary halfway through its life.
+        if now < self._scraped_at + _INSPECTION_SECONDS and now >= summarized_at + METRIC_SECONDS / 2:
             self._start_refresh(min(MAX_AGE, METRIC_SECONDS / 4))
 
     def _start_refresh(self, max_age: float) -> None:
@@ -164,7 +166,7 @@ class Reporter:
     def _refresh(self, max_age: float) -> None:
         try:
             status = self._node.status()
-            if self._recent(_basis(status), max_age) is None and not self._take_from_leader(status, max_age):
+            if self._recent_summary(_basis(status), max_age) is None and not self._take_from_leader(status, max_age):
                 self.current(monitoring=True)
             if self._needs_inspection(max_age):
                 self.inspect(InspectionRequest(monitoring=True))
@@ -186,21 +188,21 @@ class Reporter:
             return False
         if (found.scope, found.name) != (status.scope, leader.name) or not 0 <= found.age <= MAX_AGE:
             return False
-        self._summarized = time.monotonic() - found.age, basis, found
+        self._last_summary = time.monotonic() - found.age, basis, found
         return True
 
-    def _recent(self, basis: _Basis, seconds: float) -> Summary | None:
-        last = self._summarized
+    def _recent_summary(self, basis: _Basis, seconds: float) -> Summary | None:
+        last = self._last_summary
         return last[2] if last is not None and last[1] == basis and time.monotonic() < last[0] + seconds else None
 
-    def _published(self, facts: Sequence[MemberFacts] = ()) -> Evidence:
+    def _published_evidence(self, facts: Sequence[MemberFacts] = ()) -> Evidence:
         """Return what the HA loop has published, which is the last view if the DCS is unreachable."""
         status = self._node.status()
         cluster, wall, error = status.cluster or Cluster(), datetime.now(UTC), _dcs_error(status, facts)
         added = [contribute(cluster, wall.timestamp()) for contribute in self._contributors]
         return Evidence(status.scope, status.name, cluster, wall, (), error, self._addresses(), (), self._group, added)
 
-    def _own(self, facts: MemberFacts, request: InspectionRequest) -> MemberFacts:
+    def _with_own_status(self, facts: MemberFacts, request: InspectionRequest) -> MemberFacts:
         """Use the published status if this member cannot reach its own address, as may happen behind NAT."""
         status = self._node.status()
         if facts.name != status.name or facts.status is not None:
@@ -215,8 +217,8 @@ def leader_confirms_view(status: NodeStatus, facts: Sequence[MemberFacts]) -> bo
     leader = status.cluster.leader_name if status.cluster else None
     if status.store_silent or status.dcs_error or leader == status.name:
         return False
-    reports = (each.reported for each in facts if each.name == leader)
-    return any(r.writes_wal and not (r.dcs_error or r.unlocked or r.stale or r.failsafe_active) for r in reports)
+    statuses = (each.reported for each in facts if each.name == leader)
+    return any(r.writes_wal and not (r.dcs_error or r.unlocked or r.stale or r.failsafe_active) for r in statuses)
 
 
 def _dcs_error(status: NodeStatus, facts: Sequence[MemberFacts] = ()) -> str:

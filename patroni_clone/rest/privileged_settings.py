@@ -33,6 +33,7 @@ def changes_backups(content: Mapping[str, Any], current: Mapping[str, Any], *, p
 
 
 def _changed(content: Mapping[str, Any], current: Mapping[str, Any], path: str, section: Key | None) -> Iterator[str]:
+    """Yield the changed privileged paths below `path`. `section` describes that section, and is None at the top."""
     for name, value in content.items():
         key, before = _key(section, str(name), value), current.get(name)
         if key is not None and key.kind == "mapping" and isinstance(value, Mapping):
@@ -55,7 +56,7 @@ def _key(section: Key | None, name: str, value: object) -> Key | None:
 def _is_privileged(section: Key | None, key: Key | None, name: str) -> bool:
     if key is not None:
         return key.is_privileged
-    if section is None or section.path == "postgresql" or not section.open:
+    if section is None or section.path == "postgresql" or not section.open:  # `open` allows any names.
         return False  # No member reads this setting.
     return section.is_privileged or bool(_PRIVILEGED_PARAMETER.fullmatch(name.strip().lower().replace("-", "_")))
 

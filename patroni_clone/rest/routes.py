@@ -1,7 +1,7 @@
 """The table of endpoints, with the handler, the worker pool, the access rules and the description of each.
 
-This table routes the requests, and /openapi.json is generated from it.
-"""
+This table routes the requests, and /openapi.json is generated from it. The positional arguments of an `Endpoint` are
+the method, path, handler, summary and worker pool. `endpoint` explains the flags, such as `guarded` and `routine`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .openapi import description
 from .unknown_fields import REMARKS
 
 
-def _checks(summary: str, *paths: str, query: tuple[str, ...] = ()) -> tuple[Endpoint, ...]:
+def _health_checks(summary: str, *paths: str, query: tuple[str, ...] = ()) -> tuple[Endpoint, ...]:
     answers = {200: Answer("yes", s.STATUS), 503: Answer("no", s.STATUS)}
     return tuple(Endpoint("GET", path, Handlers.health, summary, query=query, answers=answers) for path in paths)
 
@@ -27,7 +27,7 @@ _CHANGED = Answer(
     "the new configuration", s.OBJECT,
     headers={REMARKS: "warnings about the new values, as a JSON list of strings; absent if there are none"},
 )  # fmt: skip
-_MISREAD = text("a value is invalid. The response gives the remedy")
+_INVALID_VALUE = text("a value is invalid. The response gives the remedy")
 _HARMFUL = text("the change would leave the cluster without a primary, or would lose commits")
 _HANDOVER = {
     200: text("the leader has changed, and the response names the new one"),
@@ -37,19 +37,19 @@ _HANDOVER = {
 
 
 _FOR_CLIENTS: tuple[Endpoint, ...] = (
-    *_checks("Is this member the primary, and does it hold the leader lock?", "/", "/primary", "/master",
+    *_health_checks("Is this member the primary, and does it hold the leader lock?", "/", "/primary", "/master",
              "/read-write"),
-    *_checks("Does this member hold the leader lock, as the primary or as a standby leader?", "/leader"),
-    *_checks("Is this the leader of a standby cluster?", "/standby-leader", "/standby_leader"),
-    *_checks("Is this member a running standby that is available for load balancing?", "/replica", query=_LAG),
-    *_checks("Is this member the leader or a standby?", "/read-only", query=_LAG),
-    *_checks("Is PostgreSQL running?", "/health"),
-    *_checks("Is this a synchronous standby?", "/sync", "/synchronous", query=_LAG),
-    *_checks("Is this a quorum standby?", "/quorum", query=_LAG),
-    *_checks("Is this an asynchronous standby?", "/async", "/asynchronous", query=_LAG),
-    *_checks("Is this member the leader or a synchronous standby?", "/read-only-sync", "/read-only-synchronous",
+    *_health_checks("Does this member hold the leader lock, as the primary or as a standby leader?", "/leader"),
+    *_health_checks("Is this the leader of a standby cluster?", "/standby-leader", "/standby_leader"),
+    *_health_checks("Is this member a running standby that is available for load balancing?", "/replica", query=_LAG),
+    *_health_checks("Is this member the leader or a standby?", "/read-only", query=_LAG),
+    *_health_checks("Is PostgreSQL running?", "/health"),
+    *_health_checks("Is this a synchronous standby?", "/sync", "/synchronous", query=_LAG),
+    *_health_checks("Is this a quorum standby?", "/quorum", query=_LAG),
+    *_health_checks("Is this an asynchronous standby?", "/async", "/asynchronous", query=_LAG),
+    *_health_checks("Is this member the leader or a synchronous standby?", "/read-only-sync", "/read-only-synchronous",
              query=_LAG),
-    *_checks("Is this member the leader or a quorum standby?", "/read-only-quorum", query=_LAG),
+    *_health_checks("Is this member the leader or a quorum standby?", "/read-only-quorum", query=_LAG),
     Endpoint(
         "GET", "/liveness", Handlers.liveness, "Is the HA loop running?",
         answers={
@@ -129,13 +129,13 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 409: text("another client changed the configuration at the same time"),
-            412: _HARMFUL, 422: _MISREAD,
+            412: _HARMFUL, 422: _INVALID_VALUE,
         },
     ),
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", DCS,
         guarded=True, routine=True, commands=True, secrets=True, body=Body(s.CONFIG),
-        answers={200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write")},
+        answers={200: _CHANGED, 412: _HARMFUL, 422: _INVALID_VALUE, 502: text("the DCS refused the write")},
     ),
     Endpoint(
         "POST", "/reload", Handlers.reload, "Reload the local configuration", STATUS,
@@ -258,7 +258,7 @@ def endpoints(features: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
         "GET", "/openapi.json", lambda _handlers, _request: document(), "This OpenAPI description", answers=answers
     )
     added = {(e.method, e.path): e for e in features}
-    others = [e for e in _FOR_MEMBERS if (e.method, e.path) not in added]
+    others = [e for e in _FOR_MEMBERS if (e.method, e.path) not in added]  # A feature may replace such an endpoint.
     table: tuple[Endpoint, ...] = (*_FOR_CLIENTS, *added.values(), *others, openapi)
     return table
 

@@ -15,8 +15,8 @@ OBJECT: Schema = {"type": "object"}
 INTEGER: Schema = {"type": "integer"}
 TEXTS: Schema = {"type": "array", "items": TEXT}
 _BOOLEAN: Schema = {"type": "boolean"}
-_FLAG: Schema = {"const": True}
-_FLEXIBLE: Schema = {"type": ["boolean", "string", "integer", "null"]}
+_FLAG: Schema = {"const": True}  # Such a field is omitted instead of being false.
+_FLEXIBLE: Schema = {"type": ["boolean", "string", "integer", "null"]}  # It is a boolean, or "on" or 1.
 _NAME: Schema = {"type": ["string", "null"], "examples": ["n1"]}
 _MOMENT: Schema = {"type": ["string", "null"], "examples": ["2030-01-01T10:00:00+00:00"]}
 

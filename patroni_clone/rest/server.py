@@ -2,7 +2,9 @@
 
 A request that can be answered from memory is answered directly on that thread. Work that may block is returned as a
 `Deferred` and runs on a worker pool, which passes the response back to the I/O thread.
-"""
+
+A connection passes through the values of `State` in their order, and skips those that it does not need. After WRITE, a
+keep-alive connection returns to READ. `_advance` drives it, and `_sweep` enforces the deadlines."""
 
 from __future__ import annotations
 
@@ -49,9 +51,9 @@ QUEUE_SECONDS = 10.0
 MAX_CONNECTIONS = 500
 MAX_SHARING = 250
 """The limit on clients that wait for one shared response, so that a hung PostgreSQL cannot use up all connections."""
-MAX_PENDING_BODIES = 8 << 20
+MAX_PENDING_BODIES = 8 << 20  # All request bodies that are still arriving may have this many bytes together.
 ACCEPTS_AT_ONCE = 64
-STEPS_AT_ONCE = 100
+STEPS_AT_ONCE = 100  # After this many operations on one connection, the other connections get their turn.
 CLOSE_SECONDS = 1.0
 
 _FEW_CONNECTIONS = 16
@@ -86,60 +88,42 @@ Route = Callable[[HttpRequest], Response | Deferred]
 
 
 class State(Enum):
-    HANDSHAKE = 1
-    READ = 2
-    WORK = 3
-    WRITE = 4
-    DRAIN = 5
+    HANDSHAKE = 1  # The TLS handshake is under way.
+    READ = 2  # The server waits for a request, or for the rest of it.
+    WORK = 3  # A worker produces the response.
+    WRITE = 4  # The response is being sent.
+    DRAIN = 5  # The response is out, and further input is discarded until the client closes the connection.
 
 
 class Connection:
     """One client connection. `mask` holds the epoll events for which it is registered, or 0 for none."""
 
     __slots__ = (
-        "body_only",
-        "buffer",
-        "certified",
-        "chunks",
-        "client",
-        "closed",
-        "deadline",
-        "fd",
-        "head",
-        "keep_alive",
-        "mask",
-        "need",
-        "out",
-        "received_at",
-        "request_line",
-        "reserved",
-        "scanned",
-        "sock",
-        "state",
-        "unread",
+        "body_only", "buffer", "certified", "chunks", "client", "closed", "deadline", "fd", "head", "keep_alive",
+        "mask", "need", "out", "received_at", "request_line", "reserved", "scanned", "sock", "state", "unread",
     )  # fmt: skip
 
     def __init__(self, sock: socket.socket, peer: str, deadline: float, *, tls: bool) -> None:
         self.sock = sock
         self.fd = sock.fileno()
-        self.client = peer[7:] if peer.startswith("::ffff:") and "." in peer else peer
+        self.client = peer[7:] if peer.startswith("::ffff:") and "." in peer else peer  # Unwrap a mapped IPv4 address.
         self.state = State.HANDSHAKE if tls else State.READ
-        self.certified = False
-        self.deadline = deadline
+        self.certified = False  # It is True once the client has presented a valid TLS certificate.
+        self.deadline = deadline  # At this monotonic time, the connection is closed unless its state has changed.
         self.mask = 0
         self.closed = False
-        self.out = memoryview(b"")
-        self.buffer = bytearray()
-        self.head: Head | None = None
-        self.need: int | None = None
-        self.chunks: ChunkedBody | None = None
-        self.reserved = 0
-        self.scanned = 0
-        self.unread = False
-        self.body_only = False
+        self.out = memoryview(b"")  # This part of the response has yet to be sent.
+        self.buffer = bytearray()  # These bytes have been received, but not yet parsed.
+        self.head: Head | None = None  # It is set while the body of this request is still arriving.
+        self.need: int | None = None  # This is the Content-Length of that body, if the request has one.
+        self.chunks: ChunkedBody | None = None  # This decodes that body if it is chunked.
+        self.reserved = 0  # That body counts with this many bytes against `MAX_PENDING_BODIES`.
+        self.scanned = 0  # The search for the end of the head resumes at this offset in `buffer`.
+        self.unread = False  # The client may have sent more than was read, so DRAIN must precede the close.
+        self.body_only = False  # The client speaks HTTP/0.9, so it gets neither a status line nor headers.
         self.keep_alive = False
-        self.request_line = ""
-        self.received_at = 0.0
+        self.request_line = ""  # This and `received_at` serve only the debug log.
+        self.received_at = 0.0  # The first byte of the request arrived then. It is 0 between requests.
 
 
 class HttpServer:
@@ -163,10 +147,10 @@ class HttpServer:
         self._connections: dict[int, Connection] = {}
         # For each `shared` key whose call is running, the connections that wait for the next call.
         self._next_batch: dict[str, list[Connection]] = {}
-        self._pending_bodies = 0
+        self._reserved_body_bytes = 0
         self._accepting = True
         self._swept_at = 0.0
-        self._closing_at: float | None = None
+        self._closing_at: float | None = None  # After `close`, open connections are served until this time.
         self._poll.register(self._wake_fd, _IN)
         self._poll.register(listener.fileno(), _IN)
         self._thread = Thread(target=self._run, name="api")
@@ -179,20 +163,19 @@ class HttpServer:
     def replace_listener(self, listener: socket.socket | None) -> None:
         """Close the listening socket and use `listener` instead, if one is given. Open connections are kept."""
         done = threading.Event()
-        self._call(lambda: self._swap_listener(listener, done))
+        self._call_on_io_thread(lambda: self._swap_listener(listener, done))
         done.wait(5)
 
     def close(self) -> None:
         """Stop accepting connections, give pending responses up to `CLOSE_SECONDS`, and close all connections."""
-        self._call(self._begin_closing)
+        self._call_on_io_thread(self._begin_closing)
         if self._thread.ident is not None:
             self._thread.join(CLOSE_SECONDS + 2)
 
-    def _call(self, function: Callable[[], None]) -> None:
-        """Run a function on the I/O thread."""
+    def _call_on_io_thread(self, function: Callable[[], None]) -> None:
         self._calls.append(function)
         with self._wake_lock:
-            if self._wake_fd >= 0:
+            if self._wake_fd >= 0:  # The I/O thread sets it to -1 when it exits.
                 os.eventfd_write(self._wake_fd, 1)
 
     # ---------------------------------------------------------------- the I/O thread
@@ -229,8 +212,8 @@ class HttpServer:
         """Return the time until the first connection times out. With many, the search would cost more than a sweep."""
         if not self._accepting or self._closing_at is not None or len(self._connections) > _FEW_CONNECTIONS:
             return 1.0
-        first = min((connection.deadline for connection in self._connections.values()), default=inf)
-        return None if first == inf else max(1.0, first - time.monotonic())
+        earliest = min((connection.deadline for connection in self._connections.values()), default=inf)
+        return None if earliest == inf else max(1.0, earliest - time.monotonic())  # None waits for an event.
 
     def _sweep(self, now: float) -> None:
         """Close the connections that have timed out, and resume accepting after a shortage of resources."""
@@ -277,7 +260,7 @@ class HttpServer:
             self._add_connection(sock, address[0])
 
     def _handle_shortage(self, error: OSError) -> None:
-        if not self._evict():
+        if not self._evict():  # Otherwise a descriptor is now free for the next accept.
             logger.warning("The REST API cannot accept connections: %s. Raise the limit of open files", error)
             self._poll.unregister(self._listener.fileno())
             self._accepting = False
@@ -311,7 +294,7 @@ class HttpServer:
             for _ in range(STEPS_AT_ONCE):
                 if connection.closed or not self._step(connection):
                     return
-            self._call(lambda: self._advance(connection))  # Let other connections go first.
+            self._call_on_io_thread(lambda: self._advance(connection))  # Let other connections go first.
         except BlockingIOError:
             self._register(connection, _OUT if connection.state is State.WRITE else _IN)
         except ssl.SSLWantReadError:
@@ -357,7 +340,7 @@ class HttpServer:
             return
         connection.closed = True
         self._connections.pop(connection.fd, None)
-        self._pending_bodies -= connection.reserved
+        self._reserved_body_bytes -= connection.reserved
         if connection.mask:
             self._poll.unregister(connection.fd)
         if isinstance(connection.sock, ssl.SSLSocket) and connection.state is not State.HANDSHAKE:
@@ -382,7 +365,7 @@ class HttpServer:
             try:
                 if self._take_request(connection):
                     return
-            except Reply as reply:
+            except Reply as reply:  # The request is malformed or too large, so its rest is not read.
                 connection.unread, connection.keep_alive = True, False
                 self._respond(connection, reply.response)
                 return
@@ -413,6 +396,7 @@ class HttpServer:
         connection.head = connection.need = connection.chunks = None
         connection.scanned = 0
         request = head.request(body, connection.client, connection.certified)
+        # The end of a sloppy request is uncertain, so more bytes may follow that are not a new request.
         connection.keep_alive = request.keep_alive and not head.sloppy
         connection.unread, connection.body_only = head.sloppy, head.http_0_9
         answer = self._answer(request)
@@ -423,30 +407,32 @@ class HttpServer:
         return True
 
     def _take_head(self, connection: Connection) -> Head | None:
+        """Remove the request line and headers from the buffer and return them, or None if they are incomplete."""
         buffer = connection.buffer
         if not connection.received_at:
             connection.received_at = time.monotonic()
             connection.request_line = "?"
-        if buffer[0] in b"\r\n\t":
+        if buffer[0] in b"\r\n\t":  # Blank lines may precede a request.
             buffer[:] = buffer.lstrip()
-        elif buffer[0] < 0x20:
+        elif buffer[0] < 0x20:  # A TLS handshake begins with a control character.
             raise Reply(error_page(400, "not an HTTP request; TLS is not enabled on this port"))
-        end = head_end(buffer, connection.scanned)
-        if end is None or end[0] > MAX_HEAD_BYTES:
+        blank_line = head_end(buffer, connection.scanned)
+        if blank_line is None or blank_line[0] > MAX_HEAD_BYTES:
             if len(buffer) > MAX_HEAD_BYTES:
-                raise Reply(error_page(431 if b"\n" in buffer[:MAX_HEAD_BYTES] else 414))
-            connection.scanned = max(0, len(buffer) - 3)
+                raise Reply(error_page(431 if b"\n" in buffer[:MAX_HEAD_BYTES] else 414))  # 414 means a long URI.
+            connection.scanned = max(0, len(buffer) - 3)  # Three bytes of the final CRLF CRLF may have arrived.
             return None
-        head = parse_head(bytes(buffer[: end[0]]))
+        head_length, body_start = blank_line
+        head = parse_head(bytes(buffer[:head_length]))
         connection.request_line = head.line
         chunks = ChunkedBody() if head.chunked else None
-        need = head.content_length
-        if need or chunks:
-            self._reserve_body(connection, need or MAX_BODY_BYTES)
-        del buffer[: end[1]]
-        connection.head, connection.need, connection.chunks = head, need, chunks
+        body_length = head.content_length
+        if body_length or chunks:
+            self._reserve_body(connection, body_length or MAX_BODY_BYTES)  # A chunked body may have any size.
+        del buffer[:body_start]
+        connection.head, connection.need, connection.chunks = head, body_length, chunks
         if (
-            (chunks or len(buffer) < (need or 0))
+            (chunks or len(buffer) < (body_length or 0))  # The client may withhold the body until it is invited.
             and head.http_1_1
             and "100-continue" in head.headers.get("expect", "").lower()
         ):
@@ -454,13 +440,13 @@ class HttpServer:
         return head
 
     def _reserve_body(self, connection: Connection, size: int) -> None:
-        if self._pending_bodies + size > MAX_PENDING_BODIES:
+        if self._reserved_body_bytes + size > MAX_PENDING_BODIES:
             raise Reply(error_page(503, "too many large requests at the same time"))
-        self._pending_bodies += size
+        self._reserved_body_bytes += size
         connection.reserved = size
 
     def _release_body(self, connection: Connection) -> None:
-        self._pending_bodies -= connection.reserved
+        self._reserved_body_bytes -= connection.reserved
         connection.reserved = 0
 
     def _answer(self, request: HttpRequest) -> Response | Deferred:
@@ -474,11 +460,11 @@ class HttpServer:
         connection.state = State.WORK
         connection.deadline = inf
         self._register(connection, 0)  # Otherwise epoll would report a connection reset continuously.
-        waiting = self._next_batch.get(work.shared) if work.shared else None
-        if waiting is None:
+        next_batch = self._next_batch.get(work.shared) if work.shared else None
+        if next_batch is None:  # The work is not shared, or no such call is running.
             self._submit(work, [connection])
-        elif len(waiting) < MAX_SHARING:
-            waiting.append(connection)
+        elif len(next_batch) < MAX_SHARING:
+            next_batch.append(connection)
         else:
             self._respond(connection, _BUSY)
 
@@ -493,15 +479,15 @@ class HttpServer:
             except Exception:
                 logger.exception("Exception happened during processing of request from %s", connections[0].client)
                 response = _UNEXPECTED
-            self._call(lambda: self._finish(work, connections, response))
+            self._call_on_io_thread(lambda: self._finish(work, connections, response))
 
         if not work.pool.submit(job):
-            self._call(lambda: self._finish(work, connections, _BUSY))
+            self._call_on_io_thread(lambda: self._finish(work, connections, _BUSY))
 
     def _finish(self, work: Deferred, connections: list[Connection], response: Response) -> None:
-        waiting = self._next_batch.pop(work.shared, None) if work.shared else None
-        if waiting:
-            self._submit(work, waiting)
+        next_batch = self._next_batch.pop(work.shared, None) if work.shared else None
+        if next_batch:  # These requests arrived during the call, so they need a new one.
+            self._submit(work, next_batch)
         for connection in connections:
             if not connection.closed:
                 self._respond(connection, response)

@@ -49,12 +49,12 @@ class Settings:
     extra_headers: Mapping[str, str] = field(default_factory=dict)
     server: str = ""
     """The value of the `Server` header."""
-    commands_without_authentication: bool = False
+    commands_without_authentication: bool = False  # If True, an open API trusts every client; see `access`.
     backlog: int = default_of("restapi.request_queue_size")
     threads: int = default_of("restapi.thread_pool_size")
     timeouts: Timeouts = field(default_factory=Timeouts)
-    allowlist_is_string: bool = False
-    in_pod: bool = False
+    allowlist_is_string: bool = False  # Patroni ignores an allowlist that is a string instead of a list.
+    in_pod: bool = False  # The daemon runs in Kubernetes.
 
     @property
     def address(self) -> str:
@@ -74,7 +74,7 @@ def advertised_url(restapi: Mapping[str, Any]) -> str:
     `connect_address` may omit the port, as it does for a proxy on port 80 or 443.
     """
     key = "connect_address" if restapi.get("connect_address") else "listen"
-    address = join_host_port(*_address(restapi, key)).removesuffix(":0")
+    address = join_host_port(*_address(restapi, key)).removesuffix(":0")  # Port 0 stands for an omitted port.
     scheme = "https" if restapi.get("certfile") else "http"
     return f"{scheme}://{address}/patroni"
 

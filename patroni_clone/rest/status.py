@@ -1,4 +1,8 @@
-"""Interprets the status that the HA loop has published, for the health checks, the metrics and GET /patroni."""
+"""Interprets the status that the HA loop has published, for the health checks, the metrics and GET /patroni.
+
+`status.cluster` is the last view of the DCS, however old it is. `Facts.view` is that view only while it is younger than
+`ttl`, and otherwise None. The lease, and not the view, decides whether this member counts as the leader. The one
+exception is a paused cluster without the DCS, in which PostgreSQL's own role decides (`Facts.ignores_lock`)."""
 
 from __future__ import annotations
 
@@ -18,15 +22,11 @@ from ..domain.replay import REPLAY_WAIT
 from ..domain.server import PgState, Role, ServerSnapshot
 from ..rules.replication.slot_copies import usable_slots
 
-_ANSWERING = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
+_MAY_ANSWER = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
 _DOWN = (
-    PgState.STOPPING,
-    PgState.STOPPED,
-    PgState.STOP_FAILED,
-    PgState.CRASHED,
-    PgState.START_FAILED,
-    PgState.RESTART_FAILED,
-)
+    PgState.STOPPING, PgState.STOPPED, PgState.STOP_FAILED,
+    PgState.CRASHED, PgState.START_FAILED, PgState.RESTART_FAILED,
+)  # fmt: skip
 
 
 QUEUED_RECORDS = 2
@@ -49,11 +49,11 @@ class Facts:
     def __init__(self, status: NodeStatus, now: float, logs: LogLoad | None = None) -> None:
         self.status = status
         self.now = now
-        self._queued, self._lost = (logs.queue_size, logs.records_lost) if logs else (0, 0)
+        self._queued_records, self._lost_records = (logs.queue_size, logs.records_lost) if logs else (0, 0)
         self.view = status.view(now)
         self.paused = status.dynamic.pause
         self.standby_cluster = status.dynamic.standby_cluster is not None
-        self.lease = status.is_leader(now)
+        self.lease = status.is_leader(now)  # It is True while this member may rely on the leader lock.
         self.ignores_lock = self.paused and self._lock_uninformative()
         """True if the cluster is paused and the leader lock cannot be used to determine this member's role.
 
@@ -63,35 +63,38 @@ class Facts:
         self.silent = not self.paused and now > status.published_at + status.dynamic.timing.ttl
         """True if the HA loop has published nothing for `ttl` seconds, so that its last status may be wrong."""
         server = status.server
-        self.known = server.state in _ANSWERING and server.in_recovery is not None
+        self.known = server.state in _MAY_ANSWER and server.in_recovery is not None
         """True if the monitoring query has succeeded."""
         self.state: str = server.state
         if server.state is PgState.RUNNING and server.in_recovery is None:
-            self.state = "unknown"
+            self.state = "unknown"  # The server should be running, but the monitoring query has no result.
         self.running = self.state == PgState.RUNNING
         self.role = self._role(server)
         self.sync_view = self.view or (status.cluster if status.failsafe_active else None)
         """The view that names the synchronous standbys. In failsafe mode they cannot change, so an old view is used."""
-        synchronous = status.dynamic.synchronous_mode if self.role is Role.REPLICA and self.sync_view else "off"
-        listed = synchronous != "off" and self.sync_view is not None and self.sync_view.sync.lists(status.name)
-        self.sync_standby = listed and synchronous == "on"
-        self.quorum_standby = listed and synchronous == "quorum"
+        sync_mode = status.dynamic.synchronous_mode if self.role is Role.REPLICA and self.sync_view else "off"
+        in_sync_key = sync_mode != "off" and self.sync_view is not None and self.sync_view.sync.lists(status.name)
+        self.sync_standby = in_sync_key and sync_mode == "on"
+        self.quorum_standby = in_sync_key and sync_mode == "quorum"
 
     def _lock_uninformative(self) -> bool:
-        last, expired = self.status.cluster, self.status.lease_until > 0  # The lock was neither released nor lost.
-        no_other_leader = last is None or last.leader_name in (None, self.status.name)
-        if self.view is None:
-            return no_other_leader or expired
+        """Return True if the lack of a lease may only be due to a DCS outage, rather than to another leader."""
+        # Releasing or losing the lock resets `lease_until` to 0, but a lease that merely runs out keeps its value.
+        last_view, lock_not_given_up = self.status.cluster, self.status.lease_until > 0
+        no_other_leader = last_view is None or last_view.leader_name in (None, self.status.name)
+        if self.view is None:  # The DCS has not been read for `ttl` seconds.
+            return no_other_leader or lock_not_given_up
         # The lease may expire a few seconds before the view does.
-        return no_other_leader and expired and not self.lease
+        return no_other_leader and lock_not_given_up and not self.lease
 
     def _role(self, server: ServerSnapshot) -> Role:
-        if not self.known:
+        if not self.known:  # Without a query result, use the role that the daemon has last assigned.
             return server.role
         if not server.in_recovery:
             return Role.PRIMARY
-        keeps_role = self.lease or self.ignores_lock
-        if self.standby_cluster and server.role is Role.STANDBY_LEADER and keeps_role:
+        still_leads = self.lease or self.ignores_lock
+        # A standby leader is in recovery like any standby, so only the lock tells them apart.
+        if self.standby_cluster and server.role is Role.STANDBY_LEADER and still_leads:
             return Role.STANDBY_LEADER
         return Role.REPLICA
 
@@ -118,6 +121,7 @@ class Facts:
         if self.ignores_lock:
             alive = self.known or (self.status.server.postmaster_alive and self.state == "unknown")
             return alive and not self.down and self.role in roles
+        # A primary counts only after its promotion has finished, but a standby leader never leaves recovery.
         return self.lease and not self.down and (self.standby_cluster or self.writable)
 
     @property
@@ -128,11 +132,13 @@ class Facts:
         count as serving unless a better candidate exists.
         """
         health, outlook = self.status.health, self.status.outlook
-        acts = self.status.dynamic.unable_mode == "on" and not self.paused
+        may_step_down = self.status.dynamic.unable_mode == "on" and not self.paused
         if health.trouble is Fault.UNREACHABLE:
-            return True  # The clients that reach it can read, and it may not be replaced.
-        useful = health.trouble in (Fault.NO_ROOM, Fault.CRASHES)
-        return not (acts and health.failing) or (useful and not outlook.better)
+            return True  # No standby reaches it, but clients that do can read, and it may not be replaced.
+        if not (may_step_down and health.failing):
+            return True
+        partly_works = health.trouble in (Fault.NO_ROOM, Fault.CRASHES)
+        return partly_works and not outlook.better  # `better` means that another member could be promoted.
 
     @property
     def writable(self) -> bool:
@@ -142,7 +148,7 @@ class Facts:
 
     @property
     def received_location(self) -> int:
-        return self.status.server.receive_lsn or self.status.server.replay_lsn
+        return self.status.server.receive_lsn or self.status.server.replay_lsn  # The first is 0 before streaming.
 
     @property
     def replayed_location(self) -> int:
@@ -155,8 +161,10 @@ class Facts:
         The position that the WAL receiver reports is often newer than the one in the DCS. If neither is available, the
         last known position is used, because a standby that was behind it is still behind.
         """
-        seen, received = self.status.cluster, self.status.server.latest_end_lsn
-        return max(seen.status.optime, received) if seen and (self.view or not received) else received
+        last_view, from_receiver = self.status.cluster, self.status.server.latest_end_lsn
+        if last_view and (self.view or not from_receiver):
+            return max(last_view.status.optime, from_receiver)
+        return from_receiver
 
     @cached_property
     def body(self) -> bytes:
@@ -197,7 +205,7 @@ class Facts:
             "paused": server.replay_paused,
             **_nonempty(replay_delayed=server.replay_delayed),
         }
-        if server.receive_lsn != server.replay_lsn:
+        if server.receive_lsn != server.replay_lsn:  # The next two fields matter only while WAL awaits replay.
             standby |= _nonempty(replay_blocked=server.replay_blocked, replay_rate=server.replay_rate)
         return standby | _nonempty(replaying=server.replaying, timeline_begun=server.timeline_begun)
 
@@ -235,8 +243,8 @@ class Facts:
         if self.known:
             result |= _nonempty(logical_slots=usable_slots(status.server))
         result |= _nonempty(watchdog_failed=status.watchdog_failed, stored_commit_end=status.server.stored_commit_end)
-        if self._queued > QUEUED_RECORDS:
-            result |= _nonempty(logger_queue_size=self._queued, logger_records_lost=self._lost)
+        if self._queued_records > QUEUED_RECORDS:
+            result |= _nonempty(logger_queue_size=self._queued_records, logger_records_lost=self._lost_records)
         result |= _nonempty(stale=self.silent, dcs_error=status.dcs_error)
         if status.promotion_reason and self.role is Role.PRIMARY:
             result |= _nonempty(promotion_reason=status.promotion_reason, failover_from=status.failover_from)
@@ -247,20 +255,20 @@ class Facts:
         """Return the health fields, which other members use in an election. There are none if no probe has run."""
         status, health = self.status, self.status.health
         result: dict[str, Any] = {}
-        able = reported_health(health, status.vitals, status.published_at)
+        able = reported_health(health, status.vitals, status.published_at)  # None means that there is no clear answer.
         if able is not None:
             result["able"] = able
-        if health.proof is not None:
+        if health.proof is not None:  # This names the probe that is failing.
             age = self.now - health.since if health.since is not None else 0.0
             since = datetime.fromtimestamp(time.time() - age, UTC).isoformat(timespec="seconds")
             problem: dict[str, Any] = {"why": health.why, "since": since, "proof": str(health.proof)}
             if health.no_room:
-                problem["room"] = True
+                problem["room"] = True  # Despite its name, this published field means that the disk is full.
             result["unable" if health.unable else "doubtful"] = problem
-        if status.vitals.rooms:
+        if status.vitals.rooms:  # These are the measured disk spaces.
             result |= {"free": sizes(status.vitals, "free"), "size": sizes(status.vitals, "total")}
         if status.vitals.reserved is False:
-            result["reserve"] = False
+            result["reserve"] = False  # The ballast file, which reserves disk space, is wanted but missing.
         return result
 
 

@@ -28,15 +28,15 @@ REINITIALIZE = ("force", "from_leader", "discard_data")
 
 _LONGEST_HEADER = 4000
 _LONGEST_NAME = 100
-_NEAR_MISS = 0.7
+_NEAR_MISS = 0.7  # A name with at least this similarity to a known one counts as a misspelling.
 
 
 def as_header(texts: list[str]) -> str:
     """Return the strings as a JSON list in ASCII, shortened to a length that clients and proxies accept."""
     lengths = accumulate(len(json.dumps(each)) + len(", ") for each in texts)
     for count in range(sum(length <= _LONGEST_HEADER for length in lengths), 0, -1):
-        left = [f"and {len(texts) - count} more"] if count < len(texts) else []
-        if len(value := json.dumps([*texts[:count], *left])) <= _LONGEST_HEADER:
+        omitted = [f"and {len(texts) - count} more"] if count < len(texts) else []
+        if len(value := json.dumps([*texts[:count], *omitted])) <= _LONGEST_HEADER:
             return value
     return json.dumps([f"{len(texts)} remarks: see patronictl doctor"])
 
