@@ -202,8 +202,8 @@ def encode_finding(result: CheckResult) -> PublishedFinding:
     """Encode a member's own finding for its inspection. The text must be a clause with a subject of its own."""
     group, severity = result.definition.group if result.definition else "", result.severity.name.lower()
     quiet = result.definition is not None and result.definition.quiet
-    described = result.kind, severity, result.effect, group, result.subject, result.is_uncertain, quiet
-    return PublishedFinding(result.check, result.text, result.remedy, result.is_degrading, *described)
+    other_fields = result.kind, severity, result.effect, group, result.subject, result.is_uncertain, quiet
+    return PublishedFinding(result.check, result.text, result.remedy, result.is_degrading, *other_fields)
 
 
 def decode_finding(found: PublishedFinding, member: str) -> CheckResult:
@@ -218,7 +218,7 @@ def decode_finding(found: PublishedFinding, member: str) -> CheckResult:
         found.group,
         uncertain=found.uncertain,
         degrades=found.degrades,
-        latent=True,
+        latent=True,  # A published finding never explains another result.
         quiet=found.quiet,
     )
     return definition(member, subject=found.subject, remedy=found.remedy, check=found.check, text=found.text)
@@ -323,11 +323,11 @@ class MemberFacts(Struct, frozen=True):
 
 def wrong_member_message(member: Member, scope: str, status: Mapping[str, Any]) -> str:
     """Return an error message if a status document comes from another member than expected, or an empty string."""
-    own = read_status(status)
-    if not own.name or not own.is_from_other(member.name, scope):
+    responder = read_status(status)
+    if not responder.name or not responder.is_from_other(member.name, scope):
         return ""
-    name, of = own.name, own.scope or scope
+    name, actual = responder.name, responder.scope or scope
     return (
-        f"its published address {member.api_url} belongs to {name} in the cluster {of}, which refuses commands for "
+        f"its published address {member.api_url} belongs to {name} in the cluster {actual}, which refuses commands for "
         f"{member.name}"
     )

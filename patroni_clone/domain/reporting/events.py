@@ -60,8 +60,9 @@ class Selection(Struct, frozen=True):
         if self.kinds and set(self.kinds).isdisjoint(PRIMARY_KINDS):
             return self.incidents(own)
         interruptions = [one for one in own if one.of_primary]
-        end = sum(self.until is None or one.began < self.until for one in interruptions)
-        nearby = interruptions[max(0, end - (MAX_LIMIT if self.kinds else self.limit)) : end + 1]
+        stop = sum(self.until is None or one.began < self.until for one in interruptions)
+        # Send the newest ones and the next one. The kinds are only compared later, so with `kinds` more are needed.
+        nearby = interruptions[max(0, stop - (MAX_LIMIT if self.kinds else self.limit)) : stop + 1]
         return sorted((*nearby, *self.incidents(one for one in own if not one.of_primary)), key=lambda one: one.began)
 
     @property
@@ -90,6 +91,7 @@ class Report(Struct, frozen=True):
 
 def parse_age(text: str, now: datetime) -> datetime | None:
     """Return the time that an age such as `90s`, `10min`, `2h` or `7d` refers to, or None if `text` is not an age."""
+    # PostgreSQL knows the unit `min`, but not `m`. A bare number is not an age.
     seconds = parse_real(f"{text}in" if text.endswith("m") else text, "s") if text[-1:].isalpha() else None
     try:
         return None if seconds is None or seconds < 0 else now - timedelta(seconds=seconds)

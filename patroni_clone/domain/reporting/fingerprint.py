@@ -19,7 +19,7 @@ class Parameter(Struct, frozen=True, omit_defaults=True):
 class AccessRule(Struct, frozen=True, omit_defaults=True):
     line: int
     digest: str
-    rejects: bool = False
+    rejects: bool = False  # The rule's method is `reject`.
     for_members: str = ""
     """If the rule is for the address of a member, this is its digest without that address."""
 
@@ -35,6 +35,6 @@ class Fingerprint(Struct, frozen=True, omit_defaults=True):
     """The rules of `HBA` and `IDENT`. A file that depends on the role is omitted."""
     unchanged_for: dict[str, float] = {}
     """The seconds since the last change of each parameter or file, if this daemon has seen one."""
-    from_setup: bool = False
+    from_setup: bool = False  # `patronictl setup` has created this cluster.
     only_member: bool = False
     """True if `patronictl setup` has never planned another member for this cluster."""

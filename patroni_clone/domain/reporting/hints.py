@@ -16,12 +16,12 @@ from .diagnosis import CheckResult, MemberFacts
 from .inspection import Locations
 
 _RULES = "the pg_hba.conf of {} (or its postgresql.pg_hba, if that is already set)"
-_GENERAL = re.compile(
+_GENERAL = re.compile(  # It matches a log, a command for the daemon's unit or for another service, or `_RULES`.
     r"\((?P<log>journalctl -u) patroni\)|\(systemctl (?P<verb>\w+) patroni\)|"
     r"systemctl (?P<action>\w+) (?P<service>\w+)-patroni(?![\w@-])|"
     + "(?P<owner>.+?)".join(map(re.escape, _RULES.split("{}")))
 )
-_LOG_OF_LEADER = re.compile(r"the leader's log|The log of PostgreSQL on ")
+_LOG_OF_LEADER = re.compile(r"the leader's log|The log of PostgreSQL on ")  # Such a remedy needs the leader's logs.
 _UNKNOWN_UNIT = "look for the service that uses this member's configuration file"
 _UNKNOWN_LOG = "look in {}, and otherwise in the output of the daemon's service"
 _LOG_SETTINGS = {"daemon": "log.dir if that is set", "PostgreSQL": "log_directory if logging_collector is on"}
@@ -36,13 +36,13 @@ def fitted(
     result: CheckResult, facts: Collection[MemberFacts] = (), leader: str | None = None, *, pods: bool = False
 ) -> CheckResult:
     """Return the result with the logs, the unit and the access rules of its member."""
-    known = {each.name: each.inspection.locations for each in facts}
+    locations = {each.name: each.inspection.locations for each in facts}
     pods = pods or any(each.inspection.pod for each in facts)
     member = leader if _LOG_OF_LEADER.search(result.remedy) else result.member
     text = result.text
     if result.definition and not result.definition.by_text:  # Otherwise the ID would depend on the member's response.
-        text = _GENERAL.sub(lambda found: _rules(found, known) if found["owner"] else found[0], text)
-    return replace(result, text=text, remedy=_fit(result.remedy, member, known, pods=pods))
+        text = _GENERAL.sub(lambda found: _rules(found, locations) if found["owner"] else found[0], text)
+    return replace(result, text=text, remedy=_fit(result.remedy, member, locations, pods=pods))
 
 
 def without_commands(text: str) -> str:
@@ -50,16 +50,16 @@ def without_commands(text: str) -> str:
     return _fit(text, None, {}, pods=False)
 
 
-def _fit(text: str, member: str | None, known: dict[str, Locations], *, pods: bool) -> str:
-    own = known.get(member or "", Locations())
+def _fit(text: str, member: str | None, locations: dict[str, Locations], *, pods: bool) -> str:
+    own = locations.get(member or "", Locations())
 
-    def exact(found: re.Match[str]) -> str:
+    def specific(found: re.Match[str]) -> str:
         if found["owner"]:
-            return _rules(found, known)
+            return _rules(found, locations)
         if found["verb"]:
             return f"(systemctl {found['verb']} {shlex.quote(own.unit)})" if own.unit else f"({_UNKNOWN_UNIT})"
         if found["service"]:  # `setup` names the units of a cluster's other services after the daemon's unit.
-            units = [own.unit] if member else [each.unit for each in known.values()]
+            units = [own.unit] if member else [each.unit for each in locations.values()]
             unit = next((each for each in units if each.partition("@")[0] == "patroni"), "")
             if not unit:
                 return f"look for this cluster's {found['service']} unit"
@@ -68,7 +68,7 @@ def _fit(text: str, member: str | None, known: dict[str, Locations], *, pods: bo
         pod = f"kubectl logs {shlex.quote(member or 'POD')}" if pods else ""
         return f"({_logs(text[: found.start()], own, pod)})"
 
-    return _GENERAL.sub(exact, text)
+    return _GENERAL.sub(specific, text)
 
 
 def _logs(before: str, own: Locations, pod: str) -> str:
@@ -88,6 +88,7 @@ def _log(location: str) -> str:
 
 
 def _rules(found: re.Match[str], known: dict[str, Locations]) -> str:
+    """Return where the member named in the match keeps its access rules, or the general text if that is unknown."""
     name = found["owner"]
     own = known.get(name, Locations())
     if own.rules_key:

@@ -25,7 +25,7 @@ PRIMARY_KINDS = ("failover", "switchover", "promotion", "demotion", "crash", "re
 INCIDENT_KINDS = (*PRIMARY_KINDS, "rejoin", "clone", "backup", "restore", "deletion", "stall")
 
 _NO_TIME = datetime.fromtimestamp(0, UTC)
-_CLOCKS = timedelta(seconds=2)  # `patronictl doctor` reports a larger difference between the members' clocks.
+_CLOCK_TOLERANCE = timedelta(seconds=2)  # `patronictl doctor` reports a larger difference between the members' clocks.
 _NEARBY = timedelta(seconds=60)
 
 
@@ -86,32 +86,34 @@ def fold(reports: Iterable[Incident], followed: Collection[str]) -> list[Inciden
     """Reduce one member's reports, given oldest first, to its incidents.
 
     `followed` has the keys of the incidents whose end the running daemon is going to report."""
-    found: dict[str, Incident] = {}
-    released = []
+    by_key: dict[str, Incident] = {}
+    from_old_releases = []
     for report in reports:
         if report.key:
-            found[report.key] = _amended(found.get(report.key, report), report)
+            by_key[report.key] = _amended(by_key.get(report.key, report), report)
         else:
-            released.append(report)
-    abandoned = (key for key, one in found.items() if one.status == IN_PROGRESS and key not in followed)
-    found |= {key: replace(found[key], status=UNKNOWN) for key in abandoned}
-    return combine((*found.values(), *released))
+            from_old_releases.append(report)
+    abandoned = (key for key, one in by_key.items() if one.status == IN_PROGRESS and key not in followed)
+    by_key |= {key: replace(by_key[key], status=UNKNOWN) for key in abandoned}
+    return combine((*by_key.values(), *from_old_releases))
 
 
 def _amended(earlier: Incident, later: Incident) -> Incident:
     """Return the later report, with the earlier values of the fields that it leaves empty."""
-    kept = {name: getattr(earlier, name) for name, blank in _BLANK.items() if getattr(later, name) == blank}
+    inherited = {name: getattr(earlier, name) for name, blank in _BLANK.items() if getattr(later, name) == blank}
     members = tuple(sorted({*earlier.members, *later.members}))
     ended = later.ended and max(later.ended, earlier.ended or later.ended)
-    return replace(later, **kept | {"began": min(earlier.began, later.began), "ended": ended, "members": members})
+    return replace(later, **inherited | {"began": min(earlier.began, later.began), "ended": ended, "members": members})
 
 
 def combine(parts: Iterable[Incident]) -> list[Incident]:
-    """Join what the members know of the same incident, and return the incidents by their beginning."""
+    """Join what the members know of the same incident, and return the incidents by their beginning.
+
+    A *part* is one member's view. Interruptions of the primary are matched by time, and other incidents by key."""
     ordered = sorted(dict.fromkeys(parts), key=lambda part: part.began)
     interruptions: list[list[Incident]] = []
     for part in (part for part in ordered if part.key and part.of_primary):
-        if interruptions and _belongs(part, interruptions[-1]):
+        if interruptions and _is_same_interruption(part, interruptions[-1]):
             interruptions[-1].append(part)
         else:
             interruptions.append([part])
@@ -119,7 +121,7 @@ def combine(parts: Iterable[Incident]) -> list[Incident]:
     for part in sorted((part for part in ordered if part.key and not part.of_primary), key=_certainty):
         others[part.key] = _amended(others.get(part.key, part), part)
     found = [_joined(group) for group in interruptions]
-    for part in (part for part in ordered if not part.key):
+    for part in (part for part in ordered if not part.key):  # Only releases up to 1.1.0 have no keys.
         _add_messages(found, part)
     return sorted((*found, *others.values()), key=lambda incident: incident.began)
 
@@ -129,20 +131,20 @@ def _certainty(part: Incident) -> tuple[bool, bool, bool]:
     return part.primary in part.members, part.over, part.status == IN_PROGRESS
 
 
-def _belongs(part: Incident, group: Sequence[Incident]) -> bool:
+def _is_same_interruption(part: Incident, group: Sequence[Incident]) -> bool:
     """Return True if a part that began no earlier than those of the group describes the same interruption."""
-    if any(other.members == part.members for other in group):
+    if any(other.members == part.members for other in group):  # One member's two parts are two interruptions.
         return False
     if part.timeline and any((other.primary, other.timeline) == (part.primary, part.timeline) for other in group):
-        return True
+        return True  # Both name the same promotion.
     if ends := [other.ended for other in group if other.ended]:
-        return part.began <= min(ends) + _CLOCKS
+        return part.began <= min(ends) + _CLOCK_TOLERANCE  # It began before the interruption was over.
     return any(other.status == IN_PROGRESS for other in group) or part.began <= group[-1].began + _NEARBY
 
 
 def _joined(group: Sequence[Incident]) -> Incident:
     """Return the most certain part, with the cause that was reported first. A crash may have led to a failover."""
-    first, best = group[0], max(reversed(group), key=_certainty)
+    first, best = group[0], max(reversed(group), key=_certainty)  # Among equally certain parts, the last wins.
     causes = (first.why, best.why if best.kind != first.kind or not first.why else "")
     return replace(
         best,

@@ -181,7 +181,7 @@ class DcsServer(Struct, frozen=True):
 
 
 class PublishedFinding(Struct, frozen=True):
-    """The form in which a member publishes a finding about itself."""
+    """The form in which a member publishes a finding about itself. `diagnosis.Definition` explains the fields."""
 
     check: str
     text: str
@@ -214,8 +214,8 @@ class Locations(Struct, frozen=True, omit_defaults=True):
 class Inspection(Struct, frozen=True, omit_defaults=True):
     """The document. It is empty for a member that runs Patroni."""
 
-    commit_wait: CommitWait | None = None
-    outage_seconds: float | None = None
+    commit_wait: CommitWait | None = None  # It is set while the commits on this primary wait for a standby.
+    outage_seconds: float | None = None  # This and the next field give the durations of the `Timers`.
     joining_seconds: float | None = None
     decision: str = ""
     """The last decision of the HA loop during an outage, or while the server is not running."""
@@ -227,7 +227,7 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     findings: tuple[PublishedFinding, ...] = ()
     unchecked: tuple[str, ...] = ()
     """The topics that have no valid result."""
-    pod: bool = False
+    pod: bool = False  # The member runs in Kubernetes.
     stalled: dict[str, int] = {}
     """The positions at which standbys seem to be stuck. Their keys may be outdated, so see `is_stalled`."""
     probes: tuple[ProbeResult, ...] = ()
@@ -238,7 +238,7 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     """Why the last start of PostgreSQL has failed, or why the daemon has refused it."""
     restore_command_seconds: float = 0.0
     """For how long a standby has been waiting for its current `restore_command`."""
-    fingerprint: Fingerprint | None = None
+    fingerprint: Fingerprint | None = None  # It has digests of the settings, for a comparison with the primary's.
     attempt_errors: tuple[str, ...] = ()
     """Why the last clone, rewind or removal of the data directory has failed. These are also remarks."""
     streaming_error: str = ""
@@ -273,7 +273,7 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
 
 
 def merged(parts: Iterable[Inspection]) -> Inspection:
-    """Combine the results of several checks."""
+    """Combine the results of several checks. Tuples and dictionaries are joined, and otherwise the last value wins."""
     fields: dict[str, Any] = {}
     defaults = asdict(Inspection())
     for part in parts:
