@@ -18,7 +18,7 @@ from ...rules.reason_codes import Code
 
 def additional_reasons(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
     """Return additional reasons for the decision log: what the steps change, and what hinders this member."""
-    found = [_lost_race(obs)] if decision.message is not None else []
+    found = [_lost_race(obs)] if decision.message is not None else []  # Only a cycle's last one has a message.
     found += [_SENTENCES[type(step)](step, obs) for step in decision.steps if type(step) in _SENTENCES]
     if decision.message is not None:
         found.append(_fault_reason(obs))
@@ -28,7 +28,7 @@ def additional_reasons(obs: Observation, decision: s.Decision) -> tuple[s.Reason
 def _lost_race(obs: Observation) -> s.Reason | None:
     """Explain why a member that was entitled to the leader lock does not have it."""
     winner = obs.cluster.leader_name
-    if obs.answers.acquired is not False or winner in (None, obs.name):
+    if obs.answers.acquired is not False or winner in (None, obs.name):  # None means that it has not tried.
         return None
     return s.Reason(Code.LOCK, f"but {winner} acquired the leader lock first", winner or "")
 
@@ -37,10 +37,10 @@ def _fault_reason(obs: Observation) -> s.Reason | None:
     """Return the DCS error or the state of a server that is down, or None if there is no such fault."""
     if obs.dcs_error is not None:
         return s.Reason(Code.STORE, f"the DCS is unreachable: {obs.dcs_error}")
-    return None if obs.server.running or obs.action is not None else _server(obs)
+    return None if obs.server.running or obs.action is not None else _server_state(obs)
 
 
-def _server(obs: Observation) -> s.Reason:
+def _server_state(obs: Observation) -> s.Reason:
     if obs.server.data_dir is not DataDir.PRESENT:
         return s.Reason(Code.DATA_DIRECTORY, f"the data directory is {obs.server.data_dir.value}")
     return s.Reason(Code.SERVER, f"the state of PostgreSQL is {obs.server.state}")
@@ -60,7 +60,7 @@ def _begun(step: s.Begin, obs: Observation) -> s.Reason | None:
     """Describe why a long action, such as a start or a switchover, is begun."""
     if isinstance(step.procedure, s.StepDown):
         return None  # The decision has its own reasons.
-    return _requested(step, obs) if isinstance(step.procedure, s.GracefulDemote) else _server(obs)
+    return _requested(step, obs) if isinstance(step.procedure, s.GracefulDemote) else _server_state(obs)
 
 
 def _demoted(_: s.Demote, obs: Observation) -> s.Reason:
@@ -72,24 +72,24 @@ def _announced(step: s.AnnouncePromotion, _: Observation) -> s.Reason:
     return s.Reason(Code.TIMELINE, f"the promotion will start timeline {step.timeline}", value=step.timeline)
 
 
-def _followed(step: s.FollowInPlace, obs: Observation) -> s.Reason:
+def _upstream_changed(step: s.FollowInPlace, obs: Observation) -> s.Reason:
     name, leader = step.upstream.name if step.upstream else "no member", obs.cluster.leader_name
     role = ", the leader" if name == leader else ""
     return s.Reason(Code.UPSTREAM, f"this member will stream from {name}{role}", name)
 
 
-def _published(step: s.WriteSync, obs: Observation) -> s.Reason:
-    before, voters = obs.cluster.sync, _listed(step.voters)
+def _sync_key_written(step: s.WriteSync, obs: Observation) -> s.Reason:
+    old_sync, voters = obs.cluster.sync, _listed(step.voters)
     votes = f" with the votes of {step.quorum} other members" if step.quorum else ""
     text = f"{voters} can be promoted{votes} without losing a commit"
-    if before.active and _listed(before.voters) != voters:
-        text += f", instead of {_listed(before.voters)}"
+    if old_sync.active and _listed(old_sync.voters) != voters:
+        text += f", instead of {_listed(old_sync.voters)}"
     return s.Reason(Code.SYNC, f"{text} ({_streaming(obs)})", ", ".join(step.voters))
 
 
-def _required(step: s.SetSyncNames, obs: Observation) -> s.Reason:
-    now, before = step.value or "no standby", obs.server.synchronous_standby_names or "none"
-    return s.Reason(Code.SYNC, f"commits will wait for {now}, instead of {before} ({_streaming(obs)})")
+def _sync_names_set(step: s.SetSyncNames, obs: Observation) -> s.Reason:
+    new_names, old_names = step.value or "no standby", obs.server.synchronous_standby_names or "none"
+    return s.Reason(Code.SYNC, f"commits will wait for {new_names}, instead of {old_names} ({_streaming(obs)})")
 
 
 def _streaming(obs: Observation) -> str:
@@ -111,9 +111,9 @@ _SENTENCES: Mapping[type[s.Step], Callable[[Any, Observation], s.Reason | None]]
     s.Begin: _begun,
     s.Demote: _demoted,
     s.AnnouncePromotion: _announced,
-    s.FollowInPlace: _followed,
-    s.WriteSync: _published,
-    s.SetSyncNames: _required,
+    s.FollowInPlace: _upstream_changed,
+    s.WriteSync: _sync_key_written,
+    s.SetSyncNames: _sync_names_set,
     s.Detach: _because(
         Code.QUORUM, "the winner of the election has asked this standby to disconnect from the former primary"
     ),

@@ -64,12 +64,12 @@ class SummaryState(Struct, frozen=True):
     """The last immediate request while that member held the lock."""
     requested_at: float | None = None
     """When this member first saw the request, if the primary was running then."""
-    incident: LeaderChange | None = None
+    incident: LeaderChange | None = None  # This is the change that is under way.
     history_reason: str = ""
     """Why this leader was promoted, or '' if that is unknown. `GET /patroni` reports it as `promotion_reason`."""
     failover_from: str = ""
     """The former primary, if an automatic failover has promoted this leader."""
-    signs: Signs = Signs()
+    signs: Signs = Signs()  # These record when the primary last worked, from which the outage is counted.
     lossless: bool = False
     """The promotion of this leader is known to have lost no commit."""
 
@@ -104,17 +104,18 @@ def commits_restore(obs: Observation) -> bool:
 
 
 def _note_leader(summary: SummaryState, obs: Observation) -> SummaryState:
+    """Remember the holder of the lock and the pending request, which a later change of the leader reports."""
     leader, request = obs.cluster.leader_member, requested(obs.cluster)
     primary = obs.server.primary if obs.owner else leader is not None and primary_role(leader.role or "")
-    same = summary.leader == obs.cluster.leader_name
-    requested_at = summary.requested_at if same and request == summary.request else None
+    same_leader = summary.leader == obs.cluster.leader_name
+    requested_at = summary.requested_at if same_leader and request == summary.request else None
     # A daemon that has just started cannot tell how old the request is.
-    if same and request not in (None, summary.request) and primary and leader and leader.state == "running":
+    if same_leader and request not in (None, summary.request) and primary and leader and leader.state == "running":
         requested_at = obs.now
     return replace(
         summary,
         leader=obs.cluster.leader_name,
-        was_primary=primary or (same and summary.was_primary),
+        was_primary=primary or (same_leader and summary.was_primary),
         own_timeline=obs.server.timeline if obs.server.in_recovery is False else summary.own_timeline,
         request=request,
         requested_at=requested_at,
@@ -123,11 +124,11 @@ def _note_leader(summary: SummaryState, obs: Observation) -> SummaryState:
 
 def _new_leader(summary: SummaryState, obs: Observation) -> list[Sentence]:
     """Report a change of the leader that does not promote this member."""
-    leader, reported = obs.cluster.leader_name, summary.incident.kind if summary.incident else ""
-    if not reported and summary.leader in (None, leader):
+    leader, reported_kind = obs.cluster.leader_name, summary.incident.kind if summary.incident else ""
+    if not reported_kind and summary.leader in (None, leader):  # The leader has not changed, or is the first one.
         return []
     kind = SWITCHOVER if summary.request is not None and summary.request.leader else FAILOVER
-    kind = kind if reported in ("", PROMOTION) else reported
+    kind = kind if reported_kind in ("", PROMOTION) else reported_kind  # Keep the word that the log has used.
     if leader == summary.leader:
         return [Sentence(kind, f"No {kind} took place, because {leader} holds the leader lock again")]
     instead = f" instead of {summary.leader}" if summary.leader else ""
@@ -154,17 +155,18 @@ def _without_leader(
     summary: SummaryState, obs: Observation, decision: s.Decision
 ) -> tuple[SummaryState, list[Sentence]]:
     """Report once why the lock is free. That waits for the election, which finds out whether the primary answers."""
-    if not obs.cluster.initialized or obs.server.in_recovery is not True:
+    if not obs.cluster.initialized or obs.server.in_recovery is not True:  # Only a standby reports this.
         return summary, []
     acquire = next((step for step in decision.steps if isinstance(step, s.Acquire)), None)
     incident, sentences = summary.incident or LeaderChange(obs.now), []
+    # The record of a clean stop names the former leader first, even if this member has never seen it lead.
     if (stop := clean_stop.last(obs)) is not None and stop.members[0] != summary.leader:
         summary = replace(summary, leader=stop.members[0], was_primary=not remote.configured(obs), request=None)
     request = requested(obs.cluster)
     answer = obs.answers.peers.get(summary.leader or "")
     still_primary = answer is not None and not answer.error and not answer.in_recovery
-    expected = summary.leader not in (None, obs.name) and not still_primary and (request is not None or not obs.pause)
-    if not incident.kind and (acquire is not None or (expected and decision.message is not None)):
+    replacing = summary.leader not in (None, obs.name) and not still_primary and (request is not None or not obs.pause)
+    if not incident.kind and (acquire is not None or (replacing and decision.message is not None)):
         incident = replace(incident, kind=_kind(summary, obs))
         sentences.append(_sentence(incident.kind, cause(summary, obs), warning=request is None and stop is None))
     if acquire is not None:
@@ -246,7 +248,7 @@ def _as_leader(summary: SummaryState, obs: Observation, decision: s.Decision) ->
 
 def _promotion(summary: SummaryState, obs: Observation) -> tuple[SummaryState, list[Sentence]]:
     incident = summary.incident
-    if incident is None or incident.won is None:
+    if incident is None or incident.won is None:  # It has held the lock all along, so there was no election.
         why, reason = "it holds the leader lock and runs read-only", ""
         if obs.server.role is Role.STANDBY_LEADER:
             why, reason = "the cluster is no longer a standby cluster", history.STANDBY_CLUSTER_PROMOTED

@@ -43,7 +43,7 @@ class _Blocked(Struct, frozen=True):
 
     incident: Incident
     since: float
-    caveat: str
+    caveat: str  # This is appended to the length of the outage in the final report.
 
 
 class _Writes(Struct, frozen=True):
@@ -51,7 +51,7 @@ class _Writes(Struct, frozen=True):
 
     since: float = 0.0
     """Since when it has been the primary without an interruption."""
-    seen: float = 0.0
+    seen: float = 0.0  # This is when it last observed its server as the primary.
     flushed: tuple[int, float] | None = None
     """See `Timers.flushed`."""
     doubtful: bool = False
@@ -81,7 +81,7 @@ class Tracker(Struct, frozen=True):
     """The monotonic time at which this member saw that the primary must stop for the commit of a restore."""
     writes: _Writes = _Writes()
     blocked: _Blocked | None = None
-    stall: stalls.StallWatch = stalls.StallWatch()
+    stall: stalls.StallWatch = stalls.StallWatch()  # In a stall, commits hang although the primary runs.
     acted: bool = False
     """A long action was running after the last decision. It may leave a server behind that is still starting."""
 
@@ -91,7 +91,8 @@ def advance(
 ) -> tuple[Tracker, list[Incident]]:
     """Return the tracker after this decision, and the reports to record.
 
-    `before` and `after` are the states of `failover_summary` before and after the decision."""
+    `before` and `after` are the states of `failover_summary` before and after the decision. The interruption is updated
+    first, and then the absence, a restore, the wait for the first commit, and a stall. Only changes are reported."""
     begun = next((step.procedure for step in decision.steps if isinstance(step, s.Begin)), None)
     interruption, absence = (_reclassified(one, tracker, obs) for one in (tracker.interruption, tracker.absence))
     former = tracker.former
@@ -104,7 +105,7 @@ def advance(
         outage = "The switchover itself stopped no writes."
         cancelled = [replace(interruption, status=CANCELLED, ended=obs.wall, what=what, outage=outage)]
         interruption = None
-    if interruption is None and tracker.serving:
+    if interruption is None and tracker.serving:  # This primary may be about to stop.
         interruption, former = _primary_stops(obs, begun, crash, demotes), obs.name
     if interruption is None:
         former = after.leader or ""
@@ -121,12 +122,12 @@ def advance(
     absence = _absence(absence, tracker, obs, begun)
     changes = ((interruption, tracker.interruption), (absence, tracker.absence))
     reports = [new for new, old in changes if new is not None and new != old]
-    restore_seen, restored = _restore(tracker.restore_seen, obs)
-    blocked, resumed = _first_commit(tracker, interruption, obs, before)
-    if blocked is not None and interruption is not None:
+    restore_seen, of_restore = _restore(tracker.restore_seen, obs)
+    blocked, of_blocked = _first_commit(tracker, interruption, obs, before)
+    if blocked is not None and interruption is not None:  # The primary runs, but its commits still wait.
         reports = [replace(one, status=IN_PROGRESS, ended=None) if one is interruption else one for one in reports]
-    stall, stalled = _stall(tracker, obs, interrupted=interruption is not None or blocked is not None)
-    following = Tracker(
+    stall, of_stall = _stall(tracker, obs, interrupted=interruption is not None or blocked is not None)
+    updated = Tracker(
         interruption=_if_open(interruption),
         former=former,
         absence=_if_open(absence),
@@ -136,7 +137,7 @@ def advance(
         stall=stall,
         acted=(begun or obs.action) is not None and interruption is None,
     )
-    return _with_server(following, tracker, obs), resumed + stalled + cancelled + reports + restored
+    return _with_server(updated, tracker, obs), of_blocked + of_stall + cancelled + reports + of_restore
 
 
 def _stall(tracker: Tracker, obs: Observation, *, interrupted: bool) -> tuple[stalls.StallWatch, list[Incident]]:
@@ -144,15 +145,15 @@ def _stall(tracker: Tracker, obs: Observation, *, interrupted: bool) -> tuple[st
     if tracker.serving and not interrupted and tracker.restore_seen is None:
         return stalls.advance(tracker.stall, obs)
     what = f"Commits on {obs.name} did not return until it stopped or began to hand over."
-    established = tracker.stall.worked_at is not None or bool(obs.cluster.sync.voters)
-    return stalls.StallWatch(obs.now if established else None), stalls.ended(tracker.stall, obs, what)
+    has_worked = tracker.stall.worked_at is not None or bool(obs.cluster.sync.voters)
+    return stalls.StallWatch(obs.now if has_worked else None), stalls.ended(tracker.stall, obs, what)
 
 
 def _if_open(incident: Incident | None) -> Incident | None:
     return None if incident is None or incident.over else incident
 
 
-def _with_server(following: Tracker, tracker: Tracker, obs: Observation) -> Tracker:
+def _with_server(updated: Tracker, tracker: Tracker, obs: Observation) -> Tracker:
     """Return the tracker that follows `tracker`, with the observed state of the server."""
     server, was_primary = obs.server, tracker.was_primary
     up, serving = tracker.up and server.running, tracker.serving and server.running
@@ -163,18 +164,19 @@ def _with_server(following: Tracker, tracker: Tracker, obs: Observation) -> Trac
     seen = max((tracker.crash_seen, *obs.vitals.crashes[-1:])) if server.running else obs.wall.timestamp()
     started = server.postmaster_start_time if server.running else None
     postmaster = (started or tracker.postmaster) if server.postmaster_alive else None
-    return replace(following, up=up, serving=serving, was_primary=was_primary, crash_seen=seen, postmaster=postmaster)
+    return replace(updated, up=up, serving=serving, was_primary=was_primary, crash_seen=seen, postmaster=postmaster)
 
 
 def _writes(tracker: Tracker, interruption: Incident | None, obs: Observation) -> _Writes:
     """Update what the primary knows about its commits."""
-    before, now = tracker.writes, obs.now
-    flushed = timers.oldest_unconfirmed(before.flushed, obs.server, now)
-    if flushed is None:
-        return replace(before, read_only=True) if obs.server.in_recovery else before
-    since = before.since if tracker.serving and not (interruption and interruption.over) else now
-    unproven = now - since < timers.COMMIT_SECONDS or now - flushed[1] >= timers.COMMIT_SECONDS
-    doubtful = unproven or outcome.commits_wait(obs) or obs.memory.faults.health.since is not None
+    previous, now = tracker.writes, obs.now
+    flushed = timers.oldest_unconfirmed(previous.flushed, obs.server, now)
+    if flushed is None:  # The server does not answer as a primary.
+        return replace(previous, read_only=True) if obs.server.in_recovery else previous
+    since = previous.since if tracker.serving and not (interruption and interruption.over) else now
+    commits_unconfirmed = now - since < timers.COMMIT_SECONDS or now - flushed[1] >= timers.COMMIT_SECONDS
+    # Commits are in doubt if the primary is younger than `COMMIT_SECONDS`, or WAL has been unconfirmed for that long.
+    doubtful = commits_unconfirmed or outcome.commits_wait(obs) or obs.memory.faults.health.since is not None
     return _Writes(since, now, flushed, doubtful)
 
 
@@ -193,22 +195,25 @@ def _sentence(text: str, *names: str) -> str:
 def _crash(tracker: Tracker, obs: Observation) -> Incident | None:
     """Return the beginning of an incident if the server has gone down although the daemon did not stop it."""
     server, name = obs.server, obs.name
-    acts = obs.action is not None and not (tracker.interruption and _only_waited(tracker.interruption, obs))
-    if not tracker.up or acts or obs.memory.recovery.recovering:
+    daemon_acts = obs.action is not None and not (tracker.interruption and _only_waited(tracker.interruption, obs))
+    if not tracker.up or daemon_acts or obs.memory.recovery.recovering:
         return None
-    reported = max(obs.vitals.crashes, default=0.0)
-    new = reported > tracker.crash_seen
-    clean = server.control is not None and server.control.state.startswith("shut down")
+    last_crash = max(obs.vitals.crashes, default=0.0)
+    new_crash = last_crash > tracker.crash_seen
+    was_shut_down = server.control is not None and server.control.state.startswith("shut down")
     down = server.state is PgState.CRASHED and not server.postmaster_alive
-    if down and clean:
+    if down and was_shut_down:
         return _new(RESTART, obs, _stopped_by_hand(obs))
     if down:
         why = f"The postmaster on {name} crashed or was killed."
-    elif server.postmaster_alive and ((server.starting and (new or not tracker.acted)) or (new and server.running)):
+    elif server.postmaster_alive and (
+        (server.starting and (new_crash or not tracker.acted)) or (new_crash and server.running)
+    ):
+        # The postmaster lives, but is starting although the daemon has not started it, or a probe has seen a crash.
         why = f"A backend or another server process on {name} crashed, so PostgreSQL ended all sessions."
     else:
         return None
-    began = obs.wall - timedelta(seconds=max(0.0, obs.wall.timestamp() - reported)) if new else obs.wall
+    began = obs.wall - timedelta(seconds=max(0.0, obs.wall.timestamp() - last_crash)) if new_crash else obs.wall
     return replace(_new(CRASH, obs, f"{why} PostgreSQL's log may have the cause."), began=began)
 
 
@@ -233,9 +238,9 @@ def _reclassified(incident: Incident | None, tracker: Tracker, obs: Observation)
 
 def _recovered(incident: Incident, obs: Observation, writes: _Writes) -> Incident:
     """End the interruption of a primary that runs again without an election."""
-    since = obs.wall - timedelta(seconds=0 if writes.read_only else obs.now - obs.server.state_since)
-    exact = incident.began < since <= obs.wall  # A quick recovery can pass between two observations.
-    ended = since if exact else obs.wall
+    running_since = obs.wall - timedelta(seconds=0 if writes.read_only else obs.now - obs.server.state_since)
+    end_known = incident.began < running_since <= obs.wall  # A quick recovery can pass between two observations.
+    ended = running_since if end_known else obs.wall
     seconds = round((ended - incident.began).total_seconds(), 1)
     done = replace(incident, status=DONE, ended=ended, primary=obs.name, loss="Nothing.", lossless=True)
     caveat = _caveat(writes, obs, None) + (f" {outcome.STILL_WAITING}." if outcome.commits_wait(obs) else "")
@@ -244,9 +249,9 @@ def _recovered(incident: Incident, obs: Observation, writes: _Writes) -> Inciden
         if (refusal := obs.memory.handover.replay_refusal) and refusal.at >= incident.began.timestamp():
             what = f"{obs.name} remains the primary, and has refused the {incident.kind}: {refusal.reason}"
         unaffected = "The server was not stopped." if outcome.commits_wait(obs) else "Writes did not stop."
-        outage = (f"Writes stopped for at most {seconds} s." if exact else unaffected) + caveat
-        return replace(done, status=CANCELLED, what=what, outage=outage, outage_seconds=seconds if exact else 0.0)
-    outage = f"Writes stopped for {'about' if exact else 'at most'} {seconds} s.{caveat}"
+        outage = (f"Writes stopped for at most {seconds} s." if end_known else unaffected) + caveat
+        return replace(done, status=CANCELLED, what=what, outage=outage, outage_seconds=seconds if end_known else 0.0)
+    outage = f"Writes stopped for {'about' if end_known else 'at most'} {seconds} s.{caveat}"
     done = replace(done, what=f"{obs.name} is running as the primary again.", outage=outage, outage_seconds=seconds)
     if incident.kind != CRASH:
         return done
@@ -269,8 +274,8 @@ def _primary_stops(
     what, outage = f"{name} is handing over to a standby.", "Writes stop until a standby has been promoted."
     if obs.dcs_error is None and not obs.owner and not obs.cluster.unlocked:
         return None  # The other members have reported the failover.
-    expired = obs.lease_until <= obs.now
-    if not obs.server.running and expired and not obs.pause and obs.action is None:
+    lease_over = obs.lease_until <= obs.now
+    if not obs.server.running and lease_over and not obs.pause and obs.action is None:
         found = _demotion(obs)  # The daemon or its guardian has killed the server.
     elif crash is not None:
         found, what, outage = crash, f"PostgreSQL on the primary {name} is down.", _WRITES_DOWN
@@ -279,7 +284,7 @@ def _primary_stops(
     elif isinstance(begun, s.GracefulDemote) and request is not None:
         why = _sentence(failover_summary.describe_request(request))
         found = _new(SWITCHOVER if request.leader else FAILOVER, obs, why)
-    elif (demotes or obs.server.role in (Role.DEMOTED, Role.REPLICA)) and (expired or obs.dcs_error is not None):
+    elif (demotes or obs.server.role in (Role.DEMOTED, Role.REPLICA)) and (lease_over or obs.dcs_error is not None):
         found = _demotion(obs)
     else:
         return None
@@ -323,16 +328,16 @@ def _with_leader(
     if not obs.owner:
         serves = leader is not None and leader.running and (primary_role(leader.role or "") or remote.configured(obs))
         return _replaced(incident, former, obs, leader.name, leader.timeline or 0) if leader and serves else incident
-    if remote.configured(obs):
+    if remote.configured(obs):  # A standby leader is not promoted, so it only has to run.
         return _replaced(incident, former, obs, obs.name, 0) if server.running else incident
     if isinstance(begun, s.Promote):
         return replace(incident, what=f"{obs.name} is being promoted.")
     if not server.running or server.in_recovery is not False:
         return incident
     facts = failover_summary.outcome_facts(summary, obs)
-    if facts is not None:
+    if facts is not None:  # This member has won an election.
         return _promoted(_replaced(incident, former, obs, obs.name, server.timeline), facts)
-    if incident.kind == PROMOTION:
+    if incident.kind == PROMOTION:  # It was promoted without an election.
         what = f"{obs.name} was promoted to primary, on timeline {server.timeline}."
         return replace(incident, status=DONE, ended=obs.wall, what=what, primary=obs.name, timeline=server.timeline)
     stopping = begun is not None or (obs.action is not None and not obs.action.starts_primary)
@@ -387,7 +392,7 @@ def _first_commit(
 ) -> tuple[_Blocked | None, list[Incident]]:
     """Keep an interruption open while commits wait for a standby. Return it, and its last report once they return."""
     blocked = tracker.blocked
-    if interruption is not None or not tracker.serving:
+    if interruption is not None or not tracker.serving:  # An earlier wait is over, and a new one may begin.
         superseded = [replace(blocked.incident, ended=obs.wall)] if blocked else []
         if interruption is None or interruption.primary != obs.name or not outcome.commits_wait(obs):
             return None, superseded
@@ -396,8 +401,8 @@ def _first_commit(
         basis = f" This is counted from {outcome.outage_length(facts)[1]}." if facts else ""
         return _Blocked(interruption, obs.now, basis + (_caveat(tracker.writes, obs, facts) or earlier)), superseded
     if blocked is None or obs.server.in_recovery is not False or outcome.commits_wait(obs):
-        return blocked, []
-    ended = replace(blocked.incident, what="", ended=obs.wall)
+        return blocked, []  # There is no wait, or it goes on.
+    ended = replace(blocked.incident, what="", ended=obs.wall)  # An empty field keeps the earlier report's value.
     if ended.outage_seconds is None:
         return None, [ended]
     seconds = round(ended.outage_seconds + obs.now - blocked.since, 1)
@@ -409,20 +414,20 @@ def _first_commit(
 # ------------------------------------------------------------------------------------------ restores
 
 
-def _restore(seen: float | None, obs: Observation) -> tuple[float | None, list[Incident]]:
+def _restore(seen_at: float | None, obs: Observation) -> tuple[float | None, list[Incident]]:
     """Return the new `Tracker.restore_seen`, and the outage of a restore once this member can commit writes.
 
     The restore itself reports everything else."""
     key, leader = obs.cluster.restore, obs.cluster.leader_member
     if failover_summary.commits_restore(obs):
-        return (obs.now if seen is None else seen), []
-    if seen is None or key is None:
+        return (obs.now if seen_at is None else seen_at), []
+    if seen_at is None or key is None:
         return None, []
-    if not obs.owner:
-        return (None if leader is not None and leader.running and primary_role(leader.role or "") else seen), []
+    if not obs.owner:  # Only the leader reports the outage, so forget it once that member runs as the primary.
+        return (None if leader is not None and leader.running and primary_role(leader.role or "") else seen_at), []
     if not obs.server.running or obs.server.in_recovery is not False or outcome.commits_wait(obs):
-        return seen, []
-    seconds = round(obs.now - seen, 1)
+        return seen_at, []
+    seconds = round(obs.now - seen_at, 1)
     status = DONE if key.committed else CANCELLED if key.phase == RestorePhase.CANCELLED else FAILED
     outage = f"Writes resumed {seconds} s after the commit of the restore had begun."
     return None, [Incident("restore", key.id, status=status, outage=outage, outage_seconds=seconds)]
@@ -434,8 +439,8 @@ def _restore(seen: float | None, obs: Observation) -> tuple[float | None, list[I
 def _follows(obs: Observation) -> bool:
     """Return True if the server is a standby that receives the cluster's WAL."""
     server, rewind = obs.server, obs.memory.divergence.rewind
-    fed = server.replication_state == "streaming" or (obs.tags.nostream and server.running)
-    return bool(server.in_recovery) and fed and obs.action is None and rewind not in (Rewind.NEED, *_UNREPAIRABLE)
+    gets_wal = server.replication_state == "streaming" or (obs.tags.nostream and server.running)
+    return bool(server.in_recovery) and gets_wal and obs.action is None and rewind not in (Rewind.NEED, *_UNREPAIRABLE)
 
 
 def _absence(
@@ -476,7 +481,7 @@ def _absence(
 
 def _absence_begins(tracker: Tracker, obs: Observation, procedure: s.Procedure | None, begins: bool) -> Incident | None:
     name, control = obs.name, obs.server.control
-    former = tracker.was_primary or (control is not None and control.state in ("in production", "shut down"))
+    is_former_primary = tracker.was_primary or (control is not None and control.state in ("in production", "shut down"))
     if isinstance(procedure, s.Clone):
         return _new(CLONE, obs, "Its data directory was empty.")
     if isinstance(procedure, s.ReinitializeFromMember | s.ReinitializeFromRemote):
@@ -484,7 +489,7 @@ def _absence_begins(tracker: Tracker, obs: Observation, procedure: s.Procedure |
     restore = obs.cluster.restore if tracker.restore_seen is not None else None
     if restore is not None and restore.committed and restore.member != name:
         why = "A restore has replaced the cluster's data."
-    elif former and (isinstance(procedure, _REPAIRS) or (tracker.was_primary and not obs.server.primary)):
+    elif is_former_primary and (isinstance(procedure, _REPAIRS) or (tracker.was_primary and not obs.server.primary)):
         why = f"{name} was the primary before {obs.cluster.leader_name}."
     elif isinstance(procedure, s.RewindFrom | s.Reclone) or obs.memory.divergence.rewind in _UNREPAIRABLE:
         why = f"{name} had WAL that the primary {obs.cluster.leader_name} lacks."
@@ -500,11 +505,11 @@ def _discarded(obs: Observation) -> str:
     facts = obs.answers.divergence
     if facts is None or facts.local is None or facts.remote is None or facts.local.damaged:
         return ""
-    end = facts.remote.switchpoint(facts.local.timeline)
-    if end is None or end > facts.local.lsn:
+    fork = facts.remote.switchpoint(facts.local.timeline)
+    if fork is None or fork > facts.local.lsn:
         return ""
-    size = format_size(max(facts.local.lsn, facts.local.checkpoint_end) - end)
+    size = format_size(max(facts.local.lsn, facts.local.checkpoint_end) - fork)
     return (
-        f"The WAL after {format_lsn(end)}, at most {size}, existed only on {obs.name} and is discarded. The incident "
+        f"The WAL after {format_lsn(fork)}, at most {size}, existed only on {obs.name} and is discarded. The incident "
         "that replaced the primary states whether it can contain acknowledged commits."
     )

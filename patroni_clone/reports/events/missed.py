@@ -36,18 +36,18 @@ def advance(watch: Watch, obs: Observation, decision: s.Decision) -> tuple[Watch
     found = list(_restart(watch, obs, decision))
     if obs.dcs_error is not None:
         return watch, found
-    known, request = watch.switchover, obs.cluster.failover
-    if known and not (request and _is_same(known, request)):
-        early = known.scheduled_at is not None and obs.wall < known.scheduled_at
+    remembered, request = watch.switchover, obs.cluster.failover
+    if remembered and not (request and _is_same(remembered, request)):  # The request has been removed or replaced.
+        early = remembered.scheduled_at is not None and obs.wall < remembered.scheduled_at
         if request and early and (obs.owner or obs.cluster.unlocked):
-            found.append(_switchover(known, CANCELLED, f"It was replaced when {describe_request(request)}."))
-        known = None
-    known = request if request and request.scheduled_at else known
+            found.append(_switchover(remembered, CANCELLED, f"It was replaced when {describe_request(request)}."))
+        remembered = None
+    remembered = request if request and request.scheduled_at else remembered
     clear = next((step for step in decision.steps if isinstance(step, s.ClearFailover)), None)
-    if known and clear and not clear.keep_leader:
-        found += _discarded(known, clear, watch, obs, decision)
+    if remembered and clear and not clear.keep_leader:
+        found += _discarded(remembered, clear, watch, obs, decision)
     begins = any(isinstance(step, s.Begin) and isinstance(step.procedure, s.GracefulDemote) for step in decision.steps)
-    return replace(watch, switchover=None if begins else known), found  # A begun switchover has its own incident.
+    return replace(watch, switchover=None if begins else remembered), found  # A begun switchover has its own incident.
 
 
 def _is_same(known: Failover, request: Failover) -> bool:
@@ -74,13 +74,13 @@ def _discarded(
     at = obs.cluster.failover.scheduled_at if obs.cluster.failover else None
     if commits_restore(obs):
         yield _switchover(known, CANCELLED, "A restore has replaced the primary.")
-    elif clear.after_acquire or not obs.owner:
+    elif clear.after_acquire or not obs.owner:  # The leader has changed, perhaps through this very switchover.
         # Patroni leaves the time in the request when it hands over, and stays registered.
         if at is not None and (obs.wall < at or obs.cluster.member(known.leader) is None):
             yield _switchover(known, CANCELLED, f"{known.leader} lost the leader lock before it could hand over.")
     elif known.leader != obs.name:
         yield _switchover(known, FAILED, f"The leader was {obs.name}, not {known.leader}.")
-    elif at is not None:
+    elif at is not None:  # The leader never turned it into an immediate request, so it was missed.
         yield _switchover(known, FAILED, _why_late(at, watch, obs))
     else:
         reasons = [reason.text for reason in candidacy.in_plain_words(decision.reasons, obs)]

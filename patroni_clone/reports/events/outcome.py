@@ -35,13 +35,13 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The observation with which it began the promotion."""
     primary: Observation
     """The first observation in which its server was a primary."""
-    free_since: float
+    free_since: float  # This is when it first saw the leader lock free.
     requested_at: float | None = None
     """When it saw the request for a switchover."""
-    unproven: bool = False
+    unproven: bool = False  # The operator has accepted the loss of commits that the winner may lack.
     own_timeline: int = 0
     """The timeline on which it was the primary, if it is the former primary itself."""
-    signs: Signs = Signs()
+    signs: Signs = Signs()  # These record when the former primary last worked.
     switchover: bool = False
 
 
@@ -90,8 +90,8 @@ def is_bounded(facts: Facts) -> bool:
 def earlier_failures(facts: Facts) -> str:
     """Return a sentence if writes may have failed before the outage. Small commits can succeed on a full disk."""
     won = facts.won
-    confirmed = won.name != facts.former and won.name in won.cluster.sync.voters
-    if won.dynamic.synchronous_mode != "off" and not confirmed:
+    was_sync_standby = won.name != facts.former and won.name in won.cluster.sync.voters
+    if won.dynamic.synchronous_mode != "off" and not was_sync_standby:
         return f"{LONGER}, because the last commits on {won.name} may have waited for another member"
     return f"{LONGER}, because {facts.former} had reported a fault before" if _reported_fault(facts) else ""
 
@@ -113,54 +113,59 @@ def commits_wait(obs: Observation) -> bool:
 
 
 def _last_sign_of_life(facts: Facts) -> tuple[float | None, str]:
-    """Return when the former primary last worked and what shows it, or else None and why that is unknown."""
+    """Return when the former primary last worked and what shows it, or else None and why that is unknown.
+
+    There are two signs, the last replayed commit and the last response of the former primary's daemon. The later one is
+    used, unless the server may have failed unnoticed between the commit and a response soon after it."""
     obs, signs = facts.primary, facts.signs
 
     def if_recent(at: float | None) -> float | None:
         return at if at is not None and 0 <= facts.free_since - at <= _RECENT_SECONDS else None
 
     replayed = obs.server.replayed_timestamp or facts.promoted.server.replayed_timestamp
-    committed = None if signs.clock_ahead else if_recent(monotonic_time(replayed, obs))
-    waited = facts.won.dynamic.synchronous_mode != "off" and _known_end(facts.won) > _own_end(facts)
-    served = if_recent(signs.served_at) if signs.primary == facts.former and not waited else None
-    commit = f"the last commit that {obs.name} had replayed"
-    if committed is not None and served is not None and committed >= served:
-        return committed, commit
-    doubtful = served is not None and _may_have_failed_unnoticed(facts, served)
-    if committed is not None and (served is None or (doubtful and served - committed < _NOTICE_SECONDS)):
-        return committed, f"{commit}, which includes any idle time"
-    if served is None:
+    commit_at = None if signs.clock_ahead else if_recent(monotonic_time(replayed, obs))
+    commits_waited = facts.won.dynamic.synchronous_mode != "off" and _known_end(facts.won) > _own_end(facts)
+    reply_at = if_recent(signs.served_at) if signs.primary == facts.former and not commits_waited else None
+    last_commit = f"the last commit that {obs.name} had replayed"
+    if commit_at is not None and reply_at is not None and commit_at >= reply_at:
+        return commit_at, last_commit
+    doubt_reply = reply_at is not None and _may_have_failed_unnoticed(facts, reply_at)
+    if commit_at is not None and (reply_at is None or (doubt_reply and reply_at - commit_at < _NOTICE_SECONDS)):
+        return commit_at, f"{last_commit}, which includes any idle time"
+    if reply_at is None:
         return None, "the clocks differ" if signs.clock_ahead else f"{obs.name} has replayed no recent commit"
     if facts.former == obs.name:
-        return served, f"when {obs.name} last saw its server work as the primary"
+        return reply_at, f"when {obs.name} last saw its server work as the primary"
     why = ", because the clocks differ" if signs.clock_ahead else ""
-    return served, f"the last sign of life of the daemon on {facts.former}{why}"
+    return reply_at, f"the last sign of life of the daemon on {facts.former}{why}"
 
 
-def _may_have_failed_unnoticed(facts: Facts, served: float) -> bool:
+def _may_have_failed_unnoticed(facts: Facts, reply_at: float) -> bool:
     """Return False if the former primary has stopped cleanly, or was last seen when it last renewed its lock."""
     timing = facts.won.dynamic.timing
-    silent = facts.free_since - served >= timing.ttl - timing.loop_wait - _EXPIRY_SECONDS
-    return _reported_fault(facts) or not (silent or clean_stop.last(facts.won))
+    silent_until_expiry = facts.free_since - reply_at >= timing.ttl - timing.loop_wait - _EXPIRY_SECONDS
+    return _reported_fault(facts) or not (silent_until_expiry or clean_stop.last(facts.won))
 
 
 def loss(facts: Facts) -> tuple[str, bool | None]:
-    """Return what may be lost and why, and whether nothing is. That is None if a loss is only conceivable."""
+    """Return what may be lost and why, and whether nothing is. That is None if a loss is only conceivable.
+
+    The first case that applies is used. A clean stop and the synchronous modes precede the comparison of positions."""
     won, former, me = facts.won, facts.former, facts.won.name
-    before = won.memory.election.last_led_view
-    if before is not None and before.initialized and before.initialize != won.server.system_identifier:
+    last_view = won.memory.election.last_led_view
+    if last_view is not None and last_view.initialized and last_view.initialize != won.server.system_identifier:
         return f"{me} has other data than {former} had, as after a rollback, so the loss is unknown", False
     end = _own_end(facts)
-    stop, newest = clean_stop.last(won), history.newest(won.cluster)
+    stop, newest_timeline = clean_stop.last(won), history.newest(won.cluster)
     if clean_stop.has_commits(facts.promoted, stop):
         return f"no commit was lost, because {me} has every commit that {former} had flushed when it stopped", True
-    if affected := lost_wal.missing_witnesses(won):
+    if affected := lost_wal.missing_witnesses(won):  # A member that confirmed commits has lost WAL since.
         return f"acknowledged commits may be lost, because {lost_wal.describe(affected)}", False
-    known = _known_end(won)
-    if facts.own_timeline == won.server.timeline >= max(newest, 1) and end >= known:
+    known_end = _known_end(won)
+    if facts.own_timeline == won.server.timeline >= max(newest_timeline, 1) and end >= known_end:
         return f"no commit was lost, because {me} was the last primary", True
     if (won.sync_active or won.quorum_active) and not facts.unproven:
-        if before is not None and (unprotected := local_commits.names(before)):
+        if last_view is not None and (unprotected := local_commits.names(last_view)):
             return f"the last commits of {unprotected} may be lost, because they did not wait for a standby", False
         if won.cluster.sync.leader == me and not won.memory.election.in_touch:
             return f"{me} was the last primary, so it has every commit unless its disk has lost the last writes", True
@@ -168,13 +173,13 @@ def loss(facts: Facts) -> tuple[str, bool | None]:
         if not won.memory.election.in_touch:  # A snapshot that is newer than /status cannot be detected.
             return f"{text}, unless a member of /sync has restarted without its last writes, as from a snapshot", True
         return f"{text}, because {me} has all of them", True
-    if 0 < won.server.timeline < newest:
-        return f"commits on timeline {newest} may be lost, because {me} had not reached that timeline", False
+    if 0 < won.server.timeline < newest_timeline:
+        return f"commits on timeline {newest_timeline} may be lost, because {me} had not reached that timeline", False
     if stop is not None and stop.needed > end:
         text = f"the commits in {stop.needed - end} bytes of WAL are lost, because {former} had reached"
         return f"{text} {format_lsn(stop.needed)} when it stopped, and {me} only {format_lsn(end)}", False
-    if known > end:
-        text = f"at least {known - end} bytes of WAL are lost, because {former} had reached {format_lsn(known)}"
+    if known_end > end:
+        text = f"at least {known_end - end} bytes of WAL are lost, because {former} had reached {format_lsn(known_end)}"
         return f"{text} and {me} only {format_lsn(end)}. Later commits, if there were any, are lost too", False
     if no_former_primary(won):
         return f"the loss is unknown, because {me} has only its own WAL to judge by (up to {format_lsn(end)})", False

@@ -23,8 +23,8 @@ class StallWatch(Struct, frozen=True):
     """The last time at which commits are known to have returned. A new strict cluster has none yet."""
     flushed: tuple[int, float] | None = None
     """See `Timers.flushed`."""
-    seen_at: float | None = None
-    waiting_since: float | None = None
+    seen_at: float | None = None  # This is the time of the last observation.
+    waiting_since: float | None = None  # Commits have not returned since then. It is None while they do.
     caveat: str = _CONTINUED
     """The sentence to append to the length of the outage if writes may have stopped earlier."""
     incident: Incident | None = None
@@ -41,13 +41,13 @@ def advance(watch: StallWatch, obs: Observation) -> tuple[StallWatch, list[Incid
     if health.failing and health.trouble is not Fault.CRASHES:
         since, why = now, f"The primary {obs.name} could not write ({health.why})."
         watch = replace(watch, caveat=f" {outcome.LONGER}, because a probe notices such a fault only after a while.")
-    elif obs.server.in_recovery is not False:
+    elif obs.server.in_recovery is not False:  # The server has not answered, so nothing new is known.
         return watch, []
     elif outcome.commits_wait(obs):
         since, why = now, f"Too few synchronous standbys were connected to {obs.name}."
-    elif flushed is not None and flushed == watch.flushed:
+    elif flushed is not None and flushed == watch.flushed:  # The same position still awaits confirmation.
         since, why = flushed[1], f"The synchronous standbys of {obs.name} did not confirm its WAL."
-    else:
+    else:  # Commits return.
         reports = ended(watch, obs, f"Commits on {obs.name} return again.")
         return StallWatch(_worked_at(watch, obs), flushed, now, caveat="" if watch.flushed else _CONTINUED), reports
     since = since if watch.waiting_since is None else watch.waiting_since
@@ -63,7 +63,7 @@ def advance(watch: StallWatch, obs: Observation) -> tuple[StallWatch, list[Incid
 def _worked_at(watch: StallWatch, obs: Observation) -> float | None:
     """Return the new `worked_at` of a primary whose standbys have confirmed the WAL of the last observation."""
     if (obs.dynamic.strict and not obs.server.synchronous_standby_names) or obs.memory.faults.health.since is not None:
-        return None if watch.incident else watch.worked_at
+        return None if watch.incident else watch.worked_at  # In these states, the confirmation proves nothing.
     return watch.flushed[1] if watch.flushed and watch.waiting_since is None else obs.now
 
 

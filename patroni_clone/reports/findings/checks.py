@@ -1,8 +1,8 @@
 """The checks that `patronictl doctor` and the overall state share. They need only the DCS and the members' REST APIs.
 
 The text of a result about a member continues that member's name: "db2" "does not stream". In a remedy, the caller
-replaces CLUSTER with the name of the cluster.
-"""
+replaces CLUSTER with the name of the cluster. The constants before each check define its findings with an ID, an
+effect, a text, a remedy and a group. `Definition` and `CheckResult` explain flags such as `transient` and `alike`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _DIVERGED = "Its data have diverged. Save any rows that only it has, and run: pa
 _RESUME = "When the maintenance is finished, run: patronictl resume CLUSTER"
 _RESTART = "At a convenient time, run: patronictl upgrade CLUSTER --pending"
 _LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
-_CURRENT = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
+_REFRESHED_FIELDS = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
 """The fields of a member key that `GET /patroni` also returns."""
 _FREE_SPACE = "Enlarge the file system or remove files that PostgreSQL does not need, but never files in pg_wal"
 _FIND_WAL = "To find slots or a failing archive that retain WAL, run: patronictl doctor CLUSTER"
@@ -66,8 +66,8 @@ def current_member(facts: MemberFacts) -> Member:
     status = facts.reported
     if facts.status is None or status.stale:
         return facts.member
-    data = {key: value for key, value in facts.member.data.items() if key not in _CURRENT}
-    data |= {key: status[key] for key in (*_CURRENT, "role") if key in status}
+    data = {key: value for key, value in facts.member.data.items() if key not in _REFRESHED_FIELDS}
+    data |= {key: status[key] for key in (*_REFRESHED_FIELDS, "role") if key in status}
     if status.position:
         data["xlog_location"], data["replay_lsn"] = status.position, status.replayed or None
     return replace(facts.member, data=data)
@@ -230,7 +230,7 @@ def server_state(
         names = _pending_changes(reasons) if isinstance(reasons, Mapping) else "changed parameters"
         yield _PENDING_RESTART(name, parameters=names)
     running, installed = (parse_int(member.data.get(key)) for key in ("server_version", "installed_version"))
-    if running and installed:
+    if running and installed:  # The member key has both only if they differ.
         old, new = format_version(running), format_version(installed)
         libraries = member.data.get("unloadable_libraries")
         if libraries and isinstance(libraries, list):
@@ -247,9 +247,9 @@ def _pending_changes(reasons: Mapping[str, object]) -> str:
         words = str(mapping_at(reasons, preload).get(key, "")).split(",")
         return {word.strip(' "').removeprefix("$libdir/") for word in words}
 
-    lost = ", ".join(sorted(libraries("old_value") - libraries("new_value") - {""}))
+    removed = ", ".join(sorted(libraries("old_value") - libraries("new_value") - {""}))
     return ", ".join(
-        f"{name} (which no longer has {lost})" if lost and name == preload else name for name in sorted(reasons)
+        f"{name} (which no longer has {removed})" if removed and name == preload else name for name in sorted(reasons)
     )
 
 
@@ -265,7 +265,7 @@ def _standby(
         )
         yield _DETACHED(name, state=state, remedy=remedy)
         return
-    if held_up := replay_remedy(status):
+    if held_up := replay_remedy(status):  # This, `diverged` and `lost_wal` are remedies, or empty if they do not apply.
         held_up = f"Its WAL replay is {'paused' if status.replay_paused else 'blocked by a query'}. {held_up}"
     diverged = f"{_DIVERGED} {shlex.quote(name)}" if member.diverged else ""
     lost_wal = slot_limit.lost_wal_remedy(cluster, member)
@@ -301,8 +301,8 @@ def is_delayed(member: Member, status: MemberStatus) -> bool:
 def start_error(facts: MemberFacts) -> str:
     """Return why a member's server is down after a failed start, unless a faulty disk explains that."""
     status = facts.reported
-    explained = status.fault is not None and status.fault.why != CRASH_LOOP
-    return "" if explained or status.state in ("running", "creating replica") else facts.inspection.start_error
+    disk_is_at_fault = status.fault is not None and status.fault.why != CRASH_LOOP
+    return "" if disk_is_at_fault or status.state in ("running", "creating replica") else facts.inspection.start_error
 
 
 def replay_remedy(status: MemberStatus) -> str:
@@ -356,9 +356,9 @@ def daemon_state(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]
     name, status = facts.name, facts.reported
     if status.watchdog_failed:
         yield _WATCHDOG(name)
-    seen = status.dcs_last_seen
-    # Convert the time of the request to the member's clock, which also produced `seen`.
-    age = facts.asked_at + facts.clock.low - seen if seen and facts.clock else 0.0
+    last_seen = status.dcs_last_seen
+    # Convert the time of the request to the member's clock, which also produced `last_seen`.
+    age = facts.asked_at + facts.clock.low - last_seen if last_seen and facts.clock else 0.0
     if status.dcs_error:
         yield _DCS_ERROR(name, error=status.dcs_error)
     elif age > settings.timing.ttl + CLOCK_SECONDS:
@@ -388,9 +388,9 @@ def remarks(facts: MemberFacts) -> Iterator[CheckResult]:
     finding = _ABOUT_FILE
     for text in facts.remarks or facts.member.remarks:
         if shortened(text) in facts.member.remarks:
-            finding = _UNAPPLIED
+            finding = _UNAPPLIED  # This and all later remarks are not about the file.
         if text == start_error(facts):
-            continue
+            continue  # `_faults` reports it.
         pending = facts.member.data.get("pending_restart_reason")
         needs_restart = finding is _UNAPPLIED and isinstance(pending, Mapping) and any(name in text for name in pending)
         about_data = finding is _UNAPPLIED and (facts.member.diverged or text in facts.inspection.attempt_errors)
@@ -431,15 +431,15 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
         name, status = member.name, member.reported
         yield from _faults(member, leader)
         expendable = sum(kept.size for kept in parse_kept(member.member.data.get("kept")) if kept.expendable)
-        disks: dict[tuple[int, int], list[str]] = {}  # Places with the same figures share a file system.
+        file_systems: dict[tuple[int, int], list[str]] = {}  # Places with the same figures share a file system.
         for disk, size in status.size.items():
-            disks.setdefault((size, free[name].get(disk, size)), []).append(disk)
-        for (size, left), names in disks.items():
+            file_systems.setdefault((size, free[name].get(disk, size)), []).append(disk)
+        for (size, left), names in file_systems.items():
             where, shown = " and ".join(names), format_size(left)
             yield from low_space(name, where, left, size, faulty=bool(status.fault))
-            theirs = free.get(leader or "", {}).get(names[0])
-            if theirs and left + expendable < theirs / 2:
-                yield _SMALLER_DISK(name, free=shown, directories=where, leader=leader, more=format_size(theirs))
+            leader_free = free.get(leader or "", {}).get(names[0])
+            if leader_free and left + expendable < leader_free / 2:  # Expendable old data count as free space.
+                yield _SMALLER_DISK(name, free=shown, directories=where, leader=leader, more=format_size(leader_free))
         if status.lacks_reserve:
             yield _NO_RESERVE(name)
 

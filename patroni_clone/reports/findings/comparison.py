@@ -47,7 +47,8 @@ def differences(now: Situation, name: str) -> Iterator[CheckResult]:
     own, primary = standby.inspection.fingerprint, leader.inspection.fingerprint
     if own is None or primary is None or own.key_id != primary.key_id:
         return
-    skipped = {*own.exempt, *primary.exempt, *_rolling(standby.inspection, leader.inspection)}
+    skipped = {*own.exempt, *primary.exempt, *_recently_changed(standby.inspection, leader.inspection)}
+    # A harmful difference degrades only a cluster from `patronictl setup`. Elsewhere it is a plain warning.
     degrades = (own.from_setup or primary.from_setup) and not now.standby_cluster
     for file in sorted(own.rules.keys() & primary.rules.keys() - skipped):
         text, refuses = _compare_rules(file, own.rules[file], primary.rules[file])
@@ -61,7 +62,7 @@ def differences(now: Situation, name: str) -> Iterator[CheckResult]:
         if here.digest == there.digest or ("." in parameter and "shared_preload_libraries" in skipped):
             continue
         text = f"{parameter} {_describe(here, there, leader.name)}"
-        if degrades and parameter == _READ_ONLY and here.digest:
+        if degrades and parameter == _READ_ONLY and here.digest:  # A digest means that the value is not the default.
             yield _STOPS_WRITES(name, harm="make sessions read-only", difference=text)
         elif degrades and parameter == "ssl" and not here.digest:
             yield _STOPS_WRITES(name, harm="refuse clients that use TLS", difference=text)
@@ -71,7 +72,7 @@ def differences(now: Situation, name: str) -> Iterator[CheckResult]:
         yield _OTHER_PARAMETERS(name, differences="; ".join(_abridged(others)))
 
 
-def _rolling(*sides: Inspection) -> Iterator[str]:
+def _recently_changed(*sides: Inspection) -> Iterator[str]:
     """Yield the parameters and files whose last change may not have reached both fingerprints yet."""
     ages = [side.ages.get(SETTINGS, 0.0) for side in sides]
     for side, age in zip(sides, ages, strict=True):
@@ -81,18 +82,18 @@ def _rolling(*sides: Inspection) -> Iterator[str]:
 
 def _compare_rules(file: str, own: Sequence[AccessRule], primary: Sequence[AccessRule]) -> tuple[str, bool]:
     """Describe the most serious difference, and return whether it takes away what a rule of the primary admits."""
-    general = {rule.digest: rule.for_members for rule in (*own, *primary) if rule.for_members}
+    without_address = {rule.digest: rule.for_members for rule in (*own, *primary) if rule.for_members}
     here: dict[str, AccessRule] = {}
     there: dict[str, AccessRule] = {}
-    for distinct, rules in ((here, own), (there, primary)):
+    for distinct, rules in ((here, own), (there, primary)):  # Rules that differ only in a member's address are equal.
         for rule in rules:
-            distinct.setdefault(general.get(rule.digest, rule.digest), rule)
+            distinct.setdefault(without_address.get(rule.digest, rule.digest), rule)
     missing = [rule for key, rule in there.items() if key not in here]
     if admitting := [rule.line for rule in missing if not rule.rejects]:
         return f"lacks {_lines(admitting)} of the primary's {file}", True
     order, wanted = list(here), list(there)
     for position, (key, rule) in enumerate(here.items()):
-        if rule.rejects:
+        if rule.rejects:  # The first match wins, so check which of the primary's rules this one wrongly precedes.
             overtaken = set(wanted[: wanted.index(key)] if key in there else wanted).intersection(order[position:])
             if any(not there[other].rejects for other in overtaken):
                 return f"has a reject rule in line {rule.line} of its {file}, where the primary has none", True

@@ -1,4 +1,7 @@
-"""Turn failed readiness probes, expiring passwords and refused logins into findings, each with its remedy."""
+"""Turn failed readiness probes, expiring passwords and refused logins into findings, each with its remedy.
+
+Each member probes what clients or the next failover need from it (`Need`), and publishes the results in its inspection.
+`now` is the `Situation`, which has the results of all members. A probe's `target` is the member probed."""
 
 from __future__ import annotations
 
@@ -34,8 +37,8 @@ _PASSWORD_SECONDS = 14 * 86400
 _RELOAD = "and run: patronictl reload CLUSTER"
 _ALTER_ROLE = f"{WITHOUT_STANDBY} ALTER ROLE"
 _LOGINS: dict[str, str] = {Need.LOGIN: "superuser", Need.REPLICATION: "replication", Need.REWIND: "rewind"}
-_OF_PRIMARY = (Need.LOGIN, Need.WRITABLE, Need.CONNECTIONS, Need.TRANSACTION_IDS)
-_OF_DCS = (Need.DCS_ALARMS, Need.DCS_PEERS)
+_PRIMARY_NEEDS = (Need.LOGIN, Need.WRITABLE, Need.CONNECTIONS, Need.TRANSACTION_IDS)
+_DCS_NEEDS = (Need.DCS_ALARMS, Need.DCS_PEERS)
 
 
 def _define(
@@ -81,7 +84,7 @@ _WRONG_PASSWORD = {
     login: _define(_PASSWORDS, effect, _NO_LOGIN, "{advice}", f"{login}_password")
     for login, effect in _LOGIN_EFFECTS.items()
 }
-FAILURES = {
+FAILURES = {  # The key is the `Need`.
     definition.check: definition
     for definition in (
         _define(
@@ -222,12 +225,12 @@ def member_at_fault(result: CheckResult) -> str | None:
 
 def _probes(now: Situation, name: str) -> list[ProbeResult]:
     """Return a member's probes. For a primary that runs none, they are the best results of its standbys."""
-    own = [p for p in now.inspection(name).probes if not (p.target and p.need in _OF_PRIMARY)]
-    if own or name != now.cluster.leader_name:
-        return own
-    others = [p for each in now.facts.values() for p in each.inspection.probes if p.target == name]
-    others.sort(key=lambda probe: (probe.passed, probe.failed))
-    return list({p.need: replace(p, target="") for p in others if p.need in _OF_PRIMARY}.values())
+    own_probes = [p for p in now.inspection(name).probes if not (p.target and p.need in _PRIMARY_NEEDS)]
+    if own_probes or name != now.cluster.leader_name:
+        return own_probes
+    from_standbys = [p for each in now.facts.values() for p in each.inspection.probes if p.target == name]
+    from_standbys.sort(key=lambda probe: (probe.passed, probe.failed))  # The best result comes last, so it wins below.
+    return list({p.need: replace(p, target="") for p in from_standbys if p.need in _PRIMARY_NEEDS}.values())
 
 
 def passed(now: Situation, name: str, need: Need, target: str | None = None) -> bool:
@@ -247,11 +250,11 @@ def _applies(now: Situation, name: str, probe: ProbeResult) -> bool:
     """Return False if the roles have changed since the probe, or if the probed server is known to be down."""
     if name in now.out_of_service:
         return False
-    if probe.need in _OF_PRIMARY:
+    if probe.need in _PRIMARY_NEEDS:
         return name in now.primaries or (name == now.cluster.leader_name and now.leader_serves)
     if probe.need in (Need.PRIMARY_ADDRESS, Need.VIRTUAL_ADDRESS):
         return now.leader_serves and probe.target in ("", now.cluster.leader_name)
-    if probe.need == Need.DCS_WRITE:
+    if probe.need == Need.DCS_WRITE:  # A DCS outage has its own finding.
         return not (now.dcs_error or now.status(name).dcs_error)
     target = now.cluster.member(probe.target)
     return not probe.target or (target is not None and target.running)
@@ -276,11 +279,11 @@ def _failure(now: Situation, name: str, probe: ProbeResult) -> CheckResult:
     login, advice = _LOGINS.get(probe.need), ""
     if login and probe.cause == Cause.PASSWORD:
         if expired := [r for r in expiring_passwords(now) if r.subject == probe.user and not r.degrades]:
-            return expired[0]
+            return expired[0]  # The password has expired, which is the more exact finding.
         only_here = any(passed(now, other, Need(probe.need)) for other in now.facts if other != name)
         advice = _password_remedy(login, probe.user, only_here=only_here)
     result = _definition(probe)(
-        None if probe.need in _OF_DCS else name,
+        None if probe.need in _DCS_NEEDS else name,  # A fault of the DCS concerns the whole cluster.
         need=probe.need,
         target=probe.target or "its own server",
         server=probe.target or name,
@@ -290,12 +293,13 @@ def _failure(now: Situation, name: str, probe: ProbeResult) -> CheckResult:
         user=probe.user,
         advice=advice,
     )
-    stopped = probe.need == Need.START and now.status(name).state != "running"
+    is_down = probe.need == Need.START and now.status(name).state != "running"
     interrupts = probe.target == now.cluster.leader_name and probe.need in (Need.PRIMARY_ADDRESS, Need.REPLICATION)
     purpose = f"{login} login: " if result.check in ACCESS else ""
     text = f"{result.text} ({purpose}{probe.detail})" if probe.detail else result.text
     peer = "" if probe.need == Need.VIRTUAL_ADDRESS else probe.target
-    return replace(result, text=text, gist=result.text, peer=peer, latent=not (stopped or interrupts))
+    # Most failures concern only the next failover. They are not latent if the server is down or cannot stream now.
+    return replace(result, text=text, gist=result.text, peer=peer, latent=not (is_down or interrupts))
 
 
 def _password_remedy(login: str, role: str, *, only_here: bool) -> str:
@@ -397,7 +401,7 @@ def refused_logins(member: Member, facts: MemberFacts, now: Situation) -> Iterat
         probers = [member.name, *(now.facts if refused.cause == Cause.PASSWORD else ())]
         probes = (found for name in probers for found in failures(now, name, [need]))
         if cause := next((found for found in probes if found.check == _PASSWORDS), None):
-            expiry = f", as {cause.text}" if cause.subject else ""
+            expiry = f", as {cause.text}" if cause.subject else ""  # Only an expired password has a subject.
             result = replace(result, text=result.text + expiry, remedy=cause.remedy)
             result = replace(result, kind=cause.kind, definition=cause.definition)
         yield replace(result, gist=gist)

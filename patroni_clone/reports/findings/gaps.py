@@ -23,7 +23,7 @@ class Gap(Struct, frozen=True):
     topic: str
     reason: str = _NO_RESULT
     permanent: bool = False
-    target: str = ""
+    target: str = ""  # This is the member that the missing probe would have contacted.
 
 
 def _find(now: Situation) -> list[Gap]:
@@ -81,7 +81,7 @@ def _of_member(now: Situation, member: Member) -> Iterator[Gap]:
             yield Gap(name, probe.need, probe.detail, bool(probe.permanent), probe.target)
     if found.probes and now.settings.unable_mode == "off":
         yield Gap(name, "the disks", "unable_primary.mode is off", permanent=True)
-    if not found.probes and not found.unchecked:
+    if not found.probes and not found.unchecked:  # Patroni and earlier releases run no probes.
         yield Gap(name, _ALL, f"no results from {now.status(name).program.partition(',')[0]}", permanent=True)
     elif found.probes and not _probes_in_current_role(now, member):
         yield Gap(name, _ALL)

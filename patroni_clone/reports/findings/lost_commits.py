@@ -22,11 +22,11 @@ def may_have_lost_commits(now: Situation, member: Member) -> bool:
     if not now.leader_serves or now.standby_cluster or member.name == cluster.leader_name or not cluster.history:
         return False
     ends = {parse_int(row[0]) or 0: parse_int(row[1]) or 0 for row in cluster.history.rows if len(row) > 1}
-    last = ends.get(cluster.history.timeline - 1, 0)
+    last_end = ends.get(cluster.history.timeline - 1, 0)
     # The member's replication slot passes the end of a timeline only if the member has followed the next one.
-    reached = (cluster.status.slots or {}).get(slot_name(member.name), last)
-    missed = {timeline: end for timeline, end in ends.items() if end >= reached and timeline >= (member.timeline or 0)}
-    if settings_of(cluster).synchronous_mode != "off" and cluster.status.lossless_since:
+    slot_at = (cluster.status.slots or {}).get(slot_name(member.name), last_end)
+    missed = {timeline: end for timeline, end in ends.items() if end >= slot_at and timeline >= (member.timeline or 0)}
+    if settings_of(cluster).synchronous_mode != "off" and cluster.status.lossless_since:  # Later ones lost nothing.
         missed = {timeline: end for timeline, end in missed.items() if timeline < cluster.status.lossless_since}
-    lossless = now.status(cluster.leader_name or "").promotion_lossless
-    return any(end != last or not lossless for end in missed.values())
+    lossless = now.status(cluster.leader_name or "").promotion_lossless  # This concerns only the last promotion.
+    return any(end != last_end or not lossless for end in missed.values())

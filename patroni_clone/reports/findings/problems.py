@@ -30,10 +30,10 @@ _CLUSTER, _MEMBERS, _DCS, _REST_API = map(Topic, ("cluster", "members", "store",
 
 def all_findings(now: Situation) -> list[CheckResult]:
     """Return every warning and error. Both the reports and the verdict begin with this list."""
-    if "findings" not in (known := vars(now)):  # The result is cached on `now`, because a report asks often.
+    if "findings" not in (cache := vars(now)):  # The result is cached on `now`, because a report asks often.
         found = (*find_problems(now), *now.added, *find_threats(now))
-        known["findings"] = [result for result in dict.fromkeys(found) if result.severity >= Severity.WARNING]
-    return list(known["findings"])
+        cache["findings"] = [result for result in dict.fromkeys(found) if result.severity >= Severity.WARNING]
+    return list(cache["findings"])
 
 
 def find_problems(now: Situation) -> Iterator[CheckResult]:
@@ -59,8 +59,8 @@ def find_threats(now: Situation) -> Iterator[CheckResult]:
     if now.leader_serves:
         yield from threats.stalled_standbys(list(now.facts.values()))
     hosts = {name: hosts_of(facts.member) for name, facts in now.facts.items()}
-    down = set().union(*hosts.values()).difference(*(hosts[name] for name in hosts if now.status(name)))
-    yield from threats.dcs_servers(list(now.facts.values()), down)
+    silent_hosts = set().union(*hosts.values()).difference(*(hosts[name] for name in hosts if now.status(name)))
+    yield from threats.dcs_servers(list(now.facts.values()), silent_hosts)
     yield from failed_probes.expiring_passwords(now)
     for facts in now.facts.values():
         yield from failed_probes.failures(now, facts.name)
@@ -83,8 +83,8 @@ _SPLIT_BRAIN = _CLUSTER.error(
 
 def _dcs_outage(now: Situation) -> CheckResult:
     silent = [name for name, facts in now.facts.items() if facts.status is None and not facts.waiting]
-    lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
-    remedy = checks.DCS_REMEDY + (_RECOVERY if lost else "")
+    half_are_lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
+    remedy = checks.DCS_REMEDY + (_RECOVERY if half_are_lost else "")
     return _DCS_OUTAGE(outage=now.dcs_outage, error=now.dcs_error, remedy=remedy)
 
 
@@ -126,6 +126,7 @@ _RESTORE_WAITS = _MEMBERS.error(
 
 
 def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
+    """Yield one member's findings, and then those of its remarks that no finding has quoted."""
     name, facts = member.name, now.facts.get(member.name) or MemberFacts(member)
     cause = None
     if now.dcs_error:  # `_dcs_outage` has named this member.
@@ -140,7 +141,7 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
     if upgrade is not None and upgrade.kept_by == name and not member.running:
         yield _KEPT_FOR_ROLLBACK(name, version=upgrade.from_version)
     elif name in now.out_of_service:
-        pass
+        pass  # The feature that controls this server reports on it.
     elif (fault := facts.reported.fault) and fault.unable:
         pass  # `checks.disk_space` reports the fault, and the remedies for its effects would mislead.
     elif cannot_store_wal(now, member):
@@ -148,19 +149,19 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
     else:
         refused = list(failed_probes.refused_logins(member, facts, now))
         yield from refused
-        if cause := quotes.lasting_cause(now, member):
+        if cause := quotes.lasting_cause(now, member):  # The member reports why it cannot start or stream.
             yield cause
-        states = (result for result in _server(now, member) if not (refused and result.login_effect))
-        yield from (result if cause else quotes.quoted(now, result) for result in states)
+        server_results = (result for result in _server(now, member) if not (refused and result.login_effect))
+        yield from (result if cause else quotes.quoted(now, result) for result in server_results)
     if facts.password_refused:
         use = "Use" if now.pods else f"{UNLESS_SETUP_IS_PENDING} use"
         reload = "delete their pods, one at a time" if now.pods else "systemctl reload patroni"
         yield _API_PASSWORD(name, observer=now.observer, use=use, reload=reload)
-    quoted = [login.remark for login in failed_probes.reported(facts)]
-    quoted += facts.inspection.attempt_errors if cause else ()
+    already_quoted = [login.remark for login in failed_probes.reported(facts)]
+    already_quoted += facts.inspection.attempt_errors if cause else ()
     if name not in now.out_of_service and not failed_probes.reported(facts):
-        quoted += [found.text for found in facts.inspection.findings]
-    yield from (remark for remark in checks.remarks(facts) if remark.text not in quoted)
+        already_quoted += [found.text for found in facts.inspection.findings]
+    yield from (remark for remark in checks.remarks(facts) if remark.text not in already_quoted)
 
 
 def cannot_store_wal(now: Situation, member: Member) -> bool:
@@ -171,11 +172,11 @@ def cannot_store_wal(now: Situation, member: Member) -> bool:
 
 
 def _server(now: Situation, member: Member) -> Iterator[CheckResult]:
-    # A standby does not connect without a leader or while its replay is held up, so that is not worth reporting.
+    # A standby does not connect without a leader or while its replay is held up. Hiding the leader skips that check.
     status = now.status(member.name)
-    restoring = now.inspection(member.name).restore_command_seconds
-    if restoring >= RESTORE_SECONDS:
-        yield _RESTORE_WAITS(member.name, seconds=round(restoring))
+    restore_seconds = now.inspection(member.name).restore_command_seconds
+    if restore_seconds >= RESTORE_SECONDS:
+        yield _RESTORE_WAITS(member.name, seconds=round(restore_seconds))
     excused = member.running and (not now.leader_serves or status.replay_paused or status.replay_blocked)
     yield from checks.server_state(replace(now.cluster, leader=None) if excused else now.cluster, member, status=status)
     if now.leader_serves:
@@ -234,15 +235,15 @@ _OTHER_SCOPE = _MEMBERS.error(
 
 def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
     """Report a member whose state is unknown."""
-    name, check = member.name, _POD_REMEDY if now.pods else _DAEMON_REMEDY
+    name, advice = member.name, _POD_REMEDY if now.pods else _DAEMON_REMEDY
     if facts.status is None and name in now.leader_inspection.other_primaries:
         return _PRIMARY_IN_OTHER_SCOPE(name, scope=facts.other_scope) if facts.other_scope else _UNMANAGED_PRIMARY(name)
     if facts.waiting:
         return _AWAITS_DCS(name)
     if member.state == UNREACHABLE:
-        check = f"Check `scope` in its configuration file. {check}" if facts.other_scope else check
-        return _with_warning(now, member, MEMBER_UNREACHABLE(name, error=facts.problem, check=check))
-    if facts.status is not None:
+        advice = f"Check `scope` in its configuration file. {advice}" if facts.other_scope else advice
+        return _with_warning(now, member, MEMBER_UNREACHABLE(name, error=facts.problem, check=advice))
+    if facts.status is not None:  # It has no member key, but its daemon responds.
         return _UNLISTED(name)
     if facts.other_scope:
         return _OTHER_SCOPE(name, scope=facts.other_scope)
@@ -303,7 +304,7 @@ def _replay(now: Situation, member: Member) -> Iterator[CheckResult]:
         if detached or not delayed:
             effect = "cannot follow the leader" if detached else f"lags by {format_size(lag)}"
             yield replace(_REPLAY_BLOCKED(member.name, state=effect, advice=remedy), degrades=detached or lag > limit)
-    elif lag > limit and not delayed and not checks.excessive_lag(now.cluster, member):
+    elif lag > limit and not delayed and not checks.excessive_lag(now.cluster, member):  # That has its own finding.
         yield _REPLAY_LAG(member.name, lag=format_size(lag))
 
 
@@ -347,8 +348,8 @@ def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:
     settings = now.settings
     for name, addresses in now.leader_inspection.name_conflicts.items():
         yield _NAME_CONFLICT(name, addresses=addresses or "an unknown address")
-    wanted = settings.synchronous_mode != "off" and not settings.synchronous_mode_strict and not now.standby_cluster
-    if wanted and now.leader_serves and not now.cluster.sync.voters:
+    non_strict = settings.synchronous_mode != "off" and not settings.synchronous_mode_strict and not now.standby_cluster
+    if non_strict and now.leader_serves and not now.cluster.sync.voters:
         yield _ASYNCHRONOUS()
 
 
@@ -359,7 +360,7 @@ def _slots(now: Situation) -> Iterator[CheckResult]:
     limit = min(RETAINED_BYTES, max(free, _REPLAY_BYTES))  # A small disk is full before the usual limit is reached.
     yield from slot_limit.invalidated(now.cluster)
     yield from slot_limit.near_limit(now.cluster)
-    reported = {*running, *slot_limit.endangered(now.cluster.leader_member)}
+    covered_elsewhere = {*running, *slot_limit.endangered(now.cluster.leader_member)}
     for slot, position in sorted((status.slots or {}).items()):
-        if slot not in reported and position and (retained := status.optime - position) > limit:
+        if slot not in covered_elsewhere and position and (retained := status.optime - position) > limit:
             yield RETAINED_WAL(subject=slot, size=format_size(retained))

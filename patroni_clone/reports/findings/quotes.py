@@ -57,11 +57,11 @@ def lasting_cause(now: Situation, member: Member) -> CheckResult | None:
     Without a working leader, the member may have the only copy of some commits, so `reinit` is not advised."""
     found = now.inspection(member.name)
     follows = member.replication_state == "streaming" or (member.tags.nostream and not member.diverged)
-    if (member.running and follows) or lookup(member.data, "progress.bytes_done"):
+    if (member.running and follows) or lookup(member.data, "progress.bytes_done"):  # It follows, or a copy advances.
         return None
     if found.attempt_errors:
-        final = member.diverged and now.leader_serves and member.state != "creating replica"
-        remedy = f"{_REINIT} {shlex.quote(member.name)}" if final else ""
+        needs_reinit = member.diverged and now.leader_serves and member.state != "creating replica"
+        remedy = f"{_REINIT} {shlex.quote(member.name)}" if needs_reinit else ""
         return _ATTEMPT_FAILED(member.name, errors="; ".join(found.attempt_errors), remedy=remedy)
     if member.keeps_commits and now.leader_serves and member.state != "creating replica":
         return _COMMITS_KEPT(member.name)
@@ -84,8 +84,8 @@ def quoted(now: Situation, result: CheckResult) -> CheckResult:
     """Add the upstream's error, or else the last decision of the HA loop, to a finding that only names a state."""
     found = now.inspection(result.member or "")
     if found.streaming_error and result.kind in (*_STOPPED, *_DETACHED):
-        general = result.definition is not None and result.remedy == result.definition.remedy
-        remedy = _UPSTREAM_REMEDY if general else result.remedy
+        has_default_remedy = result.definition is not None and result.remedy == result.definition.remedy
+        remedy = _UPSTREAM_REMEDY if has_default_remedy else result.remedy
         return replace(result, text=f"{result.text}; its request for WAL fails: {found.streaming_error}", remedy=remedy)
     if found.decision and result.kind in _STOPPED:
         return replace(result, text=f"{result.text}; its daemon last reported: {found.decision}")

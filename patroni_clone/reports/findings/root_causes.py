@@ -33,7 +33,7 @@ def _general_identifier(result: CheckResult) -> str:
     if result.definition and not result.definition.acceptable:
         return ""
     kind = result.kind
-    if not kind and result.severity is Severity.WARNING and not result.degrades:
+    if not kind and result.severity is Severity.WARNING and not result.degrades:  # The check's name is its ID.
         kind = result.check.lower().replace(" ", "_")
     return ":".join(filter(None, (kind, result.subject or result.member))) if kind else ""
 
@@ -69,9 +69,9 @@ def causes(results: Sequence[CheckResult]) -> list[CheckResult]:
 
 
 def _explains(other: CheckResult, symptom: CheckResult) -> bool:
-    interrupts = other.is_symptom or (other.severity is Severity.ERROR and not other.latent)
-    concerned = other.member is not None and symptom.member in (None, other.member)
-    return interrupts and concerned and other.severity >= symptom.severity
+    can_explain = other.is_symptom or (other.severity is Severity.ERROR and not other.latent)
+    same_member = other.member is not None and symptom.member in (None, other.member)
+    return can_explain and same_member and other.severity >= symptom.severity
 
 
 def merged(results: Sequence[CheckResult]) -> list[CheckResult]:
@@ -82,13 +82,14 @@ def merged(results: Sequence[CheckResult]) -> list[CheckResult]:
         alike = result.definition.alike if result.definition else bool(result.kind)
         key = result.severity, result.degrades, result.kind if alike else result.text
         # Two results of one kind on the same member, such as for two disks, stay apart.
-        counts[key, result.member, result.subject] += not result.peer
+        counts[key, result.member, result.subject] += not result.peer  # Failed connections always merge.
         number = 1 if result.peer else counts[key, result.member, result.subject]
         groups.setdefault((key, number), []).append(result)
     return [_with_others(first, others) for first, *others in groups.values()]
 
 
 def _with_others(first: CheckResult, others: Sequence[CheckResult]) -> CheckResult:
+    """Return the first result, with the members, slots, roles or connections of the others added to its text."""
     if not (first.subject or first.member):
         return first
     by_subject = not first.member or any(other.subject != first.subject for other in others)

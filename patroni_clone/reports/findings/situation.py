@@ -75,12 +75,12 @@ class Situation(Struct, frozen=True, dict=True):
         settings, reported = self.settings, self.inspection(name).standby_names
         if settings.synchronous_mode != "off" or self.standby_cluster:
             return ""
-        if reported is not None:
+        if reported is not None:  # Otherwise the value is derived from the dynamic configuration.
             return reported
         parameters = mapping_at(settings.data, "postgresql.parameters")
         level = str(parameters.get("synchronous_commit")).lower()
-        waits = level != "local" and parse_bool(level) is not False
-        return str(parameters.get("synchronous_standby_names") or "") if waits else ""
+        commits_wait = level != "local" and parse_bool(level) is not False
+        return str(parameters.get("synchronous_standby_names") or "") if commits_wait else ""
 
     @property
     def dcs_servers(self) -> tuple[DcsServer, ...]:
@@ -100,7 +100,7 @@ class Situation(Struct, frozen=True, dict=True):
     @property
     def paused(self) -> bool:
         config = self.cluster.config
-        if config is not None and config.valid and config.data:
+        if config is not None and config.valid and config.data:  # Without the DCS, only the members can tell.
             return self.settings.pause
         return any(member.paused or self.status(member.name).paused for member in self.cluster.members)
 
@@ -152,22 +152,22 @@ def situation_of(
     """Return the situation. `states` are those of the members that a feature has taken out of service."""
     responses, out_of_service = {each.name: each for each in facts}, states or {}
 
-    def current(member: Member, absent: str) -> Member:
-        found = responses.get(member.name)
-        if found is not None and found.waiting:
+    def current(member: Member, state_if_unseen: str) -> Member:
+        response = responses.get(member.name)
+        if response is not None and response.waiting:
             return replace(member, data={**member.data, "state": WAITING})
-        if absent == MISSING or (found is not None and found.status is None):
-            return replace(member, data={**member.data, "state": absent})
+        if state_if_unseen == MISSING or (response is not None and response.status is None):
+            return replace(member, data={**member.data, "state": state_if_unseen})
         if member.name in out_of_service:
             return replace(member, data={**member.data, "state": out_of_service[member.name]})
-        return current_member(replace(found, member=member)) if found else member
+        return current_member(replace(response, member=member)) if response else member
 
     members = tuple(current(member, UNREACHABLE) for member in cluster.members)
-    foreign = [slot for each in facts for slot in each.inspection.slots_without_member]
-    missing = tuple(current(member, MISSING) for member in missing_members(cluster, addresses or {}, foreign))
-    known = {member.name: responses[member.name] for member in (*members, *missing) if member.name in responses}
+    other_slots = [slot for each in facts for slot in each.inspection.slots_without_member]
+    missing = tuple(current(member, MISSING) for member in missing_members(cluster, addresses or {}, other_slots))
+    member_facts = {member.name: responses[member.name] for member in (*members, *missing) if member.name in responses}
     pods = any(each.inspection.pod for each in facts)
-    return Situation(replace(cluster, members=members), missing, known, "", "", frozenset(out_of_service), pods)
+    return Situation(replace(cluster, members=members), missing, member_facts, "", "", frozenset(out_of_service), pods)
 
 
 def missing_members(cluster: Cluster, addresses: Mapping[str, str], other_slots: Sequence[str] = ()) -> list[Member]:
@@ -180,14 +180,15 @@ def missing_members(cluster: Cluster, addresses: Mapping[str, str], other_slots:
     the same members. `other_slots` are known to belong to no member.
     """
     urls = {**addresses, **(cluster.failsafe or {})}
-    listed = [cluster.leader_name, cluster.sync.leader, *cluster.sync.voters, *(cluster.failsafe or ())]
-    certain = [name for name in listed if name and name not in ("*", STRICT_SYNC_PLACEHOLDER)]
-    names = {slot_name(name): name for name in (*cluster.leaders, *certain, *urls)}
+    in_keys = [cluster.leader_name, cluster.sync.leader, *cluster.sync.voters, *(cluster.failsafe or ())]
+    # `/sync` may hold "*" or a placeholder instead of a member's name.
+    member_names = [name for name in in_keys if name and name not in ("*", STRICT_SYNC_PLACEHOLDER)]
+    name_by_slot = {slot_name(name): name for name in (*cluster.leaders, *member_names, *urls)}
     # A leader that finds no list assumes at first that every physical slot belongs to a member.
     foreign = {*other_slots, *(str(matcher.get("name")) for matcher in settings_of(cluster).ignore_slots)}
     retained = (slot for slot in cluster.status.retain_slots or () if slot not in foreign)
-    slots = {*map(slot_name, certain), *retained} - set(map(slot_name, cluster.by_name))
-    missing = sorted(names.get(slot) or _member_name(slot, cluster) for slot in slots)
+    slots = {*map(slot_name, member_names), *retained} - set(map(slot_name, cluster.by_name))
+    missing = sorted(name_by_slot.get(slot) or _member_name(slot, cluster) for slot in slots)
     return [Member(name, {"api_url": urls[name]} if name in urls else {}) for name in missing]
 
 

@@ -55,20 +55,20 @@ def _cause_of_wait(cluster: Cluster, wait: CommitWait) -> str:
 
 def waiting_commits(now: Situation) -> list[CheckResult]:
     """Return why the commits on a running primary do not return, if that is so."""
-    unlisted = now.leader_inspection.name_conflicts  # Such a standby may confirm commits.
-    if now.leader_serves and not unlisted and STRICT_WITHOUT_STANDBY in leadership(now.cluster):
+    name_conflicts = now.leader_inspection.name_conflicts  # Such a standby is not in /sync, but may confirm commits.
+    if now.leader_serves and not name_conflicts and STRICT_WITHOUT_STANDBY in leadership(now.cluster):
         return [STRICT_WITHOUT_STANDBY]
     return list(commits(now.cluster, list(now.facts.values())))
 
 
-def _wait_by_status(cluster: Cluster, own: MemberFacts, facts: Sequence[MemberFacts]) -> CommitWait | None:
+def _wait_by_status(cluster: Cluster, member: MemberFacts, facts: Sequence[MemberFacts]) -> CommitWait | None:
     """In strict mode, derive the wait from the primary's status if its inspection has not arrived.
 
     The status is smaller, so it still passes a network that drops large packets."""
-    settings, lost = settings_of(cluster), own.inspection.unchecked and not own.inspection.probes
-    if not (lost and own.reported.writes_wal and settings.strict):
+    settings, no_inspection = settings_of(cluster), member.inspection.unchecked and not member.inspection.probes
+    if not (no_inspection and member.reported.writes_wal and settings.strict):
         return None
-    streaming = {name for name, state in own.reported.senders if state == "streaming"}
+    streaming = {name for name, state in member.reported.senders if state == "streaming"}
     return None if streaming - {result.member for result in stalled_standbys(facts)} else CommitWait(0.0)
 
 
@@ -123,7 +123,7 @@ _DCS_NOT_COMPACTED = Topic("store").warning(
 def spare_servers(servers: Sequence[DcsServer]) -> int:
     """Return how many more servers the DCS can lose."""
     voters = [server for server in servers if not server.learner]
-    return sum(not server.error for server in voters) - len(voters) // 2 - 1
+    return sum(not server.error for server in voters) - len(voters) // 2 - 1  # Subtract the majority.
 
 
 def _lacks_votes(servers: Sequence[DcsServer]) -> bool:
@@ -135,19 +135,19 @@ def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> I
     """Check that every member can use every DCS server, and that none is about to exceed its quota.
 
     `down` has the hosts of the members that do not respond, whose DCS servers have probably failed with them."""
-    views: dict[str, list[tuple[MemberFacts, DcsServer]]] = {}
+    by_address: dict[str, list[tuple[MemberFacts, DcsServer]]] = {}  # Each member reports on each server.
     for each in facts:
         for server in each.inspection.dcs_servers:
-            views.setdefault(server.address, []).append((each, server))
-    if len(views) == 2 and all(server.consul for seen in views.values() for _, server in seen):
+            by_address.setdefault(server.address, []).append((each, server))
+    if len(by_address) == 2 and all(server.consul for reports in by_address.values() for _, server in reports):
         yield _TWO_CONSUL_SERVERS()
-    for address, seen in sorted(views.items()):
-        if failed := [(each, server) for each, server in seen if server.error]:
-            (first, server), everywhere = failed[0], len(failed) == len(seen)
-            to = "" if everywhere else f" to {', '.join(each.name for each, _ in failed)}"
-            last = everywhere and server.hosts and spare_servers(first.inspection.dcs_servers) == 0
+    for address, reports in sorted(by_address.items()):
+        if failed := [(each, server) for each, server in reports if server.error]:
+            (reporter, server), everywhere = failed[0], len(failed) == len(reports)
+            affected = "" if everywhere else f" to {', '.join(each.name for each, _ in failed)}"
+            no_spare = everywhere and server.hosts and spare_servers(reporter.inspection.dcs_servers) == 0
             owner = f" of the witness {server.witness}" if server.witness else ""
-            details = f"{to} ({server.error})" + (", so the DCS stops if another one fails" if last else "")
+            details = f"{affected} ({server.error})" + (", so the DCS stops if another one fails" if no_spare else "")
             if_lost = (
                 f"If its machine is lost, run: patronictl setup replace-member {shlex.quote(server.witness)}"
                 if server.witness
@@ -155,13 +155,13 @@ def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> I
                 "If it is retired, remove it from the DCS and the members' files"
             )
             result = DCS_SERVER_DOWN(subject=address, server=address + owner, details=details, if_lost=if_lost)
-            yield replace(result, symptom=not down.isdisjoint(server.hosts))
-        elif any(server.learner and _lacks_votes(each.inspection.dcs_servers) for each, server in seen):
+            yield replace(result, symptom=not down.isdisjoint(server.hosts))  # A lost machine explains it.
+        elif any(server.learner and _lacks_votes(each.inspection.dcs_servers) for each, server in reports):
             yield _DCS_LEARNER(subject=address)
-        size, quota = max((server.size, server.quota) for _, server in seen)
+        size, quota = max((server.size, server.quota) for _, server in reports)
         if quota and size >= _QUOTA_SHARE * quota:
             yield _DCS_QUOTA(subject=address, percent=size * 100 // quota, quota=format_size(quota))
-        elif quota and size >= _UNCOMPACTED_SHARE * quota and any(server.never_compacted for _, server in seen):
+        elif quota and size >= _UNCOMPACTED_SHARE * quota and any(server.never_compacted for _, server in reports):
             yield _DCS_NOT_COMPACTED(subject=address, percent=size * 100 // quota)
 
 
@@ -208,8 +208,8 @@ def expiring(
     """Yield one finding if certificates have less than 14 days and less than a quarter of their lifetime left.
 
     `ends` has their Unix times by purpose."""
-    notice = {what: min(seconds / 4, _CERTIFICATE_SECONDS) for what, seconds in lifetimes.items() if seconds > 0}
-    due = {what: end for what, end in ends.items() if 0 < end < now + notice.get(what, _CERTIFICATE_SECONDS)}
+    lead_time = {what: min(seconds / 4, _CERTIFICATE_SECONDS) for what, seconds in lifetimes.items() if seconds > 0}
+    due = {what: end for what, end in ends.items() if 0 < end < now + lead_time.get(what, _CERTIFICATE_SECONDS)}
     if due:
         end = min(due.values())
         when = format_time(datetime.fromtimestamp(end, UTC))

@@ -1,6 +1,8 @@
 """Predict which members would win an election, and whether the leader would refuse a switchover or failover.
 
-Each member's observation is reconstructed from its answer, and passed to the rules that the HA loop itself uses."""
+Each member's observation is reconstructed from its answer, and passed to the rules that the HA loop itself uses.
+The prediction assumes that the leader fails now or, if `facts.request` is set, that it steps down for that request. A
+request with a `leader` is a switchover, and one without is a manual failover. `explanation` defines the types."""
 
 from __future__ import annotations
 
@@ -23,22 +25,22 @@ from . import vetoes
 from .explanation import NONE_AHEAD, Candidacy, ExplainFacts
 
 _COMPARISONS = (Code.POSITION, Code.TIMELINE, Code.PRIORITY, Code.ABLE, Code.SITE, Code.CANDIDATE)
-"""The tests that concern another member."""
+"""The codes of the reasons that compare a candidate with the other member in `Reason.about`."""
 
 
 def _answers(facts: ExplainFacts, *, failed: str | None) -> dict[str, PeerAnswer]:
     """Return an answer for every member, so that the rules need not ask. `failed` is assumed to be down."""
     members = (*facts.cluster.by_name, *(facts.cluster.failsafe or {}))
-    known = {n: facts.answers.get(n) or PeerAnswer(n, "no answer") for n in members}
+    answers = {n: facts.answers.get(n) or PeerAnswer(n, "no answer") for n in members}
     if failed is not None:
-        known[failed] = PeerAnswer(failed, "assumed to be down")
-    return known
+        answers[failed] = PeerAnswer(failed, "assumed to be down")
+    return answers
 
 
 def _observation(
     facts: ExplainFacts, member: Member, answer: PeerAnswer, cluster: Cluster, failed: str | None
 ) -> Observation:
-    """Return the observation that the member would have."""
+    """Return the observation that the member would have with the keys `cluster`, if the leader `failed` were down."""
     server = ServerSnapshot(
         state=PgState.RUNNING,
         role=Role.REPLICA if answer.in_recovery else Role.PRIMARY,
@@ -51,14 +53,14 @@ def _observation(
         receive_lsn=answer.position if answer.in_recovery else 0,
         replay_lsn=answer.position if answer.in_recovery else 0,
     )
-    rewind = Rewind.FAILED if member.diverged else Rewind.INITIAL
+    rewind = Rewind.FAILED if member.diverged else Rewind.INITIAL  # A diverged member is in this state.
     in_touch = not facts.cluster.unlocked  # The member will see how the present primary ends.
     # While paused, the election asks the former primary's server. A leader whose daemon responds will have stopped it.
-    stops = failed is not None and facts.request is not None and not facts.answer_of(failed).error
+    primary_stopped = failed is not None and facts.request is not None and not facts.answer_of(failed).error
     answers = Answers(
         peers=_answers(facts, failed=failed),
         history=timeline_ends(cluster),
-        divergence=DivergenceFacts(None, None) if stops else None,
+        divergence=DivergenceFacts(None, None) if primary_stopped else None,  # That server would not respond.
     )
     return Observation(
         name=member.name,
@@ -70,7 +72,7 @@ def _observation(
         tags=member.tags,
         memory=LoopMemory(
             election=election_memory.ElectionMemory(last_led_view=facts.cluster, in_touch=in_touch),
-            observed=observed_memory.ObservedMemory(optime_since=-facts.age),
+            observed=observed_memory.ObservedMemory(optime_since=-facts.age),  # The view was read before `now`.
             faults=health_memory.HealthMemory(health=_health(answer)),
             divergence=rewind_memory.RewindMemory(rewind),
         ),
@@ -78,7 +80,7 @@ def _observation(
         watchdog_healthy=not answer.watchdog_failed,
         vitals=Vitals(rooms=answer.rooms),
         site=member.site,
-        third_person=True,
+        third_person=True,  # The reasons then name the member, instead of saying "this member".
     )
 
 
@@ -86,7 +88,7 @@ def _health(answer: PeerAnswer) -> Health:
     """Return the health that the member reports. A member that cannot serve lets others go first."""
     if answer.able is not False:
         return Health()
-    return Health(Ability.UNABLE, Probe.SERVER, Fault.SILENT, error=answer.trouble)
+    return Health(Ability.UNABLE, Probe.SERVER, Fault.SILENT, error=answer.trouble)  # Probe and fault are placeholders.
 
 
 def _candidacy(facts: ExplainFacts, member: Member) -> Candidacy:
@@ -96,7 +98,7 @@ def _candidacy(facts: ExplainFacts, member: Member) -> Candidacy:
         reason = Reason(Code.MEMBER, f"{name} cannot take part in an election: {answer.error}", name)
         return Candidacy(name, False, (reason,))
     ineligible = Candidacy(name, False, (), answer.position, answer.timeline)
-    if upgrade is not None and member.upgrade:
+    if upgrade is not None and member.upgrade:  # A major upgrade has not converted this member yet.
         text = f"{name} still has the data from before the upgrade to PostgreSQL {upgrade.version}"
         return replace(ineligible, reasons=(Reason(Code.UPGRADE, text, name),))
     try:
@@ -105,7 +107,7 @@ def _candidacy(facts: ExplainFacts, member: Member) -> Candidacy:
         text = "the election depends on a member that was not asked"
         return replace(ineligible, reasons=(Reason(Code.MEMBER, text, name),))
     own_vetoes = _reported_vetoes(facts, answer)
-    if result.ok and own_vetoes:
+    if result.ok and own_vetoes:  # The member knows of an obstacle that its answer does not show; see `vetoes`.
         result = candidates.Verdict(False, own_vetoes)
     reasons = tuple(_for_report(reason, facts, elected=result.ok) for reason in result.reasons)
     return _with_lag(Candidacy(name, result.ok, reasons, answer.position, answer.timeline), facts)
@@ -114,11 +116,11 @@ def _candidacy(facts: ExplainFacts, member: Member) -> Candidacy:
 def _observation_at_election(facts: ExplainFacts, member: Member) -> Observation:
     """Return what the member would observe after the leader has failed, or has stepped down on request."""
     leader, request = facts.cluster.leader_name, facts.request
-    pending = request or handover_readiness.request_after_failure(facts.cluster, facts.dynamic)
-    unlocked = replace(facts.cluster, leader=None, failover=pending)
+    obeyed_request = request or handover_readiness.request_after_failure(facts.cluster, facts.dynamic)
+    unlocked = replace(facts.cluster, leader=None, failover=obeyed_request)
     if request and leader and not facts.answer_of(leader).error:
         unlocked = replace(unlocked, failsafe=None)  # The leader lists every candidate there before it steps down.
-    if request and request.leader and request.site:
+    if request and request.leader and request.site:  # This is a switchover to any member of a site.
         facts = _caught_up(facts)
     answer = facts.answer_of(member.name)
     if request and request.leader:  # The leader stops cleanly once the member has received all WAL.
@@ -128,8 +130,8 @@ def _observation_at_election(facts: ExplainFacts, member: Member) -> Observation
 
 
 def _for_report(reason: Reason, facts: ExplainFacts, *, elected: bool) -> Reason:
-    """Adapt a reason that was written for the log, where the winner lists the other members' positions."""
-    if elected and reason.test == Code.POSITION and not reason.about:
+    """Adapt a reason that was written for the log. The report has its own list of positions, and shows ages."""
+    if elected and reason.test == Code.POSITION and not reason.about:  # The winner lists the others' positions.
         return replace(reason, text=NONE_AHEAD)
     return replace(reason, age=round(facts.age, 1)) if reason.test == Code.TIMELINE else reason
 
@@ -138,25 +140,25 @@ def _with_lag(candidacy: Candidacy, facts: ExplainFacts) -> Candidacy:
     """Add how far the candidate is behind the primary, or behind the last one if that has stopped cleanly."""
     name, leader = candidacy.name, facts.cluster.leader_name
     answer, primary = facts.answer_of(name), facts.answer_of(leader or "")
-    if primary.error:
+    if primary.error:  # There is no leader, or it does not answer.
         stop = facts.cluster.status.clean_stop
         if leader is None and stop and stop.timeline == answer.timeline:
             return replace(candidacy, lag_bytes=max(0, stop.needed - answer.position))
         return candidacy
-    if not 0 < answer.timeline < primary.timeline:
+    if not 0 < answer.timeline < primary.timeline:  # The timeline is current or unknown, so positions compare.
         return replace(candidacy, lag_bytes=max(0, primary.position - answer.position))
     text = f"{name} is on timeline {answer.timeline}, but {leader} is on timeline {primary.timeline}"
     reason = Reason(Code.TIMELINE, text, name, answer.timeline, primary.timeline)
-    shared = _shared(facts.cluster, answer)
+    shared = _last_shared_position(facts.cluster, answer)  # WAL past the end of the older timeline does not count.
     lag = None if shared is None else max(0, primary.position - shared)
     return replace(candidacy, reasons=(reason, *candidacy.reasons), lag_bytes=lag, stale=True)
 
 
 def _reported_vetoes(facts: ExplainFacts, answer: PeerAnswer) -> tuple[Reason, ...]:
     """Return the member's own reasons for not taking the free lock, except those that the request overrides."""
-    found = answer.vetoes.items() if facts.cluster.unlocked else ()
-    known = {str(code): code for code in Code}  # A later release may report further codes.
-    reasons = (Reason(known.get(code, Code.MEMBER), text) for code, text in found)
+    reported = answer.vetoes.items() if facts.cluster.unlocked else ()  # Vetoes exist only while the lock is free.
+    codes = {str(code): code for code in Code}  # A later release may report further codes.
+    reasons = (Reason(codes.get(code, Code.MEMBER), text) for code, text in reported)
     return tuple(reason for reason in reasons if not facts.request or reason.test in vetoes.DESPITE_REQUEST)
 
 
@@ -164,18 +166,18 @@ def _caught_up(facts: ExplainFacts) -> ExplainFacts:
     """Return the facts after the leader has stopped, when the standbys that keep up with it all have the same WAL."""
     streaming = (facts.answers.get(m.name) for m in facts.cluster.members if m.replication_state == "streaming")
     standbys = [a for a in streaming if a is not None and a.in_recovery and not a.error]
-    end = max((a.position for a in standbys), default=0)
-    near = (a for a in standbys if end - a.position <= facts.dynamic.maximum_lag_on_failover)
-    return replace(facts, answers={**facts.answers, **{a.name: replace(a, position=end) for a in near}})
+    furthest = max((a.position for a in standbys), default=0)
+    keeping_up = (a for a in standbys if furthest - a.position <= facts.dynamic.maximum_lag_on_failover)
+    return replace(facts, answers={**facts.answers, **{a.name: replace(a, position=furthest) for a in keeping_up}})
 
 
 def timeline_ends(cluster: Cluster) -> tuple[HistoryLine, ...]:
     """Return where the cluster's timelines ended, skipping damaged rows of `/history`."""
-    heads = [row[:2] for row in (cluster.history.rows if cluster.history else ())]
-    return tuple(HistoryLine(*head) for head in heads if len(head) == 2 and all(isinstance(n, int) for n in head))
+    pairs = [row[:2] for row in (cluster.history.rows if cluster.history else ())]  # A row begins with timeline, LSN.
+    return tuple(HistoryLine(*pair) for pair in pairs if len(pair) == 2 and all(isinstance(n, int) for n in pair))
 
 
-def _shared(cluster: Cluster, answer: PeerAnswer) -> int | None:
+def _last_shared_position(cluster: Cluster, answer: PeerAnswer) -> int | None:
     """Return the last position that a member on an older timeline shares with the leader, or None if it is unknown."""
     ended = next((line.lsn for line in timeline_ends(cluster) if line.timeline == answer.timeline), None)
     return None if ended is None else min(answer.position, ended)
@@ -185,13 +187,14 @@ def candidacies(facts: ExplainFacts) -> tuple[Candidacy, ...]:
     """Return for each member except the leader whether it would take the free leader lock."""
     standbys = [_candidacy(facts, m) for m in facts.cluster.members if m.name != facts.cluster.leader_name]
     eligible = {standby.name for standby in standbys if standby.able}
-    return tuple(standby if standby.able else _yielding(standby, eligible) for standby in standbys)
+    return tuple(standby if standby.able else _with_winner(standby, eligible) for standby in standbys)
 
 
-def _yielding(candidacy: Candidacy, eligible: Set[str]) -> Candidacy:
+def _with_winner(candidacy: Candidacy, eligible: Set[str]) -> Candidacy:
     """Name the eligible member to which this candidate would yield, and omit the lack of votes that follows."""
     for reason in candidacy.reasons:
         if reason.test in _COMPARISONS and reason.about in eligible:
+            # Only the reason "has n of m required votes" has a `limit`. The other reasons about the quorum stay.
             causes = tuple(other for other in candidacy.reasons if not (other.test == Code.QUORUM and other.limit))
             return replace(candidacy, yields_to=reason.about, reasons=causes)
     return candidacy
@@ -201,24 +204,25 @@ def refusal(facts: ExplainFacts) -> tuple[Reason, ...]:
     """Return why the leader would reject the request, using the test that it makes before it steps down."""
     cluster, request = facts.cluster, facts.request
     leader = cluster.leader_member
-    if facts.silent:
+    if facts.silent:  # The DCS has not answered since the view was read.
         return (Reason(Code.STORE, "the DCS is unreachable, so the request cannot be stored"),)
     if request is not None and request.leader and leader is None:
         return (Reason(Code.LEADER, "the cluster has no leader"),)
-    if request is None or leader is None:
+    if request is None or leader is None:  # A manual failover needs no leader, and then none can refuse it.
         return ()
     if request.leader and request.leader != leader.name:
         return (Reason(Code.LEADER, f"the leader is {leader.name}, not {request.leader}"),)
     if request.candidate == leader.name:
         return (Reason(Code.CANDIDATE, f"{leader.name} is already the leader", leader.name),)
-    # It would act on the request after the pause.
+    # The leader would not reject this request, but would act on it only after the pause.
     if facts.dynamic.pause and facts.dynamic.standby_cluster is not None:
         return (Reason(Code.PAUSE, "a paused standby cluster keeps its leader, so run `patronictl resume` first"),)
     if facts.dynamic.pause and not request.candidate:
         return (Reason(Code.PAUSE, "the cluster is paused, so the request must name a candidate"),)
     answer = facts.answer_of(leader.name)
-    now = replace(request, scheduled_at=None)
-    obs = _observation(facts, leader, replace(answer, in_recovery=False), replace(cluster, failover=now), None)
+    immediate = replace(request, scheduled_at=None)
+    # Run the leader's own test of the candidates, as if it were a primary and the request were due now.
+    obs = _observation(facts, leader, replace(answer, in_recovery=False), replace(cluster, failover=immediate), None)
     try:
         verdict = candidates.check_candidates(obs, planned=request.leader is not None)
     except AnswersNeeded:

@@ -24,19 +24,19 @@ def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explana
     """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
     refusal = candidacy.refusal(facts) if facts.request else ()
     now = risks.situation(facts)
-    stop = () if refusal else _stops_commits(facts)
-    if facts.request and facts.request.leader:
+    stop = () if refusal else _stops_commits(facts)  # This has the reason if commits would not return afterwards.
+    if facts.request and facts.request.leader:  # It refuses a switchover, but is only a fault for a failover.
         refusal, stop = refusal or stop, ()
     writes = verdict.writes_now(now)
     faults = (*([writes.statement] if writes.results else ()), *(reason.text for reason in stop), *facts.trouble)
-    judged = replace(facts, request=None) if refusal else facts
-    candidates = candidacy.candidacies(judged)
-    named = facts.request and facts.request.candidate
-    successors = [named] if named else [c.name for c in candidates if c.able or c.yields_to]
+    effective = replace(facts, request=None) if refusal else facts
+    candidates = candidacy.candidacies(effective)
+    candidate = facts.request and facts.request.candidate
+    successors = [candidate] if candidate else [c.name for c in candidates if c.able or c.yields_to]
     faults += tuple(overview.faults_of(now, successors))
-    expected = risks.of_request(judged, candidates) or risks.of_failure(judged, candidates)
+    expected = risks.of_request(effective, candidates) or risks.of_failure(effective, candidates)
     unchecked = gaps.unchecked(now, [each.name for each in facts.members])
-    if now.leader_serves and not (facts.silent or judged.request):
+    if now.leader_serves and not (facts.silent or effective.request):
         unchecked += verdict.after_loss_of_leader(now, candidates).unchecked
     awaited = _awaited(facts, features)
     advice = "" if facts.silent or facts.request else overview.failover_advice(now, facts.wall)
@@ -48,12 +48,12 @@ def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explana
     return Explanation(
         facts.scope,
         facts.cluster.leader_name,
-        _why(facts),
+        _describe_leader(facts),
         candidates,
         awaited,
-        risks.with_unlogged_tables(replay_times.added_to(expected, judged, candidates), judged),
+        risks.with_unlogged_tables(replay_times.added_to(expected, effective, candidates), effective),
         round(facts.age, 3),
-        _requested(facts.request) if facts.request else None,
+        _describe_request(facts.request) if facts.request else None,
         refusal,
         facts.told_by,
         facts.decided,
@@ -73,18 +73,18 @@ def _stops_commits(facts: ExplainFacts) -> tuple[Reason, ...]:
     return (Reason(Code.CANDIDATE, refusal),) if refusal else ()
 
 
-def _requested(request: Failover) -> str:
+def _describe_request(request: Failover) -> str:
     to = f" to {request.target}" if request.target else ""
     return f"switchover from {request.leader}{to}" if request.leader else f"failover{to}"
 
 
-def _why(facts: ExplainFacts) -> str:
+def _describe_leader(facts: ExplainFacts) -> str:
     """Describe the leader lock and the server of its holder."""
     leader = facts.cluster.leader_name
     if facts.silent:
         others = [a.name for a in facts.answers.values() if not (a.error or a.in_recovery or a.name == leader)]
-        now = "".join(f"; {name} now reports that it is a primary" for name in others)
-        return f"the DCS has not answered for {facts.age:.0f} s; {_without_dcs(facts, leader)}{now}"
+        new_primaries = "".join(f"; {name} now reports that it is a primary" for name in others)
+        return f"the DCS has not answered for {facts.age:.0f} s; {_without_dcs(facts, leader)}{new_primaries}"
     if leader is None:
         return "no member holds the leader lock"
     answer, holds = facts.answer_of(leader), f"{leader} holds the leader lock"
@@ -117,7 +117,7 @@ def _without_dcs(facts: ExplainFacts, leader: str | None) -> str:
 # ------------------------------------------------------------------------------------------ what the cluster waits for
 
 
-def _all_old(cluster: Cluster) -> bool:
+def _all_await_upgrade(cluster: Cluster) -> bool:
     """Return True if all present members have data from before an upgrade."""
     return all(member.upgrade for member in cluster.members)
 
@@ -131,10 +131,10 @@ def _commits_wait(facts: ExplainFacts) -> bool:
 
 def _awaited_leader(facts: ExplainFacts) -> list[str]:
     """Return what an initialized cluster without a leader waits for."""
-    cluster, key = facts.cluster, facts.cluster.upgrade
-    if key and key.committed and _all_old(cluster):
+    cluster, upgrade = facts.cluster, facts.cluster.upgrade
+    if upgrade and upgrade.committed and _all_await_upgrade(cluster):
         return [
-            f"{key.leader}, which alone has the data of PostgreSQL {key.version}. If it will not return, run "
+            f"{upgrade.leader}, which alone has the data of PostgreSQL {upgrade.version}. If it will not return, run "
             "`patronictl upgrade --back`"
         ]
     stop = None if facts.dynamic.synchronous_mode != "off" else cluster.status.clean_stop
@@ -144,7 +144,7 @@ def _awaited_leader(facts: ExplainFacts) -> list[str]:
             f"a leader that has every commit ({' or '.join(stop.members)}). After primary_return_timeout, a member "
             "that lacks commits may be elected"
         ]
-    if not cluster.status.optime:
+    if not cluster.status.optime:  # Every leader publishes its position there.
         ttl = facts.dynamic.timing.ttl
         found.append(f"members with more WAL, because the DCS has lost its keys. Former standbys wait for {ttl} s")
     return found
@@ -166,7 +166,7 @@ def _awaited(facts: ExplainFacts, features: Iterable[AwaitedLines]) -> tuple[str
     request = cluster.failover
     if request is not None:
         when = f" at {format_time(request.scheduled_at)}" if request.scheduled_at else ""
-        found.append(f"the {_requested(request)}{when}")
+        found.append(f"the {_describe_request(request)}{when}")
     for member in cluster.members:
         if member.data.get("scheduled_restart"):
             found.append(f"the scheduled restart of {member.name}")

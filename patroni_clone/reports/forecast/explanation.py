@@ -114,14 +114,14 @@ class Explanation(Struct, frozen=True):
 
     scope: str
     leader: str | None
-    why: str
+    why: str  # This describes the leader lock and the server of its holder.
     candidates: tuple[Candidacy, ...]
-    awaited: tuple[str, ...]
+    awaited: tuple[str, ...]  # Each entry continues the heading "The cluster is waiting for".
     guarantees: Guarantees
     view_age_seconds: float
-    requested: str | None = None
+    requested: str | None = None  # This describes the request of a dry run, such as `failover to db2`.
     refusal: tuple[Reason, ...] = ()
-    told_by: str = ""
+    told_by: str = ""  # For this field, `decided` and `trouble`, see `ExplainFacts`.
     decided: str = ""
     silent: bool = False
     trouble: tuple[str, ...] = ()

@@ -23,7 +23,7 @@ _START_SECONDS = 1  # An election and a promotion take this long, and so does a 
 _QUERY_SECONDS = 2  # The candidates wait this long for the failed member if its key outlives the leader lock.
 _STOP_SECONDS = 2  # The next cycle decides to step down, and the server stops.
 _FROZEN_SECONDS = 3  # A standby gets this long to receive the rest of a hung primary's WAL.
-_CRASH_FAILOVER_SECONDS = 3
+_CRASH_FAILOVER_SECONDS = 3  # A failover that does not wait for crash recovery takes this long.
 GIVE_UP_SECONDS = 4  # A new primary needs this long to replace a synchronous standby that never connects.
 
 
@@ -81,14 +81,14 @@ def _awaits_former_primary(cluster: Cluster, dynamic: Dynamic) -> bool:
 def _crash(dynamic: Dynamic, estimate: float | None, pre_promote: bool) -> Outage:
     seconds = None if estimate is None else ceil(estimate) + _START_SECONDS
     recovery = "an unknown time" if seconds is None else f"currently about {seconds} s"
-    limit, fast = None if pre_promote else dynamic.crash_failover_after, _CRASH_FAILOVER_SECONDS
+    limit_ms, fast = None if pre_promote else dynamic.crash_failover_after, _CRASH_FAILOVER_SECONDS
     if not dynamic.primary_start_timeout:
         seconds, text = fast, f"up to {fast} s, because primary_start_timeout is 0"
-    elif limit is None or dynamic.unable_mode == "off" or (estimate is not None and estimate * 1000 <= limit):
+    elif limit_ms is None or dynamic.unable_mode == "off" or (estimate is not None and estimate * 1000 <= limit_ms):
         text = f"{recovery} for crash recovery"
     else:
-        if not crash_failover.skips_recovery(estimate or 0.0, limit / 1000):
-            fast = max(fast, ceil(limit / 1000) + _STOP_SECONDS)
+        if not crash_failover.skips_recovery(estimate or 0.0, limit_ms / 1000):
+            fast = max(fast, ceil(limit_ms / 1000) + _STOP_SECONDS)
         text = f"{recovery} for crash recovery, or up to {fast} s if a standby has every commit"
         if dynamic.crash_failover_send_wal:
             text += f", plus up to {TAIL_SECONDS:g} s to send the standbys the WAL that they lack"
@@ -96,6 +96,9 @@ def _crash(dynamic: Dynamic, estimate: float | None, pre_promote: bool) -> Outag
 
 
 def _cannot_write(dynamic: Dynamic, changes: int, synchronous: bool, obstacle: str) -> list[Outage]:
+    """Return the outages of a primary that runs but cannot write. `changes` counts the recent changes of the leader.
+
+    `obstacle` is why the failover of a hung primary may have to wait for primary_start_timeout, or an empty string."""
     timeout = leader_changes.doubled_timeout(dynamic, changes)
     interval = Watch(True, timeout, often=assessment.probes_often(dynamic)).leader_interval
     noticed = max(2 * dynamic.timing.loop_wait, min(interval, 3))  # Two cycles show that no WAL is flushed.
@@ -105,7 +108,7 @@ def _cannot_write(dynamic: Dynamic, changes: int, synchronous: bool, obstacle: s
     hang, reason = timeout, ""
     if obstacle and not dynamic.unable_may_lose and dynamic.primary_start_timeout > timeout:
         hang, reason = dynamic.primary_start_timeout, f" because {obstacle}"
-    rows = (
+    rows = (  # Each row has the failure, its description, the seconds, and a condition for the text.
         ("full_disk", "its disk is full", 1 + min(timeout / 2, dynamic.unable_after) + hand_over, ""),
         ("broken_disk", "its disk is broken", interval + timeout / 2 + hand_over, all_wal),
         ("hang", "its disk or server hangs", noticed + hang + _FROZEN_SECONDS + hand_over, reason + all_wal),

@@ -1,4 +1,7 @@
-"""Add the time that standbys need for their replay or rewind to what `explain` and a dry run expect."""
+"""Add the time that standbys need for their replay or rewind to what `explain` and a dry run expect.
+
+A *successor* is a member that could be promoted. A *confirmer* is a standby that could confirm its first commit, which
+in a synchronous mode therefore also waits for that standby's replay or rewind."""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ def added_to(found: Guarantees, facts: ExplainFacts, candidacies: tuple[Candidac
         return found if delay.seconds < READY_SECONDS else replace(found, texts=(*found.texts, text))
     found = found if request else _with_rewind(found, facts, successors)
     delay = max(max(_replay(facts, member), _first_confirmation(facts, member)) for member in successors)
-    if delay.seconds < READY_SECONDS:
+    if delay.seconds < READY_SECONDS:  # Such a short delay is not worth a sentence.
         return found
     text = f"after the election, writes may wait for {delay.duration}, because {delay.cause}"
     return replace(found, texts=(*found.texts, text), outages=tuple(_with_delay(o, delay) for o in found.outages))
@@ -50,8 +53,8 @@ def added_to(found: Guarantees, facts: ExplainFacts, candidacies: tuple[Candidac
 
 def _with_rewind(found: Guarantees, facts: ExplainFacts, successors: list[Member]) -> Guarantees:
     """Warn if the first commit depends on standbys that cannot win the election, and so may be ahead of the winner."""
-    optional = facts.dynamic.synchronous_mode == "on" and not facts.dynamic.synchronous_mode_strict
-    groups = ((_possible_confirmers if optional else _confirmers)(facts, successor) for successor in successors)
+    non_strict = facts.dynamic.synchronous_mode == "on" and not facts.dynamic.synchronous_mode_strict
+    groups = ((_possible_confirmers if non_strict else _confirmers)(facts, successor) for successor in successors)
     names = sorted({m.name for group in groups if not any(m in successors for m in group) for m in group})
     if not names:
         return found
@@ -60,9 +63,9 @@ def _with_rewind(found: Guarantees, facts: ExplainFacts, successors: list[Member
         f"{standby} must confirm the first commit, so writes also wait for its rewind if it has received more WAL "
         "than the new primary"
     )
-    more = f"up to {GIVE_UP_SECONDS} s if {standby} needs a rewind" if optional else f"any rewind of {standby}"
-    outages = tuple(replace(o, text=f"{o.text}, plus {more}") if o.failure == "machine" else o for o in found.outages)
-    return replace(found, texts=found.texts if optional else (*found.texts, text), outages=outages)
+    extra = f"up to {GIVE_UP_SECONDS} s if {standby} needs a rewind" if non_strict else f"any rewind of {standby}"
+    outages = tuple(replace(o, text=f"{o.text}, plus {extra}") if o.failure == "machine" else o for o in found.outages)
+    return replace(found, texts=found.texts if non_strict else (*found.texts, text), outages=outages)
 
 
 def _may_win(facts: ExplainFacts, candidacy: Candidacy) -> bool:
@@ -83,8 +86,8 @@ def _with_delay(outage: Outage, delay: _Delay) -> Outage:
 def _replay(facts: ExplainFacts, member: Member) -> _Delay:
     """Return the member's replay time. After a failure of the primary, it replays only what it has received."""
     answer, leader = facts.answer_of(member.name), facts.answer_of(facts.cluster.leader_name or "")
-    end = max(answer.position, leader.position if facts.request and not leader.error else 0)
-    backlog = end - answer.replayed if answer.replayed else 0
+    replay_target = max(answer.position, leader.position if facts.request and not leader.error else 0)
+    backlog = replay_target - answer.replayed if answer.replayed else 0
     return _Delay(
         replay_time(backlog, answer.replay_rate), f"{member.name} has {format_size(backlog)} of WAL to replay"
     )

@@ -56,12 +56,12 @@ def _role_change(facts: ExplainFacts) -> tuple[str, ...]:
 
 def of_failure(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader's machine fails now, together with any DCS server on it."""
-    found, servers = _of_election(facts, candidacies), _dcs_servers(facts)
+    found, servers = _if_dcs_survives(facts, candidacies), _dcs_servers(facts)
     primary = situation(facts).status(facts.cluster.leader_name or "")
     found = replace(found, outages=adjust_for_patroni(found.outages, primary))
-    if found.takeover_seconds is None:
+    if found.takeover_seconds is None:  # Writes would not resume anyway.
         return found
-    if text := _obstacle(facts, candidacies):
+    if text := _obstacle(facts, candidacies):  # Withdraw the promised times, and state the obstacle instead.
         timing = (*_failover_time(facts.dynamic, _dcs_election_seconds(facts))[1], _WORST_CASE)
         return Guarantees(found.loss_bytes, None, (text, *(other for other in found.texts if other not in timing)))
     if all(_is_last_choice(m) for m in facts.cluster.members if any(c.able and c.name == m.name for c in candidacies)):
@@ -77,7 +77,7 @@ def of_failure(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guara
 
 def adjust_for_patroni(expected: tuple[outages.Outage, ...], primary: MemberStatus) -> tuple[outages.Outage, ...]:
     """Correct the outages if the primary runs Patroni, which has neither health probes nor `crash_failover_after`."""
-    if not expected or primary.release or not primary.recognized:
+    if not expected or primary.release or not primary.recognized:  # Only patroni_clone reports a `release`.
         return expected
     crash = "if PostgreSQL crashes: until it has recovered, or primary_start_timeout has passed"
     hang = "if its disk fails or its server hangs: an unknown time, because the primary runs Patroni"
@@ -99,6 +99,7 @@ def _obstacle(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> str:
 
 
 def _dcs_election_seconds(facts: ExplainFacts) -> int:
+    """Return the time for an election in the DCS if a DCS server would fail with the leader's machine, or else 0."""
     servers = _dcs_servers(facts)
     if not verdict.dcs_servers_on(facts.cluster, facts.cluster.leader_member, servers):
         return 0
@@ -129,7 +130,7 @@ def situation(facts: ExplainFacts) -> Situation:
     return replace(situation_of(cluster, members), unix_time=facts.wall.timestamp())
 
 
-def _of_election(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
+def _if_dcs_survives(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader fails now, provided that the DCS survives."""
     dynamic = facts.dynamic
     if facts.silent:
@@ -143,30 +144,31 @@ def _of_election(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Gua
         effect = f"does not follow {source}" if source else "accepts no writes"
         return Guarantees(None, None, (f"{cause}, so without a leader the cluster {effect}",))
     dcs_seconds = _dcs_election_seconds(facts)
-    seconds, timing = _failover_time(dynamic, dcs_seconds)
+    seconds, times = _failover_time(dynamic, dcs_seconds)
     leader = facts.answers.get(facts.cluster.leader_name or "")
     running = leader is not None and not leader.error
     if facts.cluster.unlocked or (leader is not None and (leader.error or (leader.in_recovery and not source))):
-        running, timing = False, ()  # The outage has begun, and `Explanation.advice` has the time that is left.
-    if source:
-        return Guarantees(0, seconds, ("no commit is lost, because the primary cluster has all of them", *timing[:1]))
+        running, times = False, ()  # The outage has begun, and `Explanation.advice` has the time that is left.
+    if source:  # This is a standby cluster.
+        return Guarantees(0, seconds, ("no commit is lost, because the primary cluster has all of them", *times[:1]))
     if dynamic.crash_failover_after is not None:
-        timing = timing[:1]  # The second case applies only if the leader's daemon awaits every recovery.
-    own = (each.inspection for each in facts.members if each.name == facts.cluster.leader_name)
-    script = any(probe.need == Need.PRE_PROMOTE for each in own for probe in each.probes)
+        times = times[:1]  # The second case applies only if the leader's daemon awaits every recovery.
+    leader_inspections = (each.inspection for each in facts.members if each.name == facts.cluster.leader_name)
+    has_pre_promote = any(probe.need == Need.PRE_PROMOTE for each in leader_inspections for probe in each.probes)
     expected: tuple[outages.Outage, ...] = ()
     if leader and running:
         expected = outages.expected_outages(
-            facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds, pre_promote=script
+            facts.cluster, dynamic, facts.wall, leader.recovery_seconds, dcs_seconds, pre_promote=has_pre_promote
         )
     if expected:
-        timing = (timing[0], _WORST_CASE, *timing[1:])
+        times = (times[0], _WORST_CASE, *times[1:])
     if dynamic.synchronous_mode != "off" and facts.cluster.sync.active and facts.cluster.sync.voters:
         if unprotected := local_commits.risks(facts.cluster):
-            return Guarantees(None, seconds, (*unprotected, *timing), expected)
+            return Guarantees(None, seconds, (*unprotected, *times), expected)
         voters = facts.cluster.sync.voters
         where = voters[0] if len(voters) == 1 else f"at least one of {', '.join(voters)}"
-        return Guarantees(0, seconds, (f"{no_loss(facts)}, because each is on {where}. {_SESSIONS}", *timing), expected)
+        return Guarantees(0, seconds, (f"{no_loss(facts)}, because each is on {where}. {_SESSIONS}", *times), expected)
+    # Replication is asynchronous. The least lag is the loss, and an older timeline counts only as a last resort.
     lags = [c.lag_bytes for c in [c for c in eligible if not c.stale] or eligible if c.lag_bytes is not None]
     loss, limit = min(lags, default=None), format_size(dynamic.maximum_lag_on_failover)
     cause = "replication is asynchronous"
@@ -174,7 +176,7 @@ def _of_election(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Gua
         cause = f"the election ignores synchronous_standby_names = '{names}' without synchronous_mode"
     risk = f"{cause}, so a failover can lose commits (currently {amount_of_wal(loss)})"
     bound = f"a standby is promoted automatically only if it lags by at most {limit} (maximum_lag_on_failover)"
-    return Guarantees(loss, seconds, (risk, bound, *timing), expected)
+    return Guarantees(loss, seconds, (risk, bound, *times), expected)
 
 
 def of_request(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees | None:
@@ -192,9 +194,9 @@ def of_request(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guara
 def _catching_up(cluster: Cluster, request: Failover, candidacies: tuple[Candidacy, ...]) -> list[str]:
     """Return the standbys that yield only because they are behind. With equal WAL, the primary's site goes first."""
     names = verdict.requested_successors(cluster, request, candidacies) if request.leader else []
-    at_home = [m.name for m in cluster.sites.get(cluster.status.current_site or "", ()) if m.name in names]
+    in_primary_site = [m.name for m in cluster.sites.get(cluster.status.current_site or "", ()) if m.name in names]
     behind = (c.name for c in candidacies if c.yields_to and any(reason.test == Code.POSITION for reason in c.reasons))
-    return [name for name in behind if name in (at_home or names)]
+    return [name for name in behind if name in (in_primary_site or names)]
 
 
 def _loss_on_request(facts: ExplainFacts, eligible: list[Candidacy], *, switchover: bool) -> Guarantees:
@@ -203,15 +205,15 @@ def _loss_on_request(facts: ExplainFacts, eligible: list[Candidacy], *, switchov
         text = f"{no_loss(facts)}, because a switchover waits until the candidate has all of them"
         return Guarantees(0, seconds, (text,))
     names, mode, sync = " or ".join(c.name for c in eligible), facts.dynamic.synchronous_mode, facts.cluster.sync
-    listed = sync.active and all(sync.lists(c.name) for c in eligible)
-    if mode == "on" and listed:  # In quorum mode, a listed member may lack commits that others confirmed.
+    all_in_sync = sync.active and all(sync.lists(c.name) for c in eligible)
+    if mode == "on" and all_in_sync:  # In quorum mode, a listed member may lack commits that others confirmed.
         if unprotected := local_commits.risks(facts.cluster):
             return Guarantees(None, seconds, unprotected)
         return Guarantees(0, seconds, (f"{no_loss(facts)}, because each is on {names}. {_SESSIONS}",))
     lags = [c.lag_bytes for c in eligible]
     loss = None if None in lags else max(lag for lag in lags if lag is not None)
     text = f"commits that {names} has not received would be lost (currently {amount_of_wal(loss)})"
-    if mode != "off" and not listed:
+    if mode != "off" and not all_in_sync:
         text += ", because it is not a synchronous standby"
     return Guarantees(loss, seconds, (text,))
 

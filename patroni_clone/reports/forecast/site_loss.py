@@ -21,7 +21,7 @@ def site_losses(facts: ExplainFacts) -> tuple[SiteLoss, ...]:
     if leader is None or facts.silent or facts.request is not None:
         return ()
     return tuple(
-        (_loss_of_home_site if site == leader.site else _loss_of_other_site)(facts, site)
+        (_loss_of_leader_site if site == leader.site else _loss_of_other_site)(facts, site)
         for site in facts.cluster.sites
     )
 
@@ -30,7 +30,7 @@ def _members(facts: ExplainFacts, site: str) -> tuple[str, ...]:
     return tuple(member.name for member in facts.cluster.sites[site])
 
 
-def _loss_of_home_site(facts: ExplainFacts, site: str) -> SiteLoss:
+def _loss_of_leader_site(facts: ExplainFacts, site: str) -> SiteLoss:
     lost = _members(facts, site)
     # The leader's answer is kept to measure the lag. The election assumes anyway that the leader has failed.
     down = {name: PeerAnswer(name, "its site is lost") for name in lost if name != facts.cluster.leader_name}
@@ -45,10 +45,10 @@ def _loss_of_home_site(facts: ExplainFacts, site: str) -> SiteLoss:
         role = "is promoted" if facts.dynamic.standby_cluster is None else "becomes the standby leader"
         return SiteLoss(site, lost, found.able, loss, f"{' or '.join(found.able)} {role}, and {risk}")
     tagged = {member.name for member in facts.cluster.members if member.tags.nofailover}
-    running = [c for c in found.candidates if c.position and c.name not in tagged]
-    if not running:
+    promotable = [c for c in found.candidates if c.position and c.name not in tagged]
+    if not promotable:
         return SiteLoss(site, lost, (), None, "no remaining member can be promoted")
-    best = max(running, key=lambda c: (c.timeline, c.position))
+    best = max(promotable, key=lambda c: (c.timeline, c.position))
     why = best.reasons[-1].text if best.reasons else "it is not eligible"
     command = f"patronictl failover {shlex.quote(facts.scope)} --candidate {shlex.quote(best.name)}"
     text = f"no member is promoted automatically ({best.name}: {why}). To accept the loss of commits, run `{command}`"

@@ -1,4 +1,7 @@
-"""Runs this member's checks in parallel, and shares their results among all clients."""
+"""Runs this member's checks in parallel, and shares their results among all clients.
+
+`plan` lists the checks that apply, and each has a `Schedule`, which keeps its last result. A check runs when a client
+asks and its result is too old (`inspect`), or in a periodic round (`after_cycle`)."""
 
 from __future__ import annotations
 
@@ -61,10 +64,10 @@ class Inspector:
         self._plan = self._new_plan()
         self._pool = WorkerPool("inspector", _THREADS, rare=True, idle_seconds=2.0)
         self._lock = threading.Lock()
-        self._schedules: dict[tuple[str, str, bool], Schedule] = {}
+        self._schedules: dict[tuple[str, str, bool], Schedule] = {}  # The key is (topic, target, for a switchover).
         self._pod = "KUBERNETES_SERVICE_HOST" in os.environ or "kubernetes" in config.effective
-        self._last_keys: dict[str, Member] = {}
-        self._seen: object = None
+        self._last_keys: dict[str, Member] = {}  # This has the last key of every member seen, even if it has expired.
+        self._last_basis: object = None
         self._leader: str | None = None
         self._leader_since, self._next_round = -inf, inf
 
@@ -79,8 +82,8 @@ class Inspector:
             self._last_keys = {**self._last_keys, **status.cluster.by_name}
         if status.timers.leader != self._leader:
             self._leader, self._leader_since = status.timers.leader, now
-        if basis != self._seen:
-            self._seen, self._next_round = basis, now + _SETTLE_SECONDS
+        if basis != self._last_basis:
+            self._last_basis, self._next_round = basis, now + _SETTLE_SECONDS
         elif now >= self._next_round and status.dynamic.readiness_probes:
             self._next_round = now + _ROUND_SECONDS
             self._pool.submit(self._run_round)
@@ -105,8 +108,8 @@ class Inspector:
         parts = [each.result(check, basis, interval(check)) for check, each in zip(checks, schedules, strict=True)]
         if not request.successor:
             return merged([self._from_memory(), *parts])
-        oldest = time.monotonic() - began + 1.1  # Not even an earlier failure may decide about a switchover.
-        probes = (p if p.age <= oldest else p.skip(UNFINISHED) for p in merged(parts).probes)
+        max_age = time.monotonic() - began + 1.1  # Not even an earlier failure may decide about a switchover.
+        probes = (p if p.age <= max_age else p.skip(UNFINISHED) for p in merged(parts).probes)
         return Inspection(probes=tuple(probes))
 
     def _checks(self, status: NodeStatus) -> list[Check]:
@@ -138,6 +141,7 @@ class Inspector:
             probes=(last_write(self._dcs),),
             slots_without_member=member.slots_without_member(status, self._last_keys),
         )
+        # Whether commits wait needs a fresh query, so the check "commits" reports that.
         return merged([replace(timers.inspection(status, ServerSnapshot(), time.monotonic()), commit_wait=None), known])
 
     def _basis(self, status: NodeStatus) -> object:

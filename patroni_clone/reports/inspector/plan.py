@@ -1,4 +1,7 @@
-"""Lists the checks that apply to this member in its current role, with their intervals."""
+"""Lists the checks that apply to this member in its current role, with their intervals.
+
+`Intervals` gives the seconds for which a result is reused for a command, for the metrics, and without a request, where
+`inf` means that the check does not run. A *successor* is a standby that a failover would probably promote."""
 
 from __future__ import annotations
 
@@ -27,17 +30,7 @@ from ...postgresql.server.logins import Logins
 from ...postgresql.server.runtime import ServerRuntime
 from ..findings import root_causes, threats, unlogged
 from ..findings.situation import missing_members
-from ..probes import (
-    addresses,
-    commits,
-    local,
-    member,
-    other_primaries,
-    primary,
-    programs,
-    promotion,
-    successors,
-)
+from ..probes import addresses, commits, local, member, other_primaries, primary, programs, promotion, successors
 from ..probes.dcs import probe_results
 from ..probes.fingerprint import Fingerprinter
 from ..state import timers
@@ -48,13 +41,14 @@ logger = logging.getLogger(__name__)
 _MINUTE, _HOUR = 60.0, 3600.0
 _HOURLY = Intervals(5.0, _HOUR, _HOUR)
 _ON_REQUEST = Intervals(5.0, 15.0, inf)
-_FRESH = Intervals(1.0, inf, inf)
-_ADDRESS_MOVE_SECONDS = 10.0
+_FOR_SWITCHOVER = Intervals(1.0, inf, inf)
+_ADDRESS_MOVE_SECONDS = 10.0  # After a change of the leader, the virtual IP address gets this long to move.
 
 
 def _probe(
     needs: tuple[Need, ...], run: Callable[[], Iterable[ProbeResult]], intervals: Intervals, target: str = ""
 ) -> Check:
+    """Wrap a function that returns probe results as a check. The hourly ones count as expensive."""
     return Check(needs[0], lambda: Inspection(probes=tuple(run())), intervals, needs, target, intervals is _HOURLY)
 
 
@@ -85,23 +79,23 @@ class Plan:
         files: Configuration | None,
         fingerprinter: Fingerprinter,
     ) -> None:
-        self._node, self._config, self._dcs, self._runtime, self._files = node, config, dcs, runtime, files
+        self._node, self._config, self._dcs, self._runtime, self._server_files = node, config, dcs, runtime, files
         self._logins = Logins(runtime, lambda: [each.name for each in self._cluster().members])
         self._client = ApiClient(among_members(config), authenticated=False)
         self._log = LogOnce(logger, debug_repeats=False)
         self._fingerprinter = fingerprinter
         self._keepalived = addresses.Keepalived()
-        self._passed_databases: dict[str, float] = {}
-        self._presented: dict[datetime | None, float] = {}
+        self._passed_databases: dict[str, float] = {}  # This and the next three fields carry results between runs.
+        self._api_handshakes: dict[datetime | None, float] = {}
         self._server_certificate = member.ServerCertificate(runtime.restapi)
         self._unlogged: dict[str, list[str]] = {}
 
     def checks(self, status: NodeStatus, leader_since: float) -> Iterator[Check]:
         """Yield all checks. `leader_since` is the monotonic time of the last change of the leader."""
         cluster = status.cluster or Cluster()
-        shared = _every_minute(_stretch(len(cluster.members) - 1))
+        shared_intervals = _every_minute(_stretch(len(cluster.members) - 1))  # All standbys probe one target.
         yield Check("commits", self._commits, Intervals(0.2, 0.2, inf))
-        yield Check("DCS servers", self._dcs_servers, Intervals(5.0, 5.0, shared.periodic))
+        yield Check("DCS servers", self._dcs_servers, Intervals(5.0, 5.0, shared_intervals.periodic))
         yield Check("certificates", self._certificates, Intervals(15.0, 15.0, 10 * _MINUTE))
         own, leader = cluster.member(status.name), cluster.leader_member
         detached = status.server.postmaster_alive and not (status.server.primary or status.server.receiving)
@@ -117,10 +111,10 @@ class Plan:
         if leader.name != own.name:
             yield from self._of_commands(status)
         if leader.name != own.name and not (own.tags.nostream or successors.cascades(cluster, own, leader.name)):
-            yield from self._of_leader(leader, shared, leader_since)
-        for successor, count, stretch in successor_load(cluster, own.name):
+            yield from self._of_leader(leader, shared_intervals, leader_since)
+        for successor, probers, stretch in successor_load(cluster, own.name):
             needs = successors.needs(cluster, own, successor.name, self._runtime.settings)
-            run = partial(successors.probe, self._logins, self._client, successor, needs, count)
+            run = partial(successors.probe, self._logins, self._client, successor, needs, probers)
             yield _probe(needs, run, _every_minute(stretch), successor.name)
 
     def of_missing_members(self, status: NodeStatus, last_keys: Mapping[str, Member]) -> Iterator[Check]:
@@ -140,22 +134,22 @@ class Plan:
         own, successor = cluster.member(status.name), cluster.member(name)
         if own is None or successor is None or not status.server.running:
             return
-        yield _probe((Need.START,), self._start, _FRESH)
+        yield _probe((Need.START,), self._probe_start, _FOR_SWITCHOVER)
         if name != own.name:
             self._logins.retry_early(self._runtime.settings.replication.username)  # An old refusal must not decide.
             needs, count = successors.needs(cluster, own, name, self._runtime.settings), len(cluster.members) - 1
             run = partial(successors.probe, self._logins, self._client, successor, needs, count, max(0.3, seconds / 5))
-            yield _probe(needs, run, _FRESH, name)
+            yield _probe(needs, run, _FOR_SWITCHOVER, name)
 
     def _of_own_server(self, status: NodeStatus) -> Iterator[Check]:
         yield Check("server", self._server, Intervals(5.0, _MINUTE, inf))
         yield Check(programs.TOPIC, self._programs, Intervals(5.0, _MINUTE, inf))
         yield Check(SETTINGS, self._settings, Intervals(5.0, _MINUTE, _HOUR))
-        yield _probe((Need.START,), self._start, _HOURLY)
+        yield _probe((Need.START,), self._probe_start, _HOURLY)
         yield _probe((Need.FILES,), self._readable_files, _HOURLY)
         if status.server.primary:
             yield Check(Need.LOGIN, partial(primary.probe, self._logins), Intervals(1.0, 10.0, _MINUTE), primary.NEEDS)
-        elif status.tags.nofailover:
+        elif status.tags.nofailover:  # The remaining checks concern only a member that may become the primary.
             return
         yield Check(Need.LOCALES, self._applications, _HOURLY, (Need.LOCALES, Need.LIBRARIES), expensive=True)
         if file := lookup(self._config, "virtual_ip.keepalived_config"):
@@ -178,7 +172,7 @@ class Plan:
             result = successors.reach(Need.PRIMARY_ADDRESS, leader, self._runtime.known_major)
             yield result
             if result.passed and is_primary:
-                yield from self._from_outside(leader)
+                yield from self._probe_patroni_primary(leader)
 
         def virtual() -> Iterator[ProbeResult]:
             moving = time.monotonic() < leader_since + _ADDRESS_MOVE_SECONDS
@@ -189,12 +183,12 @@ class Plan:
         if virtual_ip and is_primary:
             yield _probe((Need.VIRTUAL_ADDRESS,), virtual, intervals, leader.name)
 
-    def _from_outside(self, leader: Member) -> Iterable[ProbeResult]:
+    def _probe_patroni_primary(self, leader: Member) -> Iterable[ProbeResult]:
         """Probe a primary that Patroni manages. Use the login of pg_rewind, the only one that members must admit."""
         if not self._runtime.settings.use_pg_rewind:
             return ()
         _, status = successors.ask(self._client, leader, self._runtime.settings.scope)
-        if not status or status.release:
+        if not status or status.release:  # It does not answer, or runs patroni_clone and so probes itself.
             return ()
         return primary.probe_from_outside(self._logins, successors.rewind_login(self._runtime, leader), leader.name)
 
@@ -205,10 +199,10 @@ class Plan:
         if self._runtime.disk_silent():
             raise OSError("the disk does not respond")
 
-    def _start(self) -> Iterator[ProbeResult]:
+    def _probe_start(self) -> Iterator[ProbeResult]:
         self._require_disk()
-        if self._files is not None:
-            yield local.start(self._logins, self._files)
+        if self._server_files is not None:
+            yield local.start(self._logins, self._server_files)
 
     def _readable_files(self) -> Iterator[ProbeResult]:
         self._require_disk()
@@ -222,8 +216,8 @@ class Plan:
         node, status = self._node, self._node.status()
         if not (status.server.primary and status.server.synchronous_standby_names):
             return Inspection()
-        unflushed = timers.inspection(status, node.live_status(), time.monotonic()).commit_wait
-        return Inspection(unflushed or commits.waiting_sessions(self._runtime.restapi, node.live_status))
+        wait_by_position = timers.inspection(status, node.live_status(), time.monotonic()).commit_wait
+        return Inspection(wait_by_position or commits.waiting_sessions(self._runtime.restapi, node.live_status))
 
     def _dcs_servers(self) -> Inspection:
         cluster = self._cluster()
@@ -244,7 +238,7 @@ class Plan:
         """Return when the certificates expire, and log the finding of the reports once a day."""
         status = self._node.status()
         own = self._cluster().member(status.name)
-        found = member.examine_certificates(self._config, own, self._presented, self._server_certificate)
+        found = member.examine_certificates(self._config, own, self._api_handshakes, self._server_certificate)
         for due in threats.certificate_findings(MemberFacts(Member(status.name), inspection=found), time.time()):
             if not root_causes.is_accepted(due, status.dynamic.accepted_findings):
                 remedy = due.remedy_for(shlex.quote(status.scope))
@@ -264,5 +258,5 @@ class Plan:
 
     def _settings(self) -> Inspection:
         self._require_disk()
-        configured = dict(self._files.written) if self._files else {}
+        configured = dict(self._server_files.written) if self._server_files else {}
         return member.examine_configuration(self._logins, self._fingerprinter, configured, self._node.status())

@@ -17,11 +17,11 @@ from ...postgresql.server.connection import QueryError
 
 logger = logging.getLogger(__name__)
 
-_REPEAT_SECONDS = 0.1
-_RETRY_SECONDS = 60.0
+_REPEAT_SECONDS = 0.1  # This is the pause before the second attempt.
+_RETRY_SECONDS = 60.0  # After a failure, a check is due again after at most this time.
 _GRACE_SECONDS = 30.0
 """A result stays valid for this long beyond its interval for the metrics, so that a repetition can finish."""
-_LONG_SECONDS = 5.0
+_LONG_SECONDS = 5.0  # A client is not told to wait for an expensive check that took longer last time.
 _IDLE_FACTOR = 20
 """A report reuses an expensive check for this multiple of its duration, but not beyond its periodic interval."""
 
@@ -55,9 +55,9 @@ class Check(Struct, frozen=True):
 
 class _Run(NamedTuple):
     result: Inspection = Inspection()
-    basis: object = None
+    basis: object = None  # See `Schedule`.
     ended: float = -inf
-    seconds: float = 0.0
+    seconds: float = 0.0  # This is how long the run took.
 
 
 class Schedule:
@@ -76,9 +76,9 @@ class Schedule:
     ) -> None:
         """Submit the check if its result is older than `interval`. Only one thread at a time may call this."""
         last = self._last
-        if interval == inf or not self._idle.is_set():
+        if interval == inf or not self._idle.is_set():  # The check is off, or is still running.
             return
-        if _incomplete(last.result):
+        if _incomplete(last.result):  # A gap or a failure shortens the interval, and a high cost lengthens it.
             interval = min(interval, check.intervals.requested)
         elif _failures(last.result) or (check.expensive and last.result.findings):
             interval = min(interval, _RETRY_SECONDS)
@@ -100,30 +100,30 @@ class Schedule:
         age = self._clock() - last.ended if basis == last.basis else inf
         if interval == inf and age > _RETRY_SECONDS:
             return check.skipped("readiness_probes is off", permanent=True)
-        soon = running and age >= interval and not (check.expensive and last.seconds > _LONG_SECONDS)
-        missing = replace(check.skipped(UNFINISHED), repeating=(check.topic,) if soon else ())
-        if age == inf:
+        expected_soon = running and age >= interval and not (check.expensive and last.seconds > _LONG_SECONDS)
+        missing = replace(check.skipped(UNFINISHED), repeating=(check.topic,) if expected_soon else ())
+        if age == inf:  # There is no result for this basis.
             return missing
         probes = tuple(replace(probe, age=round(age, 1)) for probe in last.result.probes)
         ages = {} if check.needs else {check.topic: round(age, 1)}
         found = replace(last.result, probes=probes, ages=ages, repeating=missing.repeating)
-        limit = 2 * check.intervals.monitored if check.expensive else check.intervals.monitored + _GRACE_SECONDS
-        if age <= limit or interval == inf:
+        valid_seconds = 2 * check.intervals.monitored if check.expensive else check.intervals.monitored + _GRACE_SECONDS
+        if age <= valid_seconds or interval == inf:
             return found
         probes = tuple(probe if probe.failed else probe.skip(UNFINISHED) for probe in probes)
         return replace(found, probes=probes, unchecked=missing.unchecked)
 
     def _run(self, check: Check, basis: object) -> None:
-        result, known = check.skipped("an internal error occurred"), _failures(self._last.result)
+        result, earlier_failures = check.skipped("an internal error occurred"), _failures(self._last.result)
         try:
-            first = _attempt(check)
-            if _failures(first) - (known if basis == self._last.basis else set()):
+            first_attempt = _attempt(check)
+            if _failures(first_attempt) - (earlier_failures if basis == self._last.basis else set()):  # One is new.
                 time.sleep(_REPEAT_SECONDS)
-                result = _confirmed(_attempt(check), _failures(first))
+                result = _confirmed(_attempt(check), _failures(first_attempt))
             else:
-                result = first
+                result = first_attempt
             for probe in result.probes:
-                if probe.failed and probe.need not in known:
+                if probe.failed and probe.need not in earlier_failures:
                     target = f" for {probe.target}" if probe.target else ""
                     logger.warning('The readiness probe "%s" has failed%s: %s', probe.need, target, probe.detail)
         finally:

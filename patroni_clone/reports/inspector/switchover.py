@@ -18,7 +18,7 @@ from ..state import verdict
 
 _PROBE_SECONDS = 3.0
 _MAX_SUCCESSORS = 3
-_DECISIVE = (Need.REPLICATION, Need.START)
+_DECISIVE = (Need.REPLICATION, Need.START)  # Only fresh results of these probes count, and never the periodic ones.
 
 
 def probe_switchover(survey: Survey, scope: str, cluster: Cluster, successors: Sequence[str]) -> str:
@@ -30,9 +30,9 @@ def probe_switchover(survey: Survey, scope: str, cluster: Cluster, successors: S
     if leader is None or not successors or not handover_readiness.needs_standby(settings_of(cluster)):
         return ""
     fresh = _probe(survey, [leader], successors)
-    lost = [member.name for member in others]
-    permitted = all(verdict.commits_with(name, cluster, (), lost).works is not False for name in successors)
-    if permitted and not any(result.failed for result in fresh[leader.name]):
+    all_standbys = [member.name for member in others]
+    leader_may_do = all(verdict.commits_with(name, cluster, (), all_standbys).works is not False for name in successors)
+    if leader_may_do and not any(result.failed for result in fresh[leader.name]):
         return ""
     fresh |= _probe(survey, others, successors)
     facts = []

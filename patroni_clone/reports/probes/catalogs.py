@@ -66,7 +66,7 @@ _CONNECTION_LIMIT = Topic("connections").warning(
     "Unless a pool is meant to use them all, close idle sessions, which pg_stat_activity lists, or raise the limit",
     quiet=True,
 )
-_SHOWN = 3
+_SHOWN = 3  # A finding names at most this many databases.
 _UNLOGGED = """
 SELECT concat(current_database(), '.', oid::regclass, CASE relkind WHEN 'S' THEN ' (sequence)' END)
   FROM pg_catalog.pg_class AS c
@@ -86,8 +86,8 @@ def find_expired_roles(session: Connection, own_roles: Iterable[str]) -> Iterato
     """Report the passwords that have expired within a week, because older ones belong to retired roles.
 
     A role counts as an application's if it owns a database, or if no other one is left. Raises QueryError."""
-    for name, quoted, when, needed in session.query(_EXPIRED_ROLES, [list(own_roles)], timeout=SECONDS):
-        yield (_APPLICATION_EXPIRED if needed else _ROLE_EXPIRED)(subject=name, role=quoted, when=when)
+    for name, quoted, when, of_application in session.query(_EXPIRED_ROLES, [list(own_roles)], timeout=SECONDS):
+        yield (_APPLICATION_EXPIRED if of_application else _ROLE_EXPIRED)(subject=name, role=quoted, when=when)
 
 
 def find_reached_limits(session: Connection) -> Iterator[CheckResult]:
@@ -105,7 +105,7 @@ def find_changed_collations(session: Connection) -> Iterator[CheckResult]:
     except QueryError:  # A locale is missing, which has its own probe.
         return
     if rows:
-        names = [row[0] for row in rows if row[1:] == rows[0][1:]]
+        names = [row[0] for row in rows if row[1:] == rows[0][1:]]  # A row is (database, recorded, actual version).
         databases = ", ".join(names[:_SHOWN]) + " and others" * (len(names) > _SHOWN)
         yield _COLLATION(databases=databases, recorded=rows[0][1], actual=rows[0][2])
 
@@ -119,7 +119,7 @@ def find_outdated_indexes(logins: Logins, dynamic: Mapping[str, Any]) -> Iterato
     for oid, name in databases:
         try:
             outdated = convert(pending[oid], sort_order.Outdated)
-        except (KeyError, ValidationError):
+        except (KeyError, ValidationError):  # This database has no valid entry.
             continue
         with logins.session(logins.runtime.conn_kwargs() | {"dbname": name}) as session:
             [(count,)] = session.query(sort_order.COUNT_OUTDATED, astuple(outdated), timeout=SECONDS)

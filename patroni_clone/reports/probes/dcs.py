@@ -43,16 +43,17 @@ def probe_results(section: str, servers: Sequence[DcsServer]) -> Iterator[ProbeR
     if section == "etcd3":
         result, alarms = ProbeResult(Need.DCS_ALARMS), [s.alarm for s in running if s.alarm is not None]
         reason = late or "etcd does not report them"
+        # A server without an alarm reports an empty string, so `max` returns an alarm if there is one.
         yield result.conclude(max(alarms)) if alarms else result.skip(reason, permanent=not late)
     if len(running) > 2:
         result = ProbeResult(Need.DCS_PEERS)
         # The ports in etcd's addresses are those for clients, which would mislead.
         shown = {s.address: s.address if section == "raft" else split_host_port(s.address, 2379)[0] for s in servers}
-        pairs = {
+        cut_pairs = {
             " and ".join(sorted((shown[s.address], shown.get(other, other))))
             for s in running
             for other in s.disconnected or ()
         }
-        unknown = not pairs and any(server.disconnected is None for server in running)
+        unknown = not cut_pairs and any(server.disconnected is None for server in running)
         reason = late or "the servers do not report them"
-        yield result.skip(reason, permanent=not late) if unknown else result.conclude("; ".join(sorted(pairs)))
+        yield (result.skip(reason, permanent=not late) if unknown else result.conclude("; ".join(sorted(cut_pairs))))

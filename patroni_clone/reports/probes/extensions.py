@@ -51,7 +51,7 @@ UNION
 SELECT 'output plugin ' || plugin || ' of replication slot ' || slot_name, plugin::text, (TABLE directory)
   FROM pg_catalog.pg_replication_slots WHERE database = pg_catalog.current_database()
 """
-_INACCESSIBLE = ("58P01", "42501")
+_INACCESSIBLE = ("58P01", "42501")  # These are the SQLSTATEs undefined_file and insufficient_privilege.
 
 Lacking = tuple[str, str, str, bool]
 """The database, the extension, its version, and whether the machine has another version of it."""
@@ -66,21 +66,21 @@ def find_missing(
     Reading the files of all versions takes longer than a login, so it is done once for each set of extensions.
     """
     found: list[Lacking] = []
-    known: dict[tuple[Any, ...], list[tuple[Any, ...]]] = {}
+    cached: dict[tuple[Any, ...], list[tuple[Any, ...]]] = {}
     deadline, unchecked = Deadline(SECONDS), [] if unchecked is None else unchecked
     for database in databases:
-        if deadline.passed or "\N{REPLACEMENT CHARACTER}" in database:
+        if deadline.passed or "\N{REPLACEMENT CHARACTER}" in database:  # Such a name is not valid UTF-8.
             unchecked.append(database)
             continue
         try:
             with closing(Connection(partial(address, database), "Patroni")) as session:
                 installed = tuple(session.query(_INSTALLED, timeout=deadline.remaining()))
-                if installed not in known:
-                    known[installed] = session.query(_LACKING, timeout=deadline.remaining())
+                if installed not in cached:
+                    cached[installed] = session.query(_LACKING, timeout=deadline.remaining())
         except QueryError:
             unchecked.append(database)
             continue
-        found += [(database, str(name), str(version), bool(another)) for name, version, another in known[installed]]
+        found += [(database, str(name), str(version), bool(another)) for name, version, another in cached[installed]]
     return found
 
 
@@ -89,7 +89,7 @@ def unusable(session: Connection) -> list[str]:
 
     Loading a library runs its code, so the server is only asked to load one that is not in its usual place."""
     found = {name for (name,) in session.query(_WITHOUT_CONTROL_FILE, timeout=SECONDS)}
-    for user, library, directory in session.query(_LIBRARIES, timeout=SECONDS):
+    for needed_by, library, directory in session.query(_LIBRARIES, timeout=SECONDS):
         path = os.path.join(directory, library.removeprefix("$libdir/"))
         if not any(os.access(path + suffix, os.R_OK) for suffix in (".so", "")):
             try:
@@ -97,7 +97,7 @@ def unusable(session: Connection) -> list[str]:
             except QueryError as error:
                 if error.sqlstate not in _INACCESSIBLE:
                     raise
-                found.add(user)
+                found.add(needed_by)
     return sorted(found)
 
 
@@ -109,12 +109,12 @@ def examine(members: Mapping[str, Sequence[Lacking]]) -> Iterator[CheckResult]:
     """
     lacked_by = Counter(key for rows in members.values() for key in {row[:3] for row in rows})
     for member, rows in members.items():
-        where: dict[tuple[str, str, bool], list[str]] = {}
+        databases_of: dict[tuple[str, str, bool], list[str]] = {}
         for row in rows:
-            database, name, version, another = row
-            if not another or lacked_by[row[:3]] < len(members):
-                where.setdefault((name, version, another), []).append(database)
-        for (name, version, another), databases in where.items():
+            database, name, version, has_other = row
+            if not has_other or lacked_by[row[:3]] < len(members):
+                databases_of.setdefault((name, version, has_other), []).append(database)
+        for (name, version, has_other), databases in databases_of.items():
             text = f"lacks the files of {name} {version}, which is used in {', '.join(databases)}"
             missing = replace(FAILURES[Need.LIBRARIES](member), check="extensions").in_group("extensions")
-            yield hint("extensions", text, missing.remedy, member) if another else replace(missing, text=text)
+            yield hint("extensions", text, missing.remedy, member) if has_other else replace(missing, text=text)

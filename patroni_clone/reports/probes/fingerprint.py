@@ -31,7 +31,7 @@ from . import access_rules
 from .parameters import AUTO_CONF, Setting
 
 _ROLES = ("primary", "replica", "standby_leader")
-_MAY_DIFFER = re.compile(
+_MAY_DIFFER = re.compile(  # These parameters may differ between members, so the fingerprint omits them.
     "|".join(
         (
             r".*([._](file|keyfile|filename|dir|directory|directories)|(?<!search)_path)",  # paths
@@ -69,23 +69,23 @@ class Fingerprinter:
         [(started, loaded, hba_file, ident_file)] = session.query(_SERVER, timeout=SECONDS)
         if session.server_version < pg.SCRAM:
             return None
-        if started != self._started:
+        if started != self._started:  # The key is read once for each start of the server.
             nonce = read_control_data(config).labels.get("Mock authentication nonce")
             if not nonce:
                 raise OSError("pg_controldata has failed")
             self._key, self._started = nonce.encode(), started
         rows = session.query(_HBA_RULES, timeout=SECONDS)
-        options = {option for row in rows for option in row[-1] or ()}
+        options = {option for row in rows for option in row[-1] or ()}  # Only the maps that pg_hba.conf uses count.
         mappings = (row for row in _read_mappings(session, ident_file) if f"map={row[1]}" in options)
         rules = {}
-        if not access_rules.depend_on_role(config.raw):
+        if not access_rules.depend_on_role(config.raw):  # Otherwise the rules of the members are meant to differ.
             rules[HBA] = tuple(self._hba_rules(rows, access_rules.member_addresses(members)))
             if not any(config.role_section("pg_ident", role) for role in _ROLES):
                 rules[IDENT] = tuple(AccessRule(line, self._digest(*fields)) for line, *fields in mappings)
         by_role = (name for role in _ROLES for name in mapping_at(config.raw, f"parameters_{role}"))
         founders = config.bootstrap.get("founding_members")
         found = Fingerprint(
-            self._digest(),
+            self._digest(),  # The digest of nothing shows whether two members use the same key.
             dict(self._parameters(settings)),
             tuple(str(name).lower() for name in (*by_role, *self._runtime.pending_restart)),
             rules,
@@ -93,7 +93,7 @@ class Fingerprinter:
             only_member=isinstance(founders, Mapping) and len(founders) == 1 and not config.removed_members,
         )
         files = {HBA: hba_file, IDENT: ident_file}
-        for name in _changes(self._last or found, found):
+        for name in _changes(self._last or found, found):  # A change dates from the later of the reload and the edit.
             file = files.get(name, os.path.join(config.data_dir, AUTO_CONF))
             self._changed_at[name] = now - max(0.0, time.time() - max(loaded, _modified_at(file)))
         self._last = found
@@ -104,18 +104,18 @@ class Fingerprinter:
 
     def _parameters(self, settings: Iterable[Setting]) -> Iterator[tuple[str, Parameter]]:
         for each in settings:
-            if _MAY_DIFFER.fullmatch(each.name) or (each.unit or "").endswith("B"):
+            if _MAY_DIFFER.fullmatch(each.name) or (each.unit or "").endswith("B"):  # Sizes may differ, too.
                 continue
             if each.value != each.normalize(each.default):
                 value = "" if each.name.endswith("_command") else each.value  # A command has paths, but must exist.
                 yield each.name, Parameter(self._digest(each.name, value), each.altered)
-            elif each.altered:
+            elif each.altered:  # ALTER SYSTEM has set it to its default.
                 yield each.name, Parameter(altered=True)
 
     def _hba_rules(self, rows: Iterable[Sequence[Any]], members: Collection[str]) -> Iterator[AccessRule]:
         for line, address, mask, method, *rest in rows:
-            general = self._digest(method, rest) if address in members and mask in access_rules.SINGLE_HOST else ""
-            yield AccessRule(line, self._digest(address, mask, method, rest), method == "reject", general)
+            for_members = self._digest(method, rest) if address in members and mask in access_rules.SINGLE_HOST else ""
+            yield AccessRule(line, self._digest(address, mask, method, rest), method == "reject", for_members)
 
 
 def _read_mappings(session: Connection, path: str) -> list[tuple[Any, ...]]:

@@ -17,14 +17,14 @@ from ...postgresql.server.connection import QueryError
 from ...postgresql.server.logins import SECONDS, Logins
 from . import catalogs, extensions
 
-_NOT_COPIED = frozenset(
+_NOT_COPIED = frozenset(  # Neither a base backup nor pg_rewind copies the contents of these directories.
     ("pg_dynshmem", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat_tmp", "pg_subtrans", "pgsql_tmp")
 )
 _WAL_DIRECTORIES = ("pg_wal", "pg_xlog")
 _NOT_IN_BACKUP = re.compile(r"pg_(wal|xlog)(/|$)|pg_tblspc/[^/]+/(?!PG_)")
 """Only pg_rewind reads the WAL directory, and the other files in a tablespace's location, such as lost+found."""
-_INVALID_VALUE = "22023"
-_PASS_SECONDS = 3600.0
+_INVALID_VALUE = "22023"  # This is the SQLSTATE invalid_parameter_value.
+_PASS_SECONDS = 3600.0  # An interrupted round skips the databases that have passed within this time.
 
 
 def start(logins: Logins, configuration: Configuration) -> ProbeResult:
@@ -32,9 +32,9 @@ def start(logins: Logins, configuration: Configuration) -> ProbeResult:
     if problem := unusable_directory(logins.runtime.settings.data_dir):
         return ProbeResult(Need.START).conclude(problem)
     running = dict(logins.runtime.restapi.query(next_start.RUNNING, timeout=SECONDS))
-    problem, gap = configuration.probe_start(running)
-    if gap and not problem:
-        return ProbeResult(Need.START).skip(gap, permanent=gap != NO_RESPONSE)
+    problem, why_unchecked = configuration.probe_start(running)
+    if why_unchecked and not problem:
+        return ProbeResult(Need.START).skip(why_unchecked, permanent=why_unchecked != NO_RESPONSE)
     return ProbeResult(Need.START).conclude(problem)
 
 
@@ -86,7 +86,7 @@ def applications(
     with logins.session() as session:
         rows = session.query(collations.LOCALES, timeout=SECONDS)
         for locale in sorted({name for row in rows for name in row[1:]}):
-            try:
+            try:  # Setting any locale parameter makes the server load that locale.
                 session.query("SELECT pg_catalog.set_config('lc_monetary', %s, true)", [locale], timeout=SECONDS)
             except QueryError as error:
                 if error.sqlstate != _INVALID_VALUE:
@@ -103,25 +103,25 @@ def applications(
 def _visit_databases(
     logins: Logins, databases: list[str], passed: dict[str, float], unlogged: dict[str, list[str]]
 ) -> ProbeResult:
-    """Check the extensions of each database. A `closed` one can never be queried, and a `late` one is tried again."""
-    absent: list[str] = []
-    late: list[str] = []
-    closed = [name for name in databases if "\N{REPLACEMENT CHARACTER}" in name]
-    done = {name for name, at in passed.items() if time.monotonic() < at + _PASS_SECONDS}.union(closed)
+    """Return whether every database has the libraries of its extensions, and update `passed` and `unlogged`."""
+    missing_libraries: list[str] = []
+    to_retry: list[str] = []
+    inaccessible = [name for name in databases if "\N{REPLACEMENT CHARACTER}" in name]  # Its name is not UTF-8.
+    done = {name for name, at in passed.items() if time.monotonic() < at + _PASS_SECONDS}.union(inaccessible)
     for database in (name for name in databases if name not in done):
         try:
             with logins.session(logins.runtime.conn_kwargs() | {"dbname": database}) as session:
                 unusable = extensions.unusable(session)
                 unlogged[database] = catalogs.find_unlogged(session)
         except QueryError as error:
-            (closed if error.login.denied else late).append(database)
+            (inaccessible if error.login.denied else to_retry).append(database)
             continue
-        absent += [f"{extension} in {database}" for extension in unusable]
+        missing_libraries += [f"{extension} in {database}" for extension in unusable]
         if not unusable:
             passed[database] = time.monotonic()
-    if not (absent or late):
-        passed.clear()
-    if (late or closed) and not absent:
-        reason = f"the database {(late or closed)[0]} could not be queried"
-        return ProbeResult(Need.LIBRARIES).skip(reason, permanent=not late)
-    return ProbeResult(Need.LIBRARIES).conclude(", ".join(absent[:3]))
+    if not (missing_libraries or to_retry):
+        passed.clear()  # The round is complete, so the next one visits all databases again.
+    if (to_retry or inaccessible) and not missing_libraries:
+        reason = f"the database {(to_retry or inaccessible)[0]} could not be queried"
+        return ProbeResult(Need.LIBRARIES).skip(reason, permanent=not to_retry)
+    return ProbeResult(Need.LIBRARIES).conclude(", ".join(missing_libraries[:3]))

@@ -48,7 +48,7 @@ def _output_of(pid: int) -> str:
     """Return the file or the unit that receives the standard error of a process, or else an empty string."""
     with suppress(OSError):
         target = os.readlink(f"/proc/{pid}/fd/2")
-        if target.startswith("socket:"):
+        if target.startswith("socket:"):  # The output goes to the systemd journal.
             return _unit_of(pid)
         if target.startswith("/") and not target.startswith("/dev/") and not target.endswith(" (deleted)"):
             return target
@@ -58,7 +58,7 @@ def _output_of(pid: int) -> str:
 def _server_logs(runtime: ServerRuntime, output: str) -> tuple[str, ...]:
     """Return where the server logs. A start that fails before the logging collector runs writes to `output`."""
     data_dir, postmaster = os.path.abspath(runtime.settings.data_dir), runtime.held_postmaster
-    name = _read(f"{data_dir}/current_logfiles").partition("\n")[0].partition(" ")[2]
+    name = _read(f"{data_dir}/current_logfiles").partition("\n")[0].partition(" ")[2]  # A line is "stderr PATH".
     collected = (file,) if os.path.isfile(file := os.path.join(data_dir, name)) else ()
     if postmaster and os.path.exists(f"/proc/{postmaster.pid}/fd/2"):
         return collected or (_output_of(postmaster.pid),)

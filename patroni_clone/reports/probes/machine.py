@@ -79,17 +79,17 @@ def sizes(config: Mapping[str, Any], facts: Sequence[MemberFacts], memory: int) 
         text = f"shared_buffers has its default of 128 MB, although this machine has {memory >> 30} GB of memory"
         remedy = (
             "If every member has that much for PostgreSQL, run patronictl edit-config -p "
-            f"shared_buffers={memory >> 32}GB, and then patronictl upgrade --pending"
+            f"shared_buffers={memory >> 32}GB, and then patronictl upgrade --pending"  # That is a quarter.
         )
         yield hint("memory", text, remedy, name)
 
 
 def _disks(data_dir: str) -> Iterator[CheckResult]:
     directories = {"data directory": data_dir, "WAL": os.path.join(data_dir, "pg_wal")}
-    spaces = os.path.join(data_dir, "pg_tblspc")
+    tablespaces = os.path.join(data_dir, "pg_tblspc")
     with contextlib.suppress(OSError):
-        directories |= {f"tablespace {name}": os.path.join(spaces, name) for name in os.listdir(spaces)}
-    seen: set[int] = set()
+        directories |= {f"tablespace {name}": os.path.join(tablespaces, name) for name in os.listdir(tablespaces)}
+    seen_devices: set[int] = set()
     for what, path in directories.items():
         try:
             device = os.stat(path).st_dev
@@ -99,8 +99,8 @@ def _disks(data_dir: str) -> Iterator[CheckResult]:
                 "disk space", f"{what} {path}: {problem.strerror}", "Run patronictl doctor as PostgreSQL's OS user"
             )
             continue
-        if device not in seen:
-            seen.add(device)
+        if device not in seen_devices:
+            seen_devices.add(device)
             yield space(what, os.path.realpath(path), usage.free, usage.total)
 
 

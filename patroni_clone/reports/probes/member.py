@@ -1,4 +1,8 @@
-"""Applies the checks of `patronictl doctor` to this member's certificates, DCS servers and PostgreSQL server."""
+"""The checks that a daemon runs on its own member, each of which yields a part of `GET /inspection`.
+
+They are independent of each other, and `inspector/` decides when each one runs. In the order of this file, they examine
+the certificates, the DCS servers, Consul's service, the sites, the retained slots, and the PostgreSQL server with its
+configuration. Most of them reuse the checks of `patronictl doctor` from the other modules of this folder."""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ from . import catalogs, client_programs, machine, parameters, queries, servers, 
 from .fingerprint import Fingerprinter
 
 _DCS_SECONDS = 1.3
-_PRESENTED_SECONDS = 600.0
+_HANDSHAKE_REUSE_SECONDS = 600.0  # The certificate that a server has presented is trusted to stay for this long.
 _LOAD_TIME, _LOAD_TIME_SECONDS = "SELECT pg_catalog.pg_conf_load_time()", 2.0
 _CA_FILES = (
     *("restapi.cafile", "ctl.cacert", *(f"{dcs}.cacert" for dcs in WITH_CERTIFICATE)),
@@ -41,24 +45,24 @@ _names = Names(60.0, wait_seconds=0.1)
 
 
 class ServerCertificate:
-    """Saves TLS handshakes with the local server, whose certificate changes only with a reload or a start."""
+    """Caches the expiry time of the local server's certificate, which changes only with a reload or a start."""
 
     def __init__(self, session: Connection) -> None:
         self._session = session
-        self._found: datetime | None = None
-        self._basis: object = None
+        self._expiry: datetime | None = None
+        self._cache_key: object = None
         self._asked_at = -inf
 
     def expiry_time(self, host: str, port: int) -> datetime | None:
         """Return the result of `tls.server_expiry_time`. A server without TLS is always asked, which needs no SQL."""
-        basis: object = None
-        if self._found is not None:
+        key: object = None  # The key is the address and the time of the last reload, or None if that is unknown.
+        if self._expiry is not None:
             with suppress(QueryError):
-                basis = host, port, self._session.query(_LOAD_TIME, timeout=_LOAD_TIME_SECONDS, connect=False)
-        if basis is None or basis != self._basis or time.monotonic() >= self._asked_at + _PRESENTED_SECONDS:
-            self._found = tls.server_expiry_time(host, port, postgresql=True)
-            self._basis, self._asked_at = basis, time.monotonic()
-        return self._found
+                key = host, port, self._session.query(_LOAD_TIME, timeout=_LOAD_TIME_SECONDS, connect=False)
+        if key is None or key != self._cache_key or time.monotonic() >= self._asked_at + _HANDSHAKE_REUSE_SECONDS:
+            self._expiry = tls.server_expiry_time(host, port, postgresql=True)
+            self._cache_key, self._asked_at = key, time.monotonic()
+        return self._expiry
 
 
 def examine_certificates(
@@ -69,7 +73,8 @@ def examine_certificates(
 ) -> Inspection:
     """Read the certificate files. The servers are asked too, because they may not have loaded a new file.
 
-    `presented` keeps the expiry time that the REST API has presented, and when it did, for the next call."""
+    `presented` and `own_server` are caches that the caller keeps, to save TLS handshakes. `presented` has at most one
+    entry, which maps the expiry time of the REST API's certificate to the monotonic time of the last handshake."""
     presented = {} if presented is None else presented
     readers: dict[str, Callable[[], datetime | None]] = {}
     for keys, read in ((machine.CERTIFICATES, tls.file_expiry_time), (_CA_FILES, tls.ca_expiry_time)):
@@ -82,30 +87,30 @@ def examine_certificates(
                     _rest_api_expiry_time, config, api.hostname or "", api.port or 443, presented
                 )
             if server.hostname and member.running:
-                ask = own_server.expiry_time if own_server else partial(tls.server_expiry_time, postgresql=True)
-                readers["PostgreSQL"] = partial(ask, server.hostname, server.port or 5432)
+                ask_server = own_server.expiry_time if own_server else partial(tls.server_expiry_time, postgresql=True)
+                readers["PostgreSQL"] = partial(ask_server, server.hostname, server.port or 5432)
     return tls.inspect_certificates(readers)
 
 
 def _rest_api_expiry_time(
-    config: Mapping[str, Any], host: str, port: int, presented: dict[datetime | None, float]
+    config: Mapping[str, Any], host: str, port: int, handshake_times: dict[datetime | None, float]
 ) -> datetime | None:
     """Ask the REST API, unless it has recently presented the certificate that is still in its file."""
     with suppress(OSError, ValueError):
-        in_file = tls.file_expiry_time(str(lookup(config, "restapi.certfile") or ""))
-        if time.monotonic() < presented.get(in_file, -inf) + _PRESENTED_SECONDS:
-            return in_file
-    presented.clear()
-    found = tls.server_expiry_time(host, port)
-    presented[found] = time.monotonic()
-    return found
+        file_expiry = tls.file_expiry_time(str(lookup(config, "restapi.certfile") or ""))
+        if time.monotonic() < handshake_times.get(file_expiry, -inf) + _HANDSHAKE_REUSE_SECONDS:
+            return file_expiry
+    handshake_times.clear()
+    served_expiry = tls.server_expiry_time(host, port)
+    handshake_times[served_expiry] = time.monotonic()
+    return served_expiry
 
 
 def dcs_servers(
     dcs: Dcs, config: Mapping[str, Any], leader: Member | None, own: Member | None
 ) -> tuple[DcsServer, ...]:
     """Test the DCS servers. One on the machine of the leader or of this member also gets that member's hosts."""
-    if section_of(config) == "zookeeper":
+    if section_of(config) == "zookeeper":  # For ZooKeeper, only a connection to each server is tried.
         from ...dcs.zookeeper.settings import ZooKeeperSettings
 
         configured = ZooKeeperSettings.parse(config["zookeeper"]).servers.split(",")
@@ -136,7 +141,7 @@ def _is_local(address: str) -> bool:
     """Return True if a network interface of this machine has the address. No packet is sent."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as route:
-        route.connect((address, 9))
+        route.connect((address, 9))  # This only selects a route, whose source is `address` itself if that is local.
         return bool(route.getsockname()[0] == address) and not is_loopback(address)
     return False
 
@@ -151,20 +156,23 @@ def site_faults(status: NodeStatus) -> tuple[PublishedFinding, ...]:
     cluster = status.cluster
     if cluster is None or not cluster.sites:
         return ()
-    own = (result for result in sites.faults(cluster) if (result.member or cluster.leader_name) == status.name)
-    return tuple(encode_finding(replace(r, text=f"it {r.text}") if r.member else r) for r in own)
+    own_faults = (result for result in sites.faults(cluster) if (result.member or cluster.leader_name) == status.name)
+    return tuple(encode_finding(replace(r, text=f"it {r.text}") if r.member else r) for r in own_faults)
 
 
 def slots_without_member(status: NodeStatus, last_keys: Mapping[str, Member]) -> tuple[str, ...]:
-    """Return the retained slots that no absent member needs. `last_keys` has every member that this daemon has seen."""
+    """Return the slots that the leader retains for absent members, although no absent member needs them.
+
+    Such a slot belongs to a member that now has another name at the same address, or is in use by another program, such
+    as pg_receivewal. `last_keys` has the last member key of every member that this daemon has seen."""
     cluster, server = status.cluster or Cluster(), status.server
-    addresses = {member.api_url for member in cluster.members if member.api_url}
-    renamed = {slot_name(name) for name, key in last_keys.items() if key.api_url in addresses}
+    present_urls = {member.api_url for member in cluster.members if member.api_url}
+    address_in_use = {slot_name(name) for name, key in last_keys.items() if key.api_url in present_urls}
     # A standby connects under its member's name, even if its daemon is down.
-    known = (*last_keys, *cluster.by_name, *(sender.application_name for sender in server.walsenders))
-    others = {name for name, slot in server.slots.items() if slot.active} - set(map(slot_name, known))
-    absent = set(cluster.status.retain_slots or ()) - set(map(slot_name, cluster.by_name))
-    return tuple(sorted(absent & (renamed | others)))
+    member_names = (*last_keys, *cluster.by_name, *(sender.application_name for sender in server.walsenders))
+    used_by_others = {name for name, slot in server.slots.items() if slot.active} - set(map(slot_name, member_names))
+    retained_for_absent = set(cluster.status.retain_slots or ()) - set(map(slot_name, cluster.by_name))
+    return tuple(sorted(retained_for_absent & (address_in_use | used_by_others)))
 
 
 def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus) -> Inspection:
@@ -172,19 +180,19 @@ def examine_server(logins: Logins, config: Mapping[str, Any], status: NodeStatus
     cluster, settings = status.cluster, logins.runtime.settings
     if cluster is None:
         return Inspection()
-    known = {"superuser": settings.superuser, "replication": settings.replication}
+    credentials = {"superuser": settings.superuser, "replication": settings.replication}
     if settings.use_pg_rewind and settings.rewind.username:
-        known["rewind"] = settings.rewind
+        credentials["rewind"] = settings.rewind
     with logins.session() as session:
-        found = queries.read_server(session, known)
+        found = queries.read_server(session, credentials)
     facts = [MemberFacts(each, server=found if each.name == status.name else None) for each in cluster.members]
-    kept = frozenset(cluster.status.retain_slots or ())
+    retained_slots = frozenset(cluster.status.retain_slots or ())
     findings = tuple(
         encode_finding(result)
-        for result in servers.examine(facts, cluster.leader_name, known, config, status.dynamic, kept)
+        for result in servers.examine(facts, cluster.leader_name, credentials, config, status.dynamic, retained_slots)
         if result.severity >= Severity.WARNING and not result.effect.concerns_writes  # The probes cover those.
     )
-    with_password = {login.username for login in known.values() if login.password}
+    with_password = {login.username for login in credentials.values() if login.password}
     return Inspection(
         findings=findings,
         unchecked=tuple(found.unchecked),
@@ -211,6 +219,6 @@ def examine_configuration(
             results += catalogs.find_reached_limits(session)
             results += catalogs.find_outdated_indexes(logins, status.dynamic.data)
     results += client_programs.find_older_pg_dump(logins.runtime.known_major, config.port)
-    managed = status.dynamic.synchronous_mode != "off" or status.server.standbys_required
-    names = "" if managed else parameters.own_standby_names(settings, config.raw)
-    return Inspection(findings=tuple(map(encode_finding, results)), fingerprint=fingerprint, standby_names=names)
+    daemon_sets_names = status.dynamic.synchronous_mode != "off" or status.server.standbys_required
+    user_names = "" if daemon_sets_names else parameters.own_standby_names(settings, config.raw)
+    return Inspection(findings=tuple(map(encode_finding, results)), fingerprint=fingerprint, standby_names=user_names)

@@ -15,6 +15,7 @@ from ...postgresql.server.connection import Connection
 from ...postgresql.server.logins import SECONDS
 
 AUTO_CONF = "postgresql.auto.conf"
+# With these values of pg_settings.source, a setting applies to the whole server and not only to this session.
 _SERVER_SOURCES = ("default", "environment variable", "configuration file", "command line", "override")
 _QUERY = """
 SELECT coalesce(lower(s.name), f.name), coalesce(vartype, 'string'), unit, context, coalesce(boot_val, ''), source,
@@ -54,9 +55,9 @@ class Setting(NamedTuple):
     context: str | None
     default: str
     source: str | None
-    running: str
+    running: str  # This and `running_file` come from pg_settings.
     running_file: str
-    written: str | None
+    written: str | None  # This and `written_file` come from pg_file_settings.
     written_file: str
 
     @property
@@ -112,6 +113,6 @@ def find_contradictions(settings: Iterable[Setting], configured: Mapping[str, st
         if os.path.basename(each.written_file) != AUTO_CONF:
             continue
         value = wanted.get(each.name)
-        read = partial(parse_real, base_unit=each.unit) if each.vartype == "real" else each.normalize
-        if value is not None and read(value) != read(each.written or ""):
+        parse = partial(parse_real, base_unit=each.unit) if each.vartype == "real" else each.normalize
+        if value is not None and parse(value) != parse(each.written or ""):
             yield (_IGNORED if each.name in COMMAND_LINE else _OVERRIDES)(subject=each.name)

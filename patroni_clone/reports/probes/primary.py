@@ -21,6 +21,7 @@ _DEFAULT = f"SELECT setting, source, sourcefile FROM pg_catalog.pg_settings WHER
 _IN_FILES = (
     f"SELECT setting, sourcefile FROM pg_catalog.pg_file_settings WHERE lower(name) = '{_READ_ONLY}' AND applied"
 )
+# The rows are each database's settings from ALTER DATABASE and ALTER ROLE, with the most specific ones last.
 _OVERRIDES = f"""
 SELECT datname::text, setrole <> 0, setdatabase <> 0, split_part(entry, '=', 2)
   FROM pg_catalog.pg_database AS d LEFT JOIN (pg_catalog.pg_db_role_setting CROSS JOIN unnest(setconfig) AS entry)
@@ -35,7 +36,7 @@ SELECT * FROM ({CONNECTIONS_QUERY} AND application_name <> current_setting('appl
          FROM pg_catalog.pg_database WHERE datconnlimit <> -2) AS ages
 """
 _WRAPAROUND, _WARNING_AGE, _VACUUM_ALLOWANCE = 2**31 - 1, 1_500_000_000, 50_000_000
-_TOO_MANY_CONNECTIONS = "53300"
+_TOO_MANY_CONNECTIONS = "53300"  # This is an SQLSTATE.
 
 _READ_ONLY_DATABASES = Topic("read-only databases").warning(
     "read-only_databases",
@@ -56,25 +57,25 @@ _OLD_TRANSACTION_IDS = Topic("transaction IDs").warning(
 def probe(logins: Logins, conn: Mapping[str, Any] | None = None) -> Inspection:
     """Open a new session, by default on the local server, and return a result for each of `NEEDS`."""
     conn = dict(conn or logins.runtime.conn_kwargs())
-    conn["options"] = conn.get("options", "").replace(f"-c {_READ_ONLY}=off", "")
+    conn["options"] = conn.get("options", "").replace(f"-c {_READ_ONLY}=off", "")  # See what a client would see.
     login = ProbeResult(Need.LOGIN, user=conn.get("user", ""))
-    found: list[Inspection] = []
+    parts: list[Inspection] = []  # It gets one part for each of `NEEDS`, in that order.
     try:
         with logins.session(conn) as session:
             session.query("", timeout=SECONDS)
-            found.append(Inspection(probes=(login.conclude(),)))
-            found.append(_writable(session))
+            parts.append(Inspection(probes=(login.conclude(),)))
+            parts.append(_writable(session))
             [(used, limit, *ages)] = session.query(_LIMITS, timeout=SECONDS)
-            found += _connections(used, limit), _transaction_ids(ages, session.server_version)
+            parts += _connections(used, limit), _transaction_ids(ages, session.server_version)
     except QueryError as error:
-        reason = str(error) if found else "the login failed"
-        rest = {need: ProbeResult(need).skip(reason, permanent=not found) for need in NEEDS[len(found) :]}
+        reason = str(error) if parts else "the login failed"
+        remaining = {need: ProbeResult(need).skip(reason, permanent=not parts) for need in NEEDS[len(parts) :]}
         if error.login.sqlstate == _TOO_MANY_CONNECTIONS:
-            rest[Need.CONNECTIONS] = ProbeResult(Need.CONNECTIONS).conclude(str(error))
-        elif not found:
-            rest[Need.LOGIN] = failure(login, error)
-        found.append(Inspection(probes=tuple(rest.values())))
-    return merged(found)
+            remaining[Need.CONNECTIONS] = ProbeResult(Need.CONNECTIONS).conclude(str(error))
+        elif not parts:
+            remaining[Need.LOGIN] = failure(login, error)
+        parts.append(Inspection(probes=tuple(remaining.values())))
+    return merged(parts)
 
 
 def probe_from_outside(logins: Logins, conn: Mapping[str, Any], leader: str) -> tuple[ProbeResult, ...]:
@@ -95,14 +96,14 @@ def _writable(session: Connection) -> Inspection:
     for database, for_role, for_database, value in session.query(_OVERRIDES, timeout=SECONDS):
         origins.setdefault(database, (file or "the server's configuration") if parse_bool(default) else "")
         if value is not None and not parse_bool(value):
-            origins[database] = ""
+            origins[database] = ""  # One role that may write is enough.
         elif value is not None and not for_role:
             origins[database] = f"ALTER DATABASE {database}" if for_database else "ALTER ROLE ALL"
     if len(origins) > 1:
-        origins.pop("postgres", None)
+        origins.pop("postgres", None)  # Applications presumably use the other databases.
     places = sorted(set(filter(None, origins.values())))
     text = f"{_READ_ONLY} is set by {', '.join(places[:3])}" if places else ""
-    if not places or all(origins.values()):
+    if not places or all(origins.values()):  # No database is read-only, which passes, or all are, which fails.
         return Inspection(probes=(result.conclude(text),))
     found = _READ_ONLY_DATABASES(places=", ".join(places[:3]))
     return Inspection(probes=(result.conclude(),), findings=(encode_finding(found),))
@@ -125,6 +126,6 @@ def _transaction_ids(ages: Sequence[int], server_version: int) -> Inspection:
         found = _OLD_TRANSACTION_IDS(kind=kind, age=age, limit=limit)
         if age >= limit:
             return Inspection(probes=(result.conclude(found.text),))
-        if age >= max(_WARNING_AGE, freeze_age + _VACUUM_ALLOWANCE):
+        if age >= max(_WARNING_AGE, freeze_age + _VACUUM_ALLOWANCE):  # Autovacuum should have frozen it by now.
             warnings.append(encode_finding(found))
     return Inspection(probes=(result.conclude(),), findings=tuple(warnings))

@@ -19,7 +19,7 @@ _REMEDY = "Repair the program on that machine, or correct {subject}, and run: pa
 _FOR_FAILOVER = Topic(TOPIC).warning("failover_program", Effect.NONE, _TEXT, _REMEDY, degrades=True)
 _OTHER = Topic(TOPIC).warning("program", Effect.NONE, _TEXT, _REMEDY)
 _ROLE_CALLBACKS = ("on_start", "on_stop", "on_restart", "on_role_change")
-_PLAIN_FIRST_WORD = re.compile(r"\s*([\w/.+-]+)(?:\s+[^\s(]|\s*$)")
+_PLAIN_FIRST_WORD = re.compile(r"\s*([\w/.+-]+)(?:\s+[^\s(]|\s*$)")  # It must need no expansion by a shell.
 _SHELL_WORD = re.compile(
     r"\.|alias|case|cd|command|declare|eval|exec|exit|export|for|function|hash|if|let|pushd|read|readonly|return|set"
     r"|shopt|source|time|trap|type|ulimit|umask|unset|until|wait|while|echo|false|printf|test|true"
@@ -36,8 +36,8 @@ def examine(settings: PgSettings, *, absolute_only: bool = False) -> Iterator[Ch
             yield (_FOR_FAILOVER if for_failover else _OTHER)(subject=subject, obstacle=obstacle)
     for subject, command, for_failover in _of_server(settings):
         program = _first_program(command, settings.data_dir)
-        known = program.startswith("/") or (program and not absolute_only)
-        if known and (obstacle := program_obstacle(program, shell=True)):
+        checkable = program.startswith("/") or (program and not absolute_only)
+        if checkable and (obstacle := program_obstacle(program, shell=True)):
             yield (_FOR_FAILOVER if for_failover else _OTHER)(subject=subject, obstacle=f"{program} {obstacle}")
 
 

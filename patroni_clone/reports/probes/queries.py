@@ -30,7 +30,7 @@ _SETTINGS = (
 )
 _SETTINGS_QUERY = "SELECT name, setting FROM pg_catalog.pg_settings WHERE name = ANY(%s)"
 _CLOCK = "SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8"
-_STATEMENTS: Mapping[str, str] = {
+_STATEMENTS: Mapping[str, str] = {  # Each result is stored in `ServerFacts.rows` under the same key.
     "slots": (  # Slots that PostgreSQL synchronizes are omitted. to_jsonb reads columns that older versions lack.
         "SELECT slot_name, slot_type, active, pg_catalog.to_jsonb(s)->>'wal_status', pg_catalog.pg_wal_lsn_diff(CASE "
         "WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() ELSE "
@@ -63,7 +63,7 @@ _STATEMENTS: Mapping[str, str] = {
     "connections": CONNECTIONS_QUERY,
     "tablespaces": "SELECT spcname::text, pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace",
 }
-_SINCE = {
+_SINCE = {  # These statements need at least this version of PostgreSQL.
     "waiting": pg.LS_ARCHIVE_STATUSDIR,
     "stuck archiver": pg.LS_ARCHIVE_STATUSDIR,
     "spare WAL": pg.LS_WALDIR,
@@ -77,14 +77,14 @@ _ROLES = (
 )
 
 
-def _address(member: Member, login: Credentials, **more: Any) -> dict[str, Any]:
+def _conn_kwargs(member: Member, login: Credentials, **more: Any) -> dict[str, Any]:
     conn = {key: member.conn_kwargs[key] for key in ("host", "port") if key in member.conn_kwargs}
     return {**conn, "dbname": str(member.conn_kwargs.get("dbname") or "postgres"), **login.conn_kwargs(), **more}
 
 
 def measure_clock(member: Member, login: Credentials) -> Offset | None:
     """Return how far the server's clock is ahead of this machine's, or None if the query fails."""
-    with suppress(QueryError), closing(Connection(lambda: _address(member, login), "Patroni ctl")) as connection:
+    with suppress(QueryError), closing(Connection(lambda: _conn_kwargs(member, login), "Patroni ctl")) as connection:
         connection.query("SELECT 1", timeout=SQL_SECONDS)  # Connect first, so that connecting is not measured.
         began = time.time()
         [(remote_time,)] = connection.query(_CLOCK, timeout=SQL_SECONDS)
@@ -94,14 +94,14 @@ def measure_clock(member: Member, login: Credentials) -> Offset | None:
 
 def local_committers(member: Member, login: Credentials) -> list[LocalCommitter]:
     """Return what does not wait for a synchronous standby. The list is empty if the query fails."""
-    with suppress(QueryError), closing(Connection(lambda: _address(member, login), "Patroni ctl")) as connection:
+    with suppress(QueryError), closing(Connection(lambda: _conn_kwargs(member, login), "Patroni ctl")) as connection:
         return [LocalCommitter(*row) for row in connection.query(commit_settings.statement(), timeout=SQL_SECONDS)]
     return []
 
 
 def query_server(member: Member, known: Mapping[str, Credentials]) -> ServerFacts:
-    """Query a member's server, and try the logins."""
-    superuser = _address(member, known["superuser"])
+    """Query a member's server, and try the logins. `known` has them by purpose, such as `superuser` or `rewind`."""
+    superuser = _conn_kwargs(member, known["superuser"])
     if not member.conn_kwargs.get("host"):
         return ServerFacts("the member has not published the address of its server")
     try:
@@ -111,17 +111,17 @@ def query_server(member: Member, known: Mapping[str, Credentials]) -> ServerFact
                 found = read_server(connection, known)
                 databases = [str(name) for (name,) in connection.query(extensions.DATABASES, timeout=SQL_SECONDS)]
             except QueryError as error:
-                return ServerFacts(str(error), unchecked={"server": str(error)})
+                return ServerFacts(str(error), unchecked={"server": str(error)})  # The login itself has worked.
     except QueryError as error:
         return ServerFacts(str(error), not_admitted=("superuser",) if error.login.by_rules else ())
     skipped: list[str] = []
-    lacking = extensions.find_missing(databases, lambda database: {**superuser, "dbname": database}, skipped)
+    missing = extensions.find_missing(databases, lambda database: {**superuser, "dbname": database}, skipped)
     errors = {
         who: why for who, login in known.items() if who != "superuser" and (why := _try_login(member, who, login))
     }
     return replace(
         found,
-        rows={**found.rows, "extensions": lacking},
+        rows={**found.rows, "extensions": missing},
         refused={who: str(why) for who, why in errors.items()},
         not_admitted=tuple(who for who, why in errors.items() if why.login.by_rules),
         unchecked={**found.unchecked, **({"extensions": f"{skipped[0]} could not be queried"} if skipped else {})},
@@ -160,7 +160,7 @@ def _missing_privileges(connection: Connection, rewind: Credentials | None) -> l
 def _try_login(member: Member, who: str, login: Credentials) -> QueryError | None:
     """Try a login, and return why the server refuses it, or None if it succeeds."""
     replication = who == "replication"
-    conn = _address(member, login, **({"replication": "true"} if replication else {}))
+    conn = _conn_kwargs(member, login, **({"replication": "true"} if replication else {}))
     try:
         run_once(conn, "IDENTIFY_SYSTEM" if replication else "SELECT 1", timeout=SQL_SECONDS)
     except QueryError as error:

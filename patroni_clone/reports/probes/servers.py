@@ -1,4 +1,9 @@
-"""The checks of the PostgreSQL servers: logins, pg_hba, the requirements of pg_rewind, slots, and the WAL archive."""
+"""The checks of the PostgreSQL servers: logins, pg_hba, the requirements of pg_rewind, slots, and the WAL archive.
+
+The constants define the findings, and calling one creates an occurrence; see `Definition` in `diagnosis`. The arguments
+are the ID, the effect, the text, the remedy and a group. Users list IDs and groups in `accepted_findings`, so neither
+may change. `quiet` keeps a warning out of the metric of failed checks. `latent` marks an error that interrupts nothing
+yet. The keys of `server.rows` name the statements in `queries`, which define the columns."""
 
 from __future__ import annotations
 
@@ -34,8 +39,8 @@ from ..findings.failed_probes import FAILURES
 from ..findings.problems import RETAINED_BYTES, RETAINED_WAL
 from . import extensions, refusals
 
-_WAITING_SEGMENTS = 10
-_SPARE_SEGMENTS = 64
+_WAITING_SEGMENTS = 10  # A longer queue of the archiver causes a warning.
+_SPARE_SEGMENTS = 64  # This many recycled segments on a standby cause a hint.
 _BUSY_FRACTION = 0.9  # The fraction of connections in use that causes a warning.
 _SERVER_REMEDY = (
     "If the server is down, read its daemon's log (journalctl -u patroni). If it is running, check "
@@ -182,7 +187,7 @@ _ARCHIVING_FAILS = Topic("WAL archive").error(
     Effect.BACKUPS,
     "archiving failed {failures} times, most recently for {wal} at {when}{queue}",
     _ARCHIVE_REMEDY,
-    "WAL_archive",
+    "WAL_archive",  # The errors have this group, and the warnings have `wal_archive`. Both spellings are public.
     latent=True,
 )
 _ARCHIVING_HANGS = Topic("WAL archive").error(
@@ -213,21 +218,21 @@ def examine(
         remedy = "Give -c a member's own configuration file, which has the logins in postgresql.authentication"
         yield hint("servers", "they were not checked, because the configuration has no superuser login", remedy)
         return
-    rewinds = any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
+    uses_rewind = any(is_true(lookup(layer, "postgresql.use_pg_rewind")) for layer in (settings.data, config))
     asked = [(member, member.server) for member in facts if member.server is not None]
     versions = (server.settings.get("server_version_num") for _, server in asked)
     if any(version and int(version) < pg.REWIND_ROLE for version in versions):
         known = {who: login for who, login in known.items() if who != "rewind"}  # pg_rewind 10 needs the superuser.
-    working = {str(row[0]) for _, server in asked for row in server.rows.get("streaming", ())}
+    streaming_roles = {str(row[0]) for _, server in asked for row in server.rows.get("streaming", ())}
     # If the members' own probes report a password, they also know whether it is wrong or has expired.
-    reported = {p.user for m in facts for p in m.inspection.probes if p.failed and p.cause == Cause.PASSWORD}
-    unreported = {who: login for who, login in known.items() if login.username not in reported}
+    refused_roles = {p.user for m in facts for p in m.inspection.probes if p.failed and p.cause == Cause.PASSWORD}
+    logins_to_check = {who: login for who, login in known.items() if login.username not in refused_roles}
     for member, server in asked:
         name = member.name
         if server.problem:
             yield _unqueried(name, server, known["superuser"].username)
             continue
-        yield from _logins(name, server, unreported, rewinds, working)
+        yield from _logins(name, server, logins_to_check, uses_rewind, streaming_roles)
         yield from _invalid_rules(name, server)
         for topic, why in server.unchecked.items():
             yield hint("servers", f"the check of {topic} could not run: {why}", "", name)
@@ -242,7 +247,7 @@ def examine(
     yield from extensions.examine({member.name: server.rows.get("extensions", ()) for member, server in queried})
     for member, server in queried:
         if member.name == leader:
-            if rewinds:
+            if uses_rewind:
                 yield from _rewind(leader, server, known)
             yield from _slots(leader, server, facts, settings, kept, stopped)
             yield from _awaited_slots(leader, server)
@@ -264,14 +269,14 @@ def connections(name: str, server: ServerFacts, *, primary: bool = True) -> Iter
 
 
 def _logins(
-    name: str, server: ServerFacts, known: Mapping[str, Credentials], rewinds: bool, working: Set[str]
+    name: str, server: ServerFacts, known: Mapping[str, Credentials], uses_rewind: bool, streaming_roles: Set[str]
 ) -> Iterator[CheckResult]:
-    """Check the replication and rewind logins. `working` holds the roles with which standbys are streaming.
+    """Check the replication and rewind logins. Standbys are streaming with `streaming_roles`.
 
     A rejection by pg_hba.conf is not an error, because this machine need not be a member.
     """
     for who in ("replication", "rewind"):
-        if who not in known or (who == "rewind" and not rewinds):
+        if who not in known or (who == "rewind" and not uses_rewind):
             continue
         reason, user = server.refused.get(who), known[who].username
         if reason is None:
@@ -280,8 +285,8 @@ def _logins(
             yield hint("passwords", f"the {who} login as {user} cannot be tested from here: {reason}", "", name)
         else:
             remedy = refusals.remedy(reason, user)
-            if remedy == refusals.PASSWORD_REMEDY and who == "replication" and user in working:
-                remedy = _OWN_LOGIN_REMEDY
+            if remedy == refusals.PASSWORD_REMEDY and who == "replication" and user in streaming_roles:
+                remedy = _OWN_LOGIN_REMEDY  # The role's password works, so the one in this file is wrong.
             yield _REFUSED_LOGIN(name, who=who, username=user, reason=reason, remedy=remedy)
 
 
@@ -296,7 +301,7 @@ def _invalid_rules(name: str, server: ServerFacts) -> Iterator[CheckResult]:
 
 def _unqueried(name: str, server: ServerFacts, user: str | None) -> CheckResult:
     """Report a failed login of the superuser. Many clusters admit that role only on the server's own machine."""
-    if server.unchecked:
+    if server.unchecked:  # The login has worked, and a query has failed.
         return hint("servers", f"accepts the login, but was not checked: {server.problem}", "", name)
     if server.not_admitted:
         return hint(
@@ -389,43 +394,45 @@ def _wanted_slots(name: str, facts: Sequence[MemberFacts], settings: Dynamic) ->
 def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterator[CheckResult]:
     """Report inactive slots that retain WAL. The daemon does not drop them, because it did not create them."""
     for slot, kind, active, wal_status, retained in server.rows.get("slots", ()):
-        in_use = active or slot in wanted or (TABLE_COPY.fullmatch(slot) and (retained or 0) <= RETAINED_BYTES)
-        if not in_use and retained is not None and wal_status != "lost":
+        # A subscriber's slot for the initial copy of a table is temporary, so it matters only if it retains much WAL.
+        excused = active or slot in wanted or (TABLE_COPY.fullmatch(slot) and (retained or 0) <= RETAINED_BYTES)
+        if not excused and retained is not None and wal_status != "lost":
             yield _UNMANAGED_SLOT(name, subject=slot, kind=kind, retained=retained >> 20)
 
 
 def _slots(
     name: str, server: ServerFacts, facts: Sequence[MemberFacts], settings: Dynamic, kept: Set[str], stopped: Set[str]
 ) -> Iterator[CheckResult]:
+    """Check the leader's slots for lost or retained WAL, for missing slots of standbys, and for a free slot."""
     rows = server.rows.get("slots")
     if rows is None:
         return
-    members = {slot_name(f.name): f.name for f in facts if f.name != name}
-    failover = {slot for (slot,) in server.rows.get("failover slots", ())}  # They need no entry in `slots`.
-    wanted = _wanted_slots(name, facts, settings) | set(map(slot_name, stopped)) | failover
+    owners = {slot_name(f.name): f.name for f in facts if f.name != name}
+    failover_slots = {slot for (slot,) in server.rows.get("failover slots", ())}  # They need no entry in `slots`.
+    wanted = _wanted_slots(name, facts, settings) | set(map(slot_name, stopped)) | failover_slots
     yield from _unmanaged_slots(name, server, wanted | kept)
-    found = len(rows)
+    slot_count = len(rows)
     for slot, _, active, wal_status, retained in rows:
-        whose = members.get(slot, "")
+        owner = owners.get(slot, "")
         if wal_status == "lost":
-            command = f"patronictl reinit CLUSTER {shlex.quote(whose)}"
-            remedy = whose and f"Unless {whose} can restore the WAL from the archive, run: {command}"
+            command = f"patronictl reinit CLUSTER {shlex.quote(owner)}"
+            remedy = owner and f"Unless {owner} can restore the WAL from the archive, run: {command}"
             lost = INVALIDATED(name, subject=slot, details=", because its WAL was removed", remedy=remedy)
             yield replace(lost, degrades=False).in_group("slots")
-        elif wal_status == "unreserved":
+        elif wal_status == "unreserved":  # The slot has exceeded max_slot_wal_keep_size.
             yield NEAR_LIMIT(name, subject=slot, server=name, when="at the next checkpoint").in_group("slots")
         elif not active and slot in wanted and retained is not None and retained > RETAINED_BYTES:
-            size, remedy = format_size(retained), whose and _MEMBER_REMEDY
+            size, remedy = format_size(retained), owner and _MEMBER_REMEDY
             yield RETAINED_WAL(name, subject=slot, size=size, remedy=remedy).in_group("slots")
     if settings.use_slots:
-        direct = {slot_name(f.name) for f in facts if f.name != name and _streams_from(f.member, name)}
-        if missing := sorted(direct - {row[0] for row in rows}):
+        direct_standbys = {slot_name(f.name) for f in facts if f.name != name and _streams_from(f.member, name)}
+        if missing := sorted(direct_standbys - {row[0] for row in rows}):
             yield _MISSING_SLOTS(name, missing=", ".join(missing))
     limit = int(server.settings.get("max_replication_slots", "0"))
-    if found >= limit > 0:
-        yield _NO_FREE_SLOT(name, found=found, limit=limit)
+    if slot_count >= limit > 0:
+        yield _NO_FREE_SLOT(name, found=slot_count, limit=limit)
     else:
-        yield ok("slots", f"{found} of {limit} slots are in use", name)
+        yield ok("slots", f"{slot_count} of {limit} slots are in use", name)
 
 
 def _awaited_slots(name: str, server: ServerFacts) -> Iterator[CheckResult]:
@@ -461,7 +468,7 @@ def _archive(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     queue = f"; {waiting} segments are waiting" if waiting else ""
     if failing:
         yield _ARCHIVING_FAILS(name, failures=failures, wal=wal, when=when, queue=queue)
-    elif stuck := server.rows.get("stuck archiver"):
+    elif stuck := server.rows.get("stuck archiver"):  # A command that hangs does not count as a failure.
         yield _ARCHIVING_HANGS(name, wal=stuck[0][0], queue=queue)
     elif waiting > _WAITING_SEGMENTS:
         yield _ARCHIVE_QUEUE(name, waiting=waiting)

@@ -14,8 +14,8 @@ from ...rules.replication import cross_site
 from ..findings.checks import settings_of
 from .dcs import dcs_servers
 
-_SET = "patronictl edit-config CLUSTER -s synchronous_cross_site="
-_BOTH = f"{_SET}balanced -s synchronous_node_count=2"
+_SET_MODE = "patronictl edit-config CLUSTER -s synchronous_cross_site="
+_BOTH = f"{_SET_MODE}balanced -s synchronous_node_count=2"  # This asks for a local and a remote synchronous standby.
 
 _warning = partial(Topic("sites").warning, group="sites")
 
@@ -36,7 +36,7 @@ _NO_STANDBY_IN_SITE = _warning(
     "no_standby_in_site",
     Effect.NONE,
     "no running standby qualifies for synchronous_cross_site {mode}, so {effect}",
-    f"Start such a standby, or run: {_SET}prefer_{{name}}",
+    f"Start such a standby, or run: {_SET_MODE}prefer_{{name}}",
 )
 _NO_SITE = _warning(
     "no_site",
@@ -76,13 +76,13 @@ def dcs_majority(config: Mapping[str, Any], cluster: Cluster, site: str) -> Majo
     hosts = _dcs_hosts(config)
     if len(hosts) < 2:
         return Majority(None, "The configuration does not show where the DCS servers are")
-    site_sets = [{m.site for m in cluster.members if m.conn_kwargs.get("host") == host} for host in hosts]
-    inside = sum(found == {site} for found in site_sets)
-    unknown = [host for host, found in zip(hosts, site_sets, strict=True) if len(found) != 1 or None in found]
-    tolerated, count = (len(hosts) - 1) // 2, f"{inside} of its {len(hosts)} servers"
-    if inside > tolerated:
+    sites_of_hosts = [{m.site for m in cluster.members if m.conn_kwargs.get("host") == host} for host in hosts]
+    in_site = sum(sites == {site} for sites in sites_of_hosts)
+    unknown = [host for host, sites in zip(hosts, sites_of_hosts, strict=True) if len(sites) != 1 or None in sites]
+    tolerated, count = (len(hosts) - 1) // 2, f"{in_site} of its {len(hosts)} servers"
+    if in_site > tolerated:
         return Majority(False, f"The DCS loses its majority with {count}, so no member can hold the leader lock")
-    if inside + len(unknown) <= tolerated:
+    if in_site + len(unknown) <= tolerated:  # The majority holds even if all unknown servers are in this site.
         return Majority(True, f"The DCS loses {count} and keeps its majority")
     names = ", ".join(dict.fromkeys(unknown))
     return Majority(None, f"Whether the DCS keeps its majority depends on the site of {names}")
@@ -158,7 +158,7 @@ def _synchronous_standbys(cluster: Cluster) -> Iterator[CheckResult]:
         yield hint("sites", text, f"To fail over within the site first, set synchronous_mode to on, and run: {_BOTH}")
     elif mode == "any" or settings.synchronous_mode == "quorum":
         text = f"a commit need not reach another site, so the loss of site {home} may prevent an automatic failover"
-        yield hint("sites", text, f"To have every commit in two sites, run: {_SET}remote_only")
+        yield hint("sites", text, f"To have every commit in two sites, run: {_SET_MODE}remote_only")
 
 
 def _priorities(cluster: Cluster) -> Iterator[CheckResult]:

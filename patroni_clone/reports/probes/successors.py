@@ -38,7 +38,7 @@ def likely(cluster: Cluster, name: str) -> list[Member]:
     leader = cluster.leader_member
     site, voters = leader.site if leader else None, {voter.lower() for voter in cluster.sync.voters}
 
-    def rank(m: Member) -> tuple[bool, bool, int, bool, str]:
+    def rank(m: Member) -> tuple[bool, bool, int, bool, str]:  # False sorts first.
         return m.name.lower() not in voters, m.site != site, -m.tags.failover_priority, m.name < name, m.name
 
     standbys = (m for m in cluster.members if m.name not in (name, cluster.leader_name))
@@ -71,13 +71,13 @@ def probe(
     api, status = ask(client, successor, runtime.settings.scope, connect_seconds, again=Need.REPLICATION in wanted)
     if Need.REPLICATION not in wanted:
         return (api,)
-    port = reach(Need.REPLICATION, successor, runtime.known_major, connect_seconds)
+    reached = reach(Need.REPLICATION, successor, runtime.known_major, connect_seconds)
 
     def log_in(need: Need, conn: Mapping[str, Any], statement: str = "", obstacle: str = "") -> ProbeResult:
-        result = replace(port, need=need, user=conn.get("user", ""))
+        result = replace(reached, need=need, user=conn.get("user", ""))
         if status and status.state not in ("running", "unknown"):
             return result.skip(f"{successor.name} is not running")
-        if port.failed:
+        if reached.failed:  # Without a connection, each login fails with the error of the port.
             return result
         if access_rules.depend_on_role(runtime.settings.raw):
             return result.skip("a promotion replaces pg_hba.conf", permanent=True)
@@ -86,7 +86,7 @@ def probe(
         try:
             with logins.session(conn) as session:
                 session.query(statement, timeout=SECONDS)
-                if need is Need.REPLICATION:
+                if need is Need.REPLICATION:  # The successor must be asked while this session is still open.
                     return _check_identity(result, ask(client, successor, runtime.settings.scope, connect_seconds)[1])
         except QueryError as error:
             return failure(result, error)

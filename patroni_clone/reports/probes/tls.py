@@ -15,7 +15,7 @@ from ...domain.reporting.inspection import Inspection
 
 SECONDS = 5.0
 _SSL_REQUEST = bytes.fromhex("0000000804d2162f")  # SSLRequest (manual, section 55.7): the length, and code 80877103.
-_VERSION, _UTC_TIME = 0xA0, 0x17
+_VERSION, _UTC_TIME = 0xA0, 0x17  # These are the DER tags of a certificate's version and of a UTCTime.
 
 
 class CitusCertificate(ValueError):
@@ -52,7 +52,7 @@ def expiry_time(certificate: bytes) -> datetime:
     `Validity` is the fifth field of the signed part, or the fourth if the version is omitted (RFC 5280, section 4.1).
     """
     try:
-        signed = _fields(_fields(certificate)[0][1])[0][1]
+        signed = _fields(_fields(certificate)[0][1])[0][1]  # The first field of the outer sequence is signed.
         fields = [field for field in _fields(signed) if field[0] != _VERSION]
         validity = _fields(fields[3][1])
         begin, end = _time(*validity[0]), _time(*validity[1])
@@ -72,7 +72,7 @@ def _fields(data: bytes) -> list[tuple[int, bytes]]:
     result, at = [], 0
     while at < len(data):
         tag, length, at = data[at], data[at + 1], at + 2
-        if length & 0x80:
+        if length & 0x80:  # In the long form, the low bits give the number of bytes that hold the length.
             size = length & 0x7F
             length, at = int.from_bytes(data[at : at + size], "big"), at + size
         result.append((tag, data[at : at + length]))
@@ -112,7 +112,7 @@ def handshake(plain: socket.socket, host: str, *, postgresql: bool) -> datetime 
     """Like `server_expiry_time`, on a new connection."""
     if postgresql:
         plain.sendall(_SSL_REQUEST)
-        if plain.recv(1) != b"S":
+        if plain.recv(1) != b"S":  # The server declines TLS.
             return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -89,7 +89,7 @@ def read_incidents(recent: Iterable[str], files: Iterable[Path], followed: Colle
     for line in _decoded(chain(stored, recent)):
         if line.incident is not None:
             reports.append(incidents.reported(line.incident, line.member, line.time))
-        elif line.idle is None:
+        elif line.idle is None:  # A release up to 1.1.0 has written this line.
             message = clean(line.message or "")[:_LONGEST_MESSAGE]
             if found := incidents.from_message(line.kind, line.member, line.time, message):
                 reports.append(found)
@@ -111,15 +111,15 @@ def _decoded(lines: Iterable[str | bytes]) -> Iterator[_Line]:
 def _events(lines: Iterable[str | bytes], selection: Selection) -> Iterator[Event]:
     for line in _decoded(lines):
         if line.incident is None and selection.covers(line.time):
-            line = _from_released_line(line) if line.idle is None else line
+            line = _from_old_line(line) if line.idle is None else line
             yield Event(line.time, line.member, line.kind or _kind(line), _message(line))
 
 
-def _from_released_line(line: _Line) -> _Line:
+def _from_old_line(line: _Line) -> _Line:
     """Add the values that releases up to 1.1.0 expressed only in the message. These strings must never change."""
     message = line.message or ""
     if message.startswith(("refused PATCH /config", "refused PUT /config")):
-        return replace(line, reasons=[_Reason(Code.REQUEST)])
+        return replace(line, reasons=[_Reason(Code.REQUEST)])  # Drop the reasons, which may quote a secret.
     if not line.kind and _KIND_OF_STEP.keys().isdisjoint(line.steps):
         if message.endswith(("not the healthiest node", "not allowed to promote")):
             return replace(line, kind="election")
@@ -140,6 +140,7 @@ def _message(line: _Line) -> str:
     """Return the message with its reasons. An idle message adds nothing to them."""
     message = line.message or ""
     texts = dict.fromkeys(r.text for r in line.reasons if r.text and r.test != Code.BUSY and not r.confidential)
+    # Omit a reason that another one already quotes at its end.
     reasons = "; ".join(text for text in texts if not any(other.endswith(f": {text}") for other in texts))
     if not reasons:
         return message

@@ -157,27 +157,27 @@ class Recorder:
         daemon from exiting. `on_entry` receives each entry of the decision log, and must not block. For
         `on_entry`, a cycle that has acquired the leader lock has the kind `promotion`.
         """
-        self._silent, self._member, self._on_entry = silent, name, on_entry
-        self._claim: Claim | None = None
+        self._disk_hangs, self._member, self._on_entry = silent, name, on_entry
+        self._claim: Claim | None = None  # a lock that reserves the file names for this daemon
         if scope:
             name = self._choose_prefix(Path(directory), name, re.sub(r"[^\w.-]", "_", scope))
         self._flight = Lines(Path(directory) / f"{name}.flight.jsonl", FLIGHT_BYTES, FLIGHT_FILES)
         self._decision_log = Lines(Path(directory) / f"{name}.journal.jsonl", JOURNAL_BYTES, JOURNAL_FILES)
-        self._idle = Path(directory) / f"{name}.idle.jsonl"
+        self._idle_path = Path(directory) / f"{name}.idle.jsonl"  # the decisions since the last entry; see `_write`
         self._lines_left = 0  # the number of lines that may still be appended to the idle file
-        self._unwritten: deque[str] = deque(maxlen=_KEPT_LINES)
+        self._unwritten: deque[str] = deque(maxlen=_KEPT_LINES)  # lines of the decision log that await the disk
         self._entries: deque[_Entry] = deque(maxlen=_KEPT_LINES)  # the newest, for `events`
         self._followed: set[str] = set()  # the incidents that this daemon has begun and not ended
-        self._recent: deque[tuple[m.Observation, s.Decision]] = deque(maxlen=REMEMBERED)
-        self._reasons: tuple[s.Reason, ...] = ()
-        self._steps: tuple[s.Step, ...] = ()
-        self._last_idle: tuple[m.Observation, s.Decision] | None = None
+        self._recent: deque[tuple[m.Observation, s.Decision]] = deque(maxlen=REMEMBERED)  # not yet handed to the writer
+        self._cycle_reasons: tuple[s.Reason, ...] = ()  # this and the steps accumulate until the cycle ends
+        self._cycle_steps: tuple[s.Step, ...] = ()
+        self._last_idle: tuple[m.Observation, s.Decision] | None = None  # the last idle cycle, without its times
         self._repeated = False  # whether the last two idle cycles were equal
         self._leader: str | None = None
         self._cycle_time: datetime | None = None
         self._paused = False
         self._config: Mapping[str, Any] = {}
-        self._written: tuple[str | None, tuple[str, ...]] | None = None
+        self._last_key: tuple[str | None, tuple[str, ...]] | None = None  # see `_is_new`
         self._waiting: queue.Queue[tuple[list[Any], _Entry | None] | None] = queue.Queue(_BACKLOG)
         self._thread = Thread(target=self._work, name="recorder")
         self._thread.start()
@@ -208,15 +208,15 @@ class Recorder:
             self.noted(_PAUSED if obs.pause else _RESUMED)
         if (config := obs.cluster.config) is not None and config.data and config.data is not self._config:
             self._note_changes(config.data)
-        self._reasons += (*decision.reasons, *additional_reasons(obs, decision))
-        self._steps += tuple(step for step in decision.steps if not isinstance(step, ROUTINE))
-        if decision.message is None:
+        self._cycle_reasons += (*decision.reasons, *additional_reasons(obs, decision))
+        self._cycle_steps += tuple(step for step in decision.steps if not isinstance(step, ROUTINE))
+        if decision.message is None:  # Only the last decision of a cycle has a message.
             return
-        cycle = replace(decision, steps=self._steps, reasons=self._reasons)
-        self._reasons, self._steps = (), ()
-        waiting = obs.action is not None and not cycle.reasons
-        if (waiting or decision.idle) and not cycle.steps:
-            self._written = None
+        cycle = replace(decision, steps=self._cycle_steps, reasons=self._cycle_reasons)
+        self._cycle_reasons, self._cycle_steps = (), ()
+        awaits_action = obs.action is not None and not cycle.reasons
+        if (awaits_action or decision.idle) and not cycle.steps:  # The cycle has changed nothing.
+            self._last_key = None
             self._drop_redundant()
         else:
             self._last_idle = None
@@ -247,11 +247,11 @@ class Recorder:
         while self._recent and self._recent[-1][1].message is None:
             self._recent.pop()
         before, self._last_idle = self._last_idle, (_without_times(last[0]), last[1])
-        if before != self._last_idle:
+        if before != self._last_idle:  # This cycle begins a new series.
             self._repeated = False
-        elif not self._repeated:
+        elif not self._repeated:  # It is the second of its series, so the first one stays.
             self._repeated = True
-        elif self._recent:
+        elif self._recent:  # It replaces the previous one as the last of its series.
             self._recent.pop()
         self._recent.append(last)
 
@@ -278,7 +278,7 @@ class Recorder:
         disk is full or hangs."""
         recent = [entry.line() for entry in self._entries.copy()]
         try:
-            if not self._silent():
+            if not self._disk_hangs():
                 return event_reader.select(recent, self._decision_log.paths, selection), ""
             problem = "its disk does not respond"
         except OSError as error:
@@ -291,14 +291,15 @@ class Recorder:
         recent = [entry.line() for entry in self._entries.copy() if entry.decision.incident is not None]
         followed |= self._followed.copy()  # An incident may have begun meanwhile.
         with suppress(OSError):
-            if not self._silent():
+            if not self._disk_hangs():
                 return event_reader.read_incidents(recent, self._decision_log.paths, followed)
         return event_reader.read_incidents(recent, (), followed)
 
     def _is_new(self, decision: s.Decision) -> bool:
         """Return True if the decision changes something or differs from the last entry of the decision log."""
-        last, self._written = self._written, (decision.message, tuple(f"{r.test} {r.about}" for r in decision.reasons))
-        return bool(decision.steps) or last != self._written
+        previous = self._last_key
+        self._last_key = decision.message, tuple(f"{r.test} {r.about}" for r in decision.reasons)
+        return bool(decision.steps) or previous != self._last_key
 
     def close(self, seconds: float = _CLOSE_SECONDS) -> None:
         """Write the remaining decisions. Give up after `seconds` if the disk hangs."""
@@ -319,28 +320,28 @@ class Recorder:
     # ---------------------------------------------------------------- the writer thread
 
     def _work(self) -> None:
-        complained = written = False
-        while (batch := self._waiting.get()) is not None:
-            wait_until(lambda: not self._silent(), None, _SILENT_SECONDS)
+        error_logged = ever_written = False
+        while (batch := self._waiting.get()) is not None:  # `close` sends None.
+            wait_until(lambda: not self._disk_hangs(), None, _SILENT_SECONDS)
             try:
                 self._write(*batch)
-                complained, written = False, True
+                error_logged, ever_written = False, True
             except (OSError, ValueError) as error:
-                if isinstance(error, FileNotFoundError) and not written:
+                if isinstance(error, FileNotFoundError) and not ever_written:
                     continue  # The directory is created with the data directory.
-                if not complained:
+                if not error_logged:
                     logger.info("Could not record decisions in %s: %s", self._flight.path.parent, error)
-                complained = True
+                error_logged = True
 
-    def _write(self, seen: list[tuple[m.Observation, s.Decision]], entry: _Entry | None) -> None:
+    def _write(self, decisions: list[tuple[m.Observation, s.Decision]], entry: _Entry | None) -> None:
         """Write a batch of decisions.
 
         A batch with an entry goes into the flight recording, after the idle decisions that this daemon or an earlier
         one has saved. A batch without an entry goes into the idle file, so that it does not push out important
         decisions.
         """
-        known: dict[int, Any] = {}
-        lines = [line(obs, decision, known) for obs, decision in seen]
+        encoding_cache: dict[int, Any] = {}
+        lines = [line(obs, decision, encoding_cache) for obs, decision in decisions]
         if entry is not None:
             self._unwritten.append(entry.line())
         if self._unwritten:
@@ -350,21 +351,21 @@ class Recorder:
             self._save_idle(lines)
             return
         self._flight.append([*self._read_idle(), *lines])
-        self._idle.unlink(missing_ok=True)
+        self._idle_path.unlink(missing_ok=True)
 
     def _read_idle(self) -> list[str]:
         """Return the last saved idle decisions."""
-        saved = self._idle.read_text(errors="replace").splitlines() if self._idle.exists() else []
+        saved = self._idle_path.read_text(errors="replace").splitlines() if self._idle_path.exists() else []
         return [text for text in saved if text.endswith("}")][-REMEMBERED:]  # skip lines torn by a power failure
 
     def _save_idle(self, lines: list[str]) -> None:
         """Append to the idle file. Rewriting it is expensive, so it may first grow to twice its size."""
         self._lines_left -= len(lines)
-        if self._lines_left >= 0 and self._idle.exists():
-            _append(self._idle, lines)
+        if self._lines_left >= 0 and self._idle_path.exists():
+            _append(self._idle_path, lines)
             return
         kept = [*self._read_idle(), *lines][-REMEMBERED:]
-        with replacing(str(self._idle), sync=False, temporary=str(self._idle.with_suffix(".new"))) as file:
+        with replacing(str(self._idle_path), sync=False, temporary=str(self._idle_path.with_suffix(".new"))) as file:
             file.write("".join(f"{line}\n" for line in kept).encode())
         self._lines_left = REMEMBERED
 

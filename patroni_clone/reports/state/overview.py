@@ -1,4 +1,7 @@
-"""The overall state of a cluster, which GET /overview, the web page, `patronictl status` and a metric all show."""
+"""The overall state of a cluster, which GET /overview, the web page, `patronictl status` and a metric all show.
+
+`overview_and_results` first derives the state from the leader and the members (`_assess`). The findings can then turn a
+healthy state into a degraded one, missing evidence into an unknown one, and a wait (`waits`) can refine the advice."""
 
 from __future__ import annotations
 
@@ -136,23 +139,23 @@ def overview_and_results(evidence: Evidence) -> tuple[Overview, list[CheckResult
     now = _situation(evidence, {name: state for each in added for name, state in each.states.items()})
     state, reason, advice, seconds = _assess(now, evidence.wall, next((e.outage for e in added if e.outage), None))
     arguments = shlex.quote(evidence.scope) + ("" if evidence.group is None else f" --group {evidence.group}")
-    if archive := waits.for_archive(now, evidence.cluster, arguments):
-        state, reason, seconds = State.NO_PRIMARY, _capitalized(archive.cause, now), None
-        advice = f"{_WRITES_DOWN} {archive.action}"
+    if archive_wait := waits.for_archive(now, evidence.cluster, arguments):
+        state, reason, seconds = State.NO_PRIMARY, _capitalized(archive_wait.cause, now), None
+        advice = f"{_WRITES_DOWN} {archive_wait.action}"
     judged = verdict.judge(now, evidence.wall)
-    found = (*_results(now, state, judged), *scheduled.warnings(now, evidence.wall))
-    everything = [fitted(result, evidence.facts, now.cluster.leader_name, pods=now.pods) for result in found]
-    names = checks.settings_of(evidence.cluster).accepted_findings
-    accepted = [result for result in everything if root_causes.is_accepted(result, names)]
-    results = [result for result in everything if result not in accepted]
+    found = (*_ranked_results(now, state, judged), *scheduled.warnings(now, evidence.wall))
+    all_results = [fitted(result, evidence.facts, now.cluster.leader_name, pods=now.pods) for result in found]
+    accepted_ids = checks.settings_of(evidence.cluster).accepted_findings
+    accepted = [result for result in all_results if root_causes.is_accepted(result, accepted_ids)]
+    results = [result for result in all_results if result not in accepted]
     causes = root_causes.merged(root_causes.causes(results))
-    writable = None if judged.writes.is_accepted(names) else judged.writes.works
-    if state in (State.HEALTHY, State.PAUSED) and not now.dcs_error:
-        cause, advice = _headline(now, judged, causes, names)
-        state, reason = _with_dcs(now, cause, evidence.wall)
+    writable = None if judged.writes.is_accepted(accepted_ids) else judged.writes.works
+    if state in (State.HEALTHY, State.PAUSED) and not now.dcs_error:  # Assess again, now with the findings.
+        cause, advice = _headline(now, judged, causes, accepted_ids)
+        state, reason = _state_with_dcs(now, cause, evidence.wall)
     if state is State.HEALTHY and (missing := gaps.missing(now)):
         state, (reason, advice) = State.UNKNOWN, gaps.headline(missing)
-    if not archive and (wait := _wait(now, state, evidence.wall, added, arguments)):
+    if not archive_wait and (wait := _wait(now, state, evidence.wall, added, arguments)):
         reason, advice = _with_wait(now, state, reason, advice, wait)
     report = Overview(
         evidence.scope,
@@ -173,7 +176,7 @@ def overview_and_results(evidence: Evidence) -> tuple[Overview, list[CheckResult
         accepted=_problems(accepted, arguments),
         scheduled=tuple(scheduled.sentences(evidence.cluster)) if not evidence.dcs_error else (),
     )
-    return report, everything
+    return report, all_results
 
 
 def combined(groups: Sequence[Overview]) -> Overview:
@@ -263,7 +266,7 @@ def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, 
     """Return the state apart from any problems, its reason, the advice, and the seconds until writes resume.
 
     `outage` is the reason for which a feature has stopped the primary."""
-    state, reason = _without_dcs(now) if now.dcs_error else _with_dcs(now, None, wall)
+    state, reason = _state_without_dcs(now) if now.dcs_error else _state_with_dcs(now, None, wall)
     if state in (State.FAILING_OVER, State.NO_PRIMARY) and outage:
         return State.FAILING_OVER, outage, _WRITES_DOWN, None
     if state is not State.FAILING_OVER:
@@ -272,7 +275,7 @@ def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, 
     successors = (leader.name,) if leader and leader.running else verdict.successors(now, wall)
     expected = prognosis.of_failover(now, successors)
     seconds, obstacle = expected.seconds, expected.obstacle.rstrip(".")
-    if not seconds:
+    if not seconds:  # The failover will not end by itself.
         fault = now.status(now.cluster.leader_name or "").fault
         runbook = waits.RUNBOOK.format("A disk is full" if fault and fault.no_room else _NO_PROMOTION)
         action = f"Action is needed. Follow {runbook}"
@@ -303,11 +306,11 @@ def _with_wait(now: Situation, state: State, reason: str, advice: str, wait: wai
     if wait.cause:
         reason = f"{_NO_LEADER if now.cluster.unlocked else reason}, and {wait.cause}"
     if state is State.NO_PRIMARY:
-        advice = _writes(now, state)
+        advice = _writes_sentence(now, state)
     return reason, " ".join(filter(None, (advice, wait.action.strip(), _DCS_RUNBOOK if now.dcs_error else "")))
 
 
-def _results(now: Situation, state: State, judged: verdict.Verdict) -> list[CheckResult]:
+def _ranked_results(now: Situation, state: State, judged: verdict.Verdict) -> list[CheckResult]:
     """Return the warnings and errors, with the most serious first."""
     results, behind_verdict = all_findings(now), (*judged.writes.results, *judged.survives.results)
     if now.leader_serves and now.facts and not judged.survives.results:
@@ -316,7 +319,7 @@ def _results(now: Situation, state: State, judged: verdict.Verdict) -> list[Chec
     if not any(result.is_degrading and not root_causes.is_accepted(result, accepted) for result in results):
         kinds = {result.kind for result in results}  # No fault explains the verdict, so the layout is the cause.
         results += [result for result in behind_verdict if result.kind not in kinds]
-    results.sort(
+    results.sort(  # The final sort is stable, so this order decides within one severity.
         key=lambda result: (result not in judged.writes.results, result.latent and result not in behind_verdict)
     )
     if state is State.FAILING_OVER or now.leader_serves:
@@ -329,39 +332,39 @@ def _headline(
     now: Situation, judged: verdict.Verdict, causes: Sequence[CheckResult], accepted: Collection[str]
 ) -> tuple[str | None, str]:
     """Return what degrades a cluster whose primary is running, or None, and what follows from it for the clients."""
-    first = next((result for result in causes if result.is_degrading), None)
-    cause = _message(first) if first else None
-    if len(now.primaries) > 1:
+    top_cause = next((result for result in causes if result.is_degrading), None)
+    cause = _message(top_cause) if top_cause else None
+    if len(now.primaries) > 1:  # In a split brain, the verdict on writes would mislead.
         return cause, ""
     if judged.writes.works is False and not judged.writes.is_accepted(accepted):
         only_new_sessions = judged.writes.effect == verdict.NO_CONNECTION
         return judged.writes.statement, _OPEN_SESSIONS if only_new_sessions else _WRITES_BLOCKED
-    loss = judged.survives
-    if not loss.cause or loss.is_accepted({*accepted, *now.expected_findings}) or now.paused:
+    after_failure = judged.survives
+    if not after_failure.cause or after_failure.is_accepted({*accepted, *now.expected_findings}) or now.paused:
         return cause, ""
-    if first is not None and any(first.kind == result.kind for result in loss.results):
-        return loss.statement, ""
-    return cause, _sentence(_capitalized(loss.statement, now))
+    if top_cause is not None and any(top_cause.kind == result.kind for result in after_failure.results):
+        return after_failure.statement, ""  # The statement already names the top cause.
+    return cause, _sentence(_capitalized(after_failure.statement, now))
 
 
-def _with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State, str]:
+def _state_with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State, str]:
     """Return the state and its reason. `cause` is the message of the most serious problem that degrades the cluster."""
     leader, members = now.leader, now.cluster.members
     if leader is not None and len(members) > 1 and all(member.state == UNREACHABLE for member in members):
         # The observer is probably cut off. If all machines are really down, the lock expires soon.
         return State.DEGRADED, f"{leader.name} holds the leader lock, but {now.observer} cannot reach any member"
     if not (now.leader_serves or now.primaries or _primary_without_daemon(now)):
-        return _without_primary(now, wall)
+        return _state_without_primary(now, wall)
     if now.paused:
         also = f", and {cause}" if cause else ""
-        return State.PAUSED, f"The cluster is paused, so no standby is promoted if the {_title(now)} fails{also}"
+        return State.PAUSED, f"The cluster is paused, so no standby is promoted if the {_leader_title(now)} fails{also}"
     if leader is None or not now.leader_serves:
         return State.DEGRADED, f"{now.primaries[0]} is running as a primary without the leader lock"
     if cause:
         return State.DEGRADED, _capitalized(cause, now)
     count = sum(member.running for member in members) - 1
     standbys = {0: "no standby follows", 1: "1 standby follows"}.get(count, f"{count} standbys follow")
-    return State.HEALTHY, f"{leader.name} is the {_title(now)}, and {standbys} it"
+    return State.HEALTHY, f"{leader.name} is the {_leader_title(now)}, and {standbys} it"
 
 
 def _primary_without_daemon(now: Situation) -> bool:
@@ -371,21 +374,21 @@ def _primary_without_daemon(now: Situation) -> bool:
     return now.paused and unknown and any(member.replication_state == "streaming" for member in direct)
 
 
-def _without_primary(now: Situation, wall: datetime) -> tuple[State, str]:
+def _state_without_primary(now: Situation, wall: datetime) -> tuple[State, str]:
     cluster, leader = now.cluster, now.leader
     if not cluster.initialized:
         return State.NO_PRIMARY, f"The cluster is {'not' if cluster.initialize is None else 'being'} initialized"
-    gone = leader is None or leader.state in UNSEEN
+    leader_unseen = leader is None or leader.state in UNSEEN
     if leader is None:
         what = _NO_LEADER
     elif leader.running and not now.paused:
         return State.FAILING_OVER, f"{leader.name} holds the leader lock and is being promoted"
-    elif gone:
-        what = f"The {_title(now)} {leader.name} is {leader.state}"
+    elif leader_unseen:
+        what = f"The {_leader_title(now)} {leader.name} is {leader.state}"
     elif leader.running:
         what = f"{leader.name} holds the leader lock but is running as a standby"
     else:
-        what = f"The {_title(now)} {leader.name} is not running PostgreSQL (state: {leader.state})"
+        what = f"The {_leader_title(now)} {leader.name} is not running PostgreSQL (state: {leader.state})"
     if now.paused:
         return State.NO_PRIMARY, f"{what}, and no standby is promoted because the cluster is paused"
     successors = verdict.successors(now, wall)
@@ -396,12 +399,12 @@ def _without_primary(now: Situation, wall: datetime) -> tuple[State, str]:
         return State.FAILING_OVER, f"{what}, and {who} is about to be promoted"
     if cluster.failover is not None and not cluster.failover.empty and cluster.failover.scheduled_at is None:
         return State.FAILING_OVER, f"A requested {'switchover' if cluster.failover.leader else 'failover'} is running"
-    if gone:
+    if leader_unseen:
         return State.FAILING_OVER, f"{what}, and {who} will be promoted if its leader lock expires"
-    return State.NO_PRIMARY, what
+    return State.NO_PRIMARY, what  # The leader's daemon still responds, and keeps the lock.
 
 
-def _without_dcs(now: Situation) -> tuple[State, str]:
+def _state_without_dcs(now: Situation) -> tuple[State, str]:
     """Return the state from the members' responses alone."""
     what = now.dcs_outage
     standby_leaders = [member.name for member in now.cluster.members if member.running and member.role == _STANDBY]
@@ -431,7 +434,7 @@ _DCS_RUNBOOK = f"Follow {waits.RUNBOOK.format('The DCS is down')}"
 _NO_LEADER = "No member holds the leader lock"
 
 
-def _writes(now: Situation, state: State) -> str:
+def _writes_sentence(now: Situation, state: State) -> str:
     """Return the sentence that writes are down or blocked, or an empty string."""
     if state not in (State.FAILING_OVER, State.NO_PRIMARY) or now.standby_cluster:
         return _WRITES_BLOCKED if waiting_commits(now) else ""
@@ -445,10 +448,10 @@ def _advice(now: Situation, state: State, action: str = "") -> str:
         action = _DCS_RUNBOOK
     elif state is State.NO_PRIMARY and now.cluster.initialized:
         action = f"If this lasts, follow {waits.RUNBOOK.format(_NO_PROMOTION)}"
-    return f"{_writes(now, state)} {action}".strip()
+    return f"{_writes_sentence(now, state)} {action}".strip()
 
 
-def _title(now: Situation) -> str:
+def _leader_title(now: Situation) -> str:
     return "standby leader" if now.standby_cluster else "primary"
 
 

@@ -15,7 +15,7 @@ from ..findings.situation import UNSEEN, Situation
 from ..forecast import outages, risks
 from . import timers, verdict
 
-_JOIN_SECONDS = 30
+_JOIN_SECONDS = 30  # A standby gets at least this long to stream again before that is an error.
 _WAIT = (
     "Check again shortly with patronictl status CLUSTER, because a switchover, restart or rejoin is under way. This "
     "is an error if it lasts"
@@ -42,18 +42,18 @@ def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
     lasted = outage_seconds(now)
     limit = risks.failover_seconds(settings)  # After the lock is free, a candidate may wait `ttl` for another one.
     if leader is not None and leader.state in UNSEEN:
-        limit += settings.timing.ttl
+        limit += settings.timing.ttl  # The lock of an unreachable leader must expire first.
     seconds = max(0, ceil(limit - lasted))
-    reported = {name: fault for name in successors if (fault := now.status(name).fault)}
-    faults = {name: fault for name, fault in reported.items() if fault.unable}
-    if faults and len(faults) == len(successors):
-        return Prognosis(0, "; ".join(f"{name} cannot write ({fault.why})" for name, fault in faults.items()))
+    faults_by_name = {name: fault for name in successors if (fault := now.status(name).fault)}
+    unable = {name: fault for name, fault in faults_by_name.items() if fault.unable}
+    if unable and len(unable) == len(successors):
+        return Prognosis(0, "; ".join(f"{name} cannot write ({fault.why})" for name, fault in unable.items()))
     vetoes = [_vetoes(now, name) for name in successors]
-    if not seconds:
+    if not seconds:  # The failover is overdue.
         names = [leader.name] if leader and now.status(leader.name) else successors
         reports = "".join(f"; {name} reports: {text}" for name in names if (text := _reason(now, name)))
         return Prognosis(0, f"no member has completed a promotion in {lasted:.0f} s{reports}")
-    if successors and all(name in reported and reported[name].no_room for name in successors):
+    if successors and all(name in faults_by_name and faults_by_name[name].no_room for name in successors):
         return Prognosis(seconds, f"a disk of {successors[0]} is full")
     if successors and all(now.status(name).stale for name in successors):
         return Prognosis(seconds, f"the HA loop of {successors[0]} is not running")
@@ -65,9 +65,9 @@ def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
         answer = verdict.as_primary(now, name)
         if answer.works is False:
             return Prognosis(seconds, answer.cause)
-    if (silent := _silent_seconds(now)) is None:
+    if (leader_silent := _silent_seconds(now)) is None:  # If it is known, it allows a closer estimate.
         return Prognosis(seconds)
-    expected = risks.failover_seconds(settings) + outages.DCS_ELECTION_SECONDS - silent
+    expected = risks.failover_seconds(settings) + outages.DCS_ELECTION_SECONDS - leader_silent
     if expected <= 0:
         return Prognosis(seconds, "the failover is taking longer than expected")
     return Prognosis(min(seconds, ceil(expected)))
@@ -75,8 +75,8 @@ def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
 
 def returning_primary(now: Situation) -> str:
     """Return the primary that has stepped down, if it may take over again when the promotion of a standby fails."""
-    stop = now.cluster.status.clean_stop
-    name = stop.members[0] if stop and stop.stepped_down and stop.members else ""
+    clean_stop = now.cluster.status.clean_stop
+    name = clean_stop.members[0] if clean_stop and clean_stop.stepped_down and clean_stop.members else ""
     status = now.status(name)
     return name if status and not (status.stale or (status.fault and status.fault.unable)) else ""
 
@@ -110,8 +110,8 @@ def excuse_clones(now: Situation, results: Sequence[CheckResult]) -> list[CheckR
 def excuse_transients(now: Situation, results: Sequence[CheckResult], *, failing_over: bool) -> list[CheckResult]:
     """Turn the errors that a failover or a rejoin explains into warnings, unless that operation is overdue."""
     limit = max(_JOIN_SECONDS, 3 * now.settings.timing.loop_wait)
-    seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
-    joining = {name for name, lasted in seconds.items() if lasted is not None and lasted < limit}
+    joining_seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
+    joining = {name for name, lasted in joining_seconds.items() if lasted is not None and lasted < limit}
     joining -= {m.name for m in now.cluster.members if m.diverged or (now.paused and not m.running)}
     joining -= {m.name for m in now.cluster.members if cannot_store_wal(now, m) or quotes.lasting_cause(now, m)}
     joining -= {now.cluster.leader_name, *now.out_of_service}

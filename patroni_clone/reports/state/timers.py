@@ -20,7 +20,7 @@ def advance(status: NodeStatus) -> Timers:
     before, server, now = status.timers, status.server, status.published_at
     leader = status.cluster.leader_member if status.cluster else None
     if leader is not None and not (leader.running and leader.role in ("primary", "standby_leader")):
-        leader = None
+        leader = None  # From here on, `leader` is None unless it works.
     if leader is not None and leader.name == status.name and leader.role == "primary" and server.in_recovery:
         leader = None  # This member has been unable to update its key.
     outage, joining = before.outage_since, before.joining_since
@@ -30,13 +30,13 @@ def advance(status: NodeStatus) -> Timers:
         outage = now
 
     if leader is None or leader.name != before.leader or server.progress or server.state is PgState.CREATING_REPLICA:
-        joining = now
+        joining = now  # The standby cannot be expected to stream yet, so its time starts again.
     elif not server.running:
         joining = now if joining is None else joining
     elif leader.name == status.name or (
         server.receiving and server.timeline == leader.timeline and _has_synchronous_standby(status)
     ):
-        joining = None
+        joining = None  # This member is the leader, or has finished joining.
 
     flushed = oldest_unconfirmed(before.flushed, server, now)
     return Timers(leader.name if leader else None, outage, joining, flushed, _behind(status, leader))
@@ -58,8 +58,8 @@ def _behind(status: NodeStatus, leader: Member | None) -> dict[str, tuple[int, f
     behind = {}
     for member in status.cluster.members:
         if member.replication_state == "streaming" and member.lsn and member.lsn < (leader.lsn or 0):
-            known = status.timers.behind.get(member.name)
-            behind[member.name] = known if known and known[0] == member.lsn else (member.lsn, status.published_at)
+            last = status.timers.behind.get(member.name)
+            behind[member.name] = last if last and last[0] == member.lsn else (member.lsn, status.published_at)
     return behind
 
 
@@ -74,8 +74,8 @@ def _awaited(settings: ServerSnapshot, server: ServerSnapshot, position: int) ->
     if required is None or not required.count or settings.synchronous_commit in ("off", "local"):
         return None
     standbys = [sender for sender in server.walsenders if sender.sync_state in SYNCHRONOUS]
-    written = settings.synchronous_commit == "remote_write"
-    late = [s.application_name for s in standbys if ((s.write_lsn if written else s.flush_lsn) or 0) < position]
+    write_suffices = settings.synchronous_commit == "remote_write"
+    late = [s.application_name for s in standbys if ((s.write_lsn if write_suffices else s.flush_lsn) or 0) < position]
     return None if len(standbys) - len(late) >= required.count else tuple(sorted(late))
 
 
@@ -85,6 +85,7 @@ def inspection(status: NodeStatus, live: ServerSnapshot, now: float) -> Inspecti
     if timers.flushed is not None and live.primary:
         position, since = timers.flushed
         late = _awaited(status.server, live, position)
+        # If no connected standby is late, one is missing, and that is reported at once.
         if late is not None and (not late or now - since >= COMMIT_SECONDS):
             wait = CommitWait(round(now - since, 1), late)
     outage, joining = (None if at is None else round(now - at, 1) for at in (timers.outage_since, timers.joining_since))

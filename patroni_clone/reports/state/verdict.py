@@ -28,15 +28,7 @@ from ...rules.replication import cross_site
 from ..findings import failed_probes, gaps, root_causes, threats
 from ..findings.checks import NO_CANDIDATE
 from ..findings.problems import all_findings
-from ..findings.situation import (
-    MISSING,
-    UNSEEN,
-    Situation,
-    hosts_of,
-    is_loopback,
-    listed,
-    situation_of,
-)
+from ..findings.situation import MISSING, UNSEEN, Situation, hosts_of, is_loopback, listed, situation_of
 from ..forecast import candidacy
 from ..forecast.explanation import Candidacy, ExplainFacts
 
@@ -114,6 +106,7 @@ def all_of(answers: Iterable[bool | None]) -> bool | None:
 
 
 def _worst(answers: Sequence[Answer]) -> Answer:
+    """Return the worst answer, preferably one with findings. Unless it is a no, it lists all unchecked facts."""
     works = all_of(answer.works for answer in answers)
     found = max((a for a in answers if a.works is works), key=lambda answer: bool(answer.results), default=_YES)
     unchecked = () if works is False else (text for answer in answers for text in answer.unchecked)
@@ -130,7 +123,7 @@ def _probe_passed(now: Situation, name: str, need: Need, target: str) -> Answer:
         return _YES
     probes = now.inspection(name).probes
     if not probes or any((probe.need, probe.target) == (need, target) for probe in probes):
-        return _UNKNOWN
+        return _UNKNOWN  # The member runs no probes, or reports the gap itself.
     return _not_checked(f"{need} from {name} to {target}", "it has not been probed")
 
 
@@ -149,7 +142,7 @@ def _obstacles(now: Situation) -> list[CheckResult]:
     return [result for result in found if not (result.is_symptom or failed_probes.is_about_connection(result))]
 
 
-def _despite(obstacles: Sequence[CheckResult]) -> Answer:
+def _given_obstacles(obstacles: Sequence[CheckResult]) -> Answer:
     """Return no if one of the obstacles is certain, unknown if all are uncertain, and yes if there is none."""
     certain = [result for result in obstacles if not result.is_uncertain]
     return replace(_because_of(obstacles), works=None) if obstacles and not certain else _because_of(certain)
@@ -164,24 +157,24 @@ def writes_now(now: Situation) -> Answer:
     if now.standby_cluster or any(member.role == "standby_leader" for member in members):
         return _UNKNOWN
     primary = now.cluster.leader_name if now.leader_serves else next(iter(now.primaries), None)
-    if primary is None:
+    if primary is None:  # A primary may still run on a member that does not respond.
         seen = [member for member in members if member.state not in UNSEEN]
-        hidden = len(seen) < len(members) and (not seen or any(m.replication_state == "streaming" for m in seen))
+        may_be_hidden = len(seen) < len(members) and (not seen or any(m.replication_state == "streaming" for m in seen))
         if now.leader is not None and now.leader.state in UNSEEN:
-            hidden |= len(members) - len(seen) > 1  # Another unseen member may be streaming from the leader.
-        return _UNKNOWN if hidden else Answer(False, "no primary is running")
-    stops = [r for r in _obstacles(now) if r.effect is Effect.WRITES_STOP and r.member in (None, primary)]
+            may_be_hidden |= len(members) - len(seen) > 1  # Another unseen member may be streaming from the leader.
+        return _UNKNOWN if may_be_hidden else Answer(False, "no primary is running")
+    blockers = [r for r in _obstacles(now) if r.effect is Effect.WRITES_STOP and r.member in (None, primary)]
     # Waiting commits soon use up the connections, so only a fault of the server itself takes precedence.
-    if faults := [result for result in stops if result.member and not (result.latent or result.is_uncertain)]:
+    if faults := [result for result in blockers if result.member and not (result.latent or result.is_uncertain)]:
         return _because_of(faults)
     if waiting := threats.waiting_commits(now):
         return _waiting_commits(now, primary, waiting[0])
     for need in (Need.PRIMARY_ADDRESS, Need.VIRTUAL_ADDRESS):
-        if not any(failed_probes.passed(now, name, need) for name in now.facts):
-            stops += [result for name in now.facts for result in failed_probes.failures(now, name, [need])]
-    if stops:
-        answer = _despite(stops)
-        if all(map(failed_probes.is_about_connection, stops)):
+        if not any(failed_probes.passed(now, name, need) for name in now.facts):  # One success clears the address.
+            blockers += [result for name in now.facts for result in failed_probes.failures(now, name, [need])]
+    if blockers:
+        answer = _given_obstacles(blockers)
+        if all(map(failed_probes.is_about_connection, blockers)):
             return replace(answer, effect=NO_CONNECTION)
         return answer if answer.works is False else replace(answer, effect="writes may fail")
     is_proven = failed_probes.passed(now, primary, Need.LOGIN) and not gaps.may_hide_outage(now, primary)
@@ -239,9 +232,9 @@ def promotion_warning(now: Situation, successors: Collection[str]) -> str:
     """Return a warning if one of the members that a request may promote has a fault, or else an empty string.
 
     The warning is never certain, because some faults stop writes only if the former primary is down."""
-    answer = _despite([result for result in _obstacles(now) if result.member in successors])
+    answer = _given_obstacles([result for result in _obstacles(now) if result.member in successors])
     answer = answer if answer.cause else _worst([_by_standby_names(now, name, ()) for name in successors])
-    return answer.cause and _after(now, "after this request", replace(answer, works=None)).statement
+    return answer.cause and _with_event(now, "after this request", replace(answer, works=None)).statement
 
 
 def as_primary(now: Situation, name: str, lost: Collection[str] = (), *, planned: bool = False) -> Answer:
@@ -257,10 +250,10 @@ def as_primary(now: Situation, name: str, lost: Collection[str] = (), *, planned
         return _YES
     if primary is None:
         return _UNKNOWN
-    answers = []
+    answers = []  # One standby that confirms is enough.
     for standby in now.all_members:
         if standby.name != name and standby.name not in lost:
-            answers.append(_confirms(now, standby, primary, planned=planned))
+            answers.append(_would_confirm(now, standby, primary, planned=planned))
             if answers[-1].works:
                 return _YES
     if unknown := [answer for answer in answers if answer.works is None]:
@@ -278,27 +271,27 @@ def _by_standby_names(now: Situation, name: str, lost: Collection[str]) -> Answe
     if required is None or primary is None:
         return _not_checked(what, "its value cannot be read")
     members, wanted = now.all_members, {each.lower() for each in required.names}
-    left = {member.name for member in now.cluster.members if member.name not in (name, *lost)}
+    remaining = {member.name for member in now.cluster.members if member.name not in (name, *lost)}
     answers = [
-        _streams(now, member, primary, planned=False)
+        _would_stream(now, member, primary, planned=False)
         for member in members
-        if member.name in left and not (member.tags.nostream or member.tags.replicatefrom in left)
-        if required.star or standby_name(member.name).lower() in wanted
+        if member.name in remaining and not (member.tags.nostream or member.tags.replicatefrom in remaining)
+        if required.star or standby_name(member.name).lower() in wanted  # `star` means that any name matches.
     ]
     if sum(answer.works is True for answer in answers) >= required.count:
         return _YES
-    own = {standby_name(member.name).lower() for member in members}
-    connected = {sender.lower() for sender, _ in now.status(now.cluster.leader_name or "").senders} - own
-    others = [
-        _not_checked(what, f"{each} is not a member") for each in sorted(connected) if required.star or each in wanted
+    member_names = {standby_name(member.name).lower() for member in members}
+    foreign = {sender.lower() for sender, _ in now.status(now.cluster.leader_name or "").senders} - member_names
+    outsiders = [
+        _not_checked(what, f"{each} is not a member") for each in sorted(foreign) if required.star or each in wanted
     ]
-    if len(possible := [answer for answer in (*answers, *others) if answer.works is not False]) >= required.count:
+    if len(possible := [answer for answer in (*answers, *outsiders) if answer.works is not False]) >= required.count:
         return _worst(possible)
     cause = f"too few standbys would be left for synchronous_standby_names = '{value}'"
     return Answer(False, cause, (*(result for answer in answers for result in answer.results), _TOO_FEW_STANDBYS()))
 
 
-def _confirms(now: Situation, standby: Member, primary: Member, *, planned: bool) -> Answer:
+def _would_confirm(now: Situation, standby: Member, primary: Member, *, planned: bool) -> Answer:
     """Return whether `standby` would confirm the commits of `primary` in a synchronous mode."""
     name, leader = standby.name, now.cluster.leader_name
     # The former leader takes its successor's place in `/sync`, and keeps it while no other standby is eligible.
@@ -309,10 +302,10 @@ def _confirms(now: Situation, standby: Member, primary: Member, *, planned: bool
     permitted = cross_site.permits(now.settings.synchronous_cross_site, primary.site, standby.site)
     if not (permitted or standby.state == MISSING or standby.diverged):
         return Answer(False, f"synchronous_cross_site excludes {name}")
-    return _streams(now, standby, primary, planned=planned)
+    return _would_stream(now, standby, primary, planned=planned)
 
 
-def _streams(now: Situation, standby: Member, primary: Member, *, planned: bool) -> Answer:
+def _would_stream(now: Situation, standby: Member, primary: Member, *, planned: bool) -> Answer:
     """Return whether `standby` would stream from `primary`."""
     name, status, leader = standby.name, now.status(standby.name), now.cluster.leader_name
     if standby.state == MISSING or standby.diverged:
@@ -326,13 +319,13 @@ def _streams(now: Situation, standby: Member, primary: Member, *, planned: bool)
         failed += failed_probes.failures(now, name, [Need.START])
     if failed:
         return _because_of(failed)
-    late = None if planned else False
+    works_if_late = None if planned else False  # The following obstacles may pass by themselves; see `as_primary`.
     if standby.state in UNSEEN or (now.leader_serves and not standby.running):
-        return Answer(late, f"{name} is {standby.state if standby.state in UNSEEN else 'not running'}")
+        return Answer(works_if_late, f"{name} is {standby.state if standby.state in UNSEEN else 'not running'}")
     if standby.trouble or status.able is False:
-        return Answer(late, f"{name} cannot write")
+        return Answer(works_if_late, f"{name} cannot write")
     if status.replay_paused or status.replay_delayed:
-        return Answer(late, f"the replay on {name} is {'paused' if status.replay_paused else 'delayed'}")
+        return Answer(works_if_late, f"the replay on {name} is {'paused' if status.replay_paused else 'delayed'}")
     if any(found.id == threats.PASSWORD_FILE.id for found in now.inspection(name).findings):
         return _not_checked(f"whether {name} could reconnect", "it cannot write its password file")
     return _probe_passed(now, name, Need.REPLICATION, primary.name)
@@ -359,32 +352,32 @@ def after_loss_of_leader(now: Situation, candidacies: Sequence[Candidacy]) -> An
     leader = now.cluster.leader_name
     event = f"if {leader} fails" if leader else "after the election"
     # Which streaming standby has the most WAL changes with every commit.
-    names = [c.name for c in candidacies if c.able or (leader and c.yields_to and now.status(c.name).streaming)]
+    electable = [c.name for c in candidacies if c.able or (leader and c.yields_to and now.status(c.name).streaming)]
     if now.paused:
-        return _after(now, event, Answer(False, "the cluster is paused"))
-    if not names:
+        return _with_event(now, event, Answer(False, "the cluster is paused"))
+    if not electable:
         remedy = "To see what keeps each standby from being promoted, run: patronictl explain CLUSTER"
         result = replace(NO_CANDIDATE, severity=Severity.WARNING, degrades=True, remedy=remedy)
         result = replace(result, transient=False, symptom=True)
-        return _after(now, event, _because_of([result]))
+        return _with_event(now, event, _because_of([result]))
     # What stops writes now in the whole cluster says nothing about a failover.
     obstacles = [result for result in _obstacles(now) if result.member or result.effect is Effect.AFTER_FAILURE]
-    answers = {name: _worst(list(_as_successor(now, name, obstacles))) for name in names}
+    answers = {name: _worst(list(_as_successor(now, name, obstacles))) for name in electable}
     failing = [name for name, answer in answers.items() if answer.works is False]
     faults = [result for name in failing for result in answers[name].results if not result.is_symptom]
     found = _because_of(faults) if faults else _worst(list(answers.values()))
     dcs = _dcs_without(now, now.leader)
     if dcs.works is False and found.works is False:
-        return _after(now, event, Answer(False, f"{dcs.cause} and {found.cause}", dcs.results + found.results))
-    if leader and 0 < len(failing) < len(names):
+        return _with_event(now, event, Answer(False, f"{dcs.cause} and {found.cause}", dcs.results + found.results))
+    if leader and 0 < len(failing) < len(electable):
         event += f" and {' or '.join(failing)} is elected"
-    return _after(now, event, _worst([dcs, found]))
+    return _with_event(now, event, _worst([dcs, found]))
 
 
 def _as_successor(now: Situation, name: str, obstacles: Sequence[CheckResult]) -> Iterator[Answer]:
     """Yield whether this member's commits return, whether it gets the lock and the clients, and its votes."""
     yield as_primary(now, name, [now.cluster.leader_name or ""])
-    yield _despite([result for result in obstacles if result.member in (None, name)])
+    yield _given_obstacles([result for result in obstacles if result.member in (None, name)])
     sync = now.cluster.sync
     if now.settings.synchronous_mode == "quorum":
         voters = {
@@ -400,10 +393,10 @@ def _as_successor(now: Situation, name: str, obstacles: Sequence[CheckResult]) -
 
 def _after_loss_of_standby(now: Situation, standby: Member) -> Answer:
     answers = _dcs_without(now, standby), as_primary(now, now.cluster.leader_name or "", [standby.name])
-    return _after(now, f"if {standby.name} fails", _worst(answers))
+    return _with_event(now, f"if {standby.name} fails", _worst(answers))
 
 
-def _after(now: Situation, event: str, answer: Answer) -> Answer:
+def _with_event(now: Situation, event: str, answer: Answer) -> Answer:
     certain, possible = ("replication stops", "replication") if now.standby_cluster else ("writes stop", "writes")
     return replace(answer, effect=f"{event}, {certain if answer.works is False else f'{possible} may stop'}")
 
@@ -413,8 +406,8 @@ def _dcs_without(now: Situation, lost: Member | None) -> Answer:
 
     Some layouts, such as that of Kubernetes, are never known. They are named as unchecked, and do not prevent a yes."""
     servers = now.dcs_servers
-    count = dcs_servers_on(now.cluster, lost, servers)
-    if count > max(0, threats.spare_servers(servers)):
+    lost_servers = dcs_servers_on(now.cluster, lost, servers)
+    if lost_servers > max(0, threats.spare_servers(servers)):
         down = "".join(f" without the witness {each.witness}" for each in servers if each.witness and each.error)
         return Answer(False, f"the DCS would have no majority{down}")
     if not (why := _why_machines_unknown(now, servers)):
@@ -432,7 +425,7 @@ def _why_machines_unknown(now: Situation, servers: Sequence[DcsServer]) -> str:
     if not all(server.hosts for server in servers):
         return "a proxy hides its servers"
     hosts = [hosts_of(member) for member in now.cluster.members]
-    if not hosts or set.intersection(*hosts):
+    if not hosts or set.intersection(*hosts):  # All members share a host.
         return ""
     for server in servers:
         count = sum(not own.isdisjoint(server.hosts) for own in hosts)

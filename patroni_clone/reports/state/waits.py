@@ -84,17 +84,17 @@ def with_primary(now: Situation, wall: datetime, cluster: str) -> Wait | None:
     if now.dcs_error or len(now.primaries) != 1:
         return None
     if now.paused:
-        choice = config_changes.refusal(cluster, now.cluster, {}) if Code.TIMELINE in now.status(name).vetoes else ""
-        return Wait("", f"{choice}.") if choice else None
+        refusal = config_changes.refusal(cluster, now.cluster, {}) if Code.TIMELINE in now.status(name).vetoes else ""
+        return Wait("", f"{refusal}.") if refusal else None
     if now.cluster.unlocked and now.status(name).dcs_error and not now.status(name).failsafe_active:
         return Wait("", f"No standby is promoted while it runs. Let {name} reach the DCS, or stop its PostgreSQL.")
     if wait := _unhealthy_leader(now, wall) or _blocked_port(now, name, cluster):
         return wait
-    if holders := [member.name for member in now.cluster.members if member.keeps_commits]:
-        loss = f"The primary lacks WAL of {listed(holders)}, so acknowledged commits may be missing."
+    if with_extra_commits := [member.name for member in now.cluster.members if member.keeps_commits]:
+        loss = f"The primary lacks WAL of {listed(with_extra_commits)}, so acknowledged commits may be missing."
         return Wait("", f"{loss} Save those rows before you reinitialize a member.")
-    commit = now.inspection(name).commit_wait
-    choosing = commit.seconds < settings.timing.ttl / 2 if commit else _has_next_standby(now, name)
+    commit_wait = now.inspection(name).commit_wait
+    choosing = commit_wait.seconds < settings.timing.ttl / 2 if commit_wait else _has_next_standby(now, name)
     if choosing:
         return None  # After a promotion or the loss of a standby, the primary needs a moment to choose another one.
     if settings.strict and waiting_commits(now):
@@ -132,16 +132,16 @@ def _unhealthy_leader(now: Situation, wall: datetime) -> Wait | None:
         return None
     if fault.why == CRASH_LOOP and now.status(leader.name).state == "running":
         return None  # It accepts writes between the crashes.
-    outlook = str(leader.trouble.get("outlook") or "")
+    outlook = str(leader.trouble.get("outlook") or "")  # The leader publishes what it expects to happen next.
     if fault.no_room:
         return Wait("", f"Free disk space on {leader.name}. Follow {RUNBOOK.format('A disk is full')}")
-    if not outlook or outlook.endswith("takes over"):
+    if not outlook or outlook.endswith("takes over"):  # It has yet to decide, or a standby will be promoted.
         return None
-    give_up = " To accept the loss of any commits and replication slots that only it has, turn its machine off."
+    turn_off = " To accept the loss of any commits and replication slots that only it has, turn its machine off."
     answers = [as_primary(now, name, [leader.name]) for name in successors(now, wall)]
     if answers and all(answer.works is False for answer in answers):
-        give_up += f" That alone does not restore writes, because {answers[0].cause}."
-    return Wait(f"{leader.name} keeps the leader lock ({outlook})", f"Repair {leader.name}.{give_up * bool(answers)}")
+        turn_off += f" That alone does not restore writes, because {answers[0].cause}."
+    return Wait(f"{leader.name} keeps the leader lock ({outlook})", f"Repair {leader.name}.{turn_off * bool(answers)}")
 
 
 def _blocked_port(now: Situation, primary: str, cluster: str) -> Wait | None:
@@ -161,17 +161,17 @@ def _election(now: Situation, cluster: str) -> Wait | None:
     """Return the wait of the standby whose promotion would lose the fewest commits."""
     members = now.all_members
     down = [m.name for m in members if m.state in (UNREACHABLE, MISSING)]
-    start = f"Start {listed(down)}. " if down else ""
+    first_steps = f"Start {listed(down)}. " if down else ""
     standbys = [m for m in members if now.status(m.name).state == "running" and not m.upgrade]
     if not standbys:
         stalled = (m.name for m in members if now.inspection(m.name).restore_command_seconds >= RESTORE_SECONDS)
         if name := next(stalled, ""):
             return Wait(
                 f"{name} cannot start until its restore_command returns",
-                f"{start}Repair the WAL archive. To give up the commits that only the archive may have, remove "
+                f"{first_steps}Repair the WAL archive. To give up the commits that only the archive may have, remove "
                 f"restore_command from the configuration, and restart the daemon of {name}.",
             )
-        action = start or next((result.remedy_for(cluster) for result in quotes.missing_data(now)), "")
+        action = first_steps or next((result.remedy_for(cluster) for result in quotes.missing_data(now)), "")
         return Wait("no running standby has the cluster's data", action) if action else None
     best = max(standbys, key=lambda member: _rank(now, member))
     if now.status(best.name).dcs_error:
@@ -179,7 +179,7 @@ def _election(now: Situation, cluster: str) -> Wait | None:
         force = _fill(_FORCE, max(others, key=lambda member: _rank(now, member)).name, cluster) if others else ""
         return Wait(f"{best.name} has the most WAL but cannot use the DCS", f"Let {best.name} reach the DCS. {force}")
     vetoes = now.status(best.name).vetoes
-    if Code.LOCK in vetoes:
+    if Code.LOCK in vetoes:  # It has found a former primary that the DCS does not list.
         return Wait(
             vetoes[Code.LOCK],
             f"Correct the DCS section, the namespace and the scope of {best.name}, and restart its daemon. If that "
@@ -188,15 +188,15 @@ def _election(now: Situation, cluster: str) -> Wait | None:
         )
     if best.name in (now.cluster.failsafe or ()):  # The consent that a listed member may have given expires.
         vetoes = {code: text for code, text in vetoes.items() if code != Code.FAILSAFE}
-    if Code.OUTDATED_DCS in vetoes:  # The DCS may not know them.
-        start = "Start all other members. "
+    if Code.OUTDATED_DCS in vetoes:  # An outdated DCS may not list all members that are down.
+        first_steps = "Start all other members. "
     if starting := [m.name for m in members if m.state in _STARTING and now.status(m.name).system_identifier]:
-        start += f"Wait for PostgreSQL to start on {listed(starting)}. "
+        first_steps += f"Wait for PostgreSQL to start on {listed(starting)}. "
     if rivals := _diverged_under_patroni(now, best, standbys):  # Any remedy may supply the vote that they lack.
-        start = _BAR_DIVERGED.format(names=listed(rivals)) + start
-    for code, (cause, action) in _VETOES.items():
+        first_steps = _BAR_DIVERGED.format(names=listed(rivals)) + first_steps
+    for code, (cause, action) in _VETOES.items():  # The first veto in the order of the table is reported.
         if code in vetoes:
-            return Wait(f"{best.name} is not promoted because {cause}", start + _fill(action, best.name, cluster))
+            return Wait(f"{best.name} is not promoted because {cause}", first_steps + _fill(action, best.name, cluster))
     return None
 
 
@@ -214,5 +214,6 @@ def _fill(template: str, name: str, cluster: str) -> str:
 
 
 def _rank(now: Situation, member: Member) -> tuple[bool, int, int, bool, bool]:
+    """Return a sort key that is highest for the standby whose promotion would lose the fewest commits."""
     status, in_sync = now.status(member.name), now.cluster.sync.lists(member.name, with_leader=True)
     return not member.diverged, status.timeline, status.position, in_sync, not member.tags.nofailover
