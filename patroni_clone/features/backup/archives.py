@@ -43,7 +43,7 @@ class StoredFile(Struct, frozen=True):
         return f"{self.segment}-{self.time:.0f}-{self.size}"
 
     def is_damaged(self, recorded: Collection[str]) -> bool:
-        return not self.size or (bool(recorded) and self.identity in recorded)
+        return not self.size or (bool(recorded) and self.identity in recorded)  # See `Repository.damaged_wal`.
 
 
 def is_segment_path(path: str) -> bool:
@@ -122,12 +122,12 @@ class Archive(Struct, frozen=True, dict=True):
 
     def segments_to(self, timeline: int) -> dict[int, tuple[int, float]]:
         """Return the timeline and the archiving time of each segment that a recovery along `timeline` would read."""
-        found: dict[int, tuple[int, float]] = {}
+        by_segment: dict[int, tuple[int, float]] = {}
         ends = [(line.timeline, line.lsn // self.segment_size) for line in self.timelines[timeline].history]
-        for number, end in (*ends, (timeline, math.inf)):
-            segments = self.timelines[number].segments
-            found.update((segment, (number, time)) for segment, time in segments.items() if segment < end)
-        return found
+        for ancestor, end in (*ends, (timeline, math.inf)):  # A fork's segment is read from the child.
+            segments = self.timelines[ancestor].segments
+            by_segment.update((segment, (ancestor, time)) for segment, time in segments.items() if segment < end)
+        return by_segment
 
 
 def effective_history(lines: Sequence[HistoryLine]) -> tuple[HistoryLine, ...]:
@@ -136,13 +136,13 @@ def effective_history(lines: Sequence[HistoryLine]) -> tuple[HistoryLine, ...]:
     PostgreSQL records the target timeline of a recovery as the parent, even if the recovery stopped on an ancestor of
     that timeline. The switch points then decrease, and the later one applies.
     """
-    kept: list[HistoryLine] = []
+    effective: list[HistoryLine] = []
     for line in lines:
-        ended = line.timeline
-        while kept and kept[-1].lsn >= line.lsn:
-            ended = kept.pop().timeline
-        kept.append(line if ended == line.timeline else replace(line, timeline=ended))
-    return tuple(kept)
+        ended_timeline = line.timeline
+        while effective and effective[-1].lsn >= line.lsn:
+            ended_timeline = effective.pop().timeline
+        effective.append(line if ended_timeline == line.timeline else replace(line, timeline=ended_timeline))
+    return tuple(effective)
 
 
 def read_archives(pgbackrest: PgBackRest, repository: Repository) -> tuple[Archive, ...]:
@@ -205,13 +205,13 @@ def _read_histories(numbers: Iterable[int], read: Callable[[str], str]) -> dict[
         if number in histories:
             continue
         name = history_name(number)
-        lines = parse_history(read(name), name)
+        lines = parse_history(read(name), name)  # Each line names an ancestor, and the LSN at which that ended.
         chain = [*(line.timeline for line in lines), number]
         if chain != sorted(set(chain)):
             raise BackupError(f"{name} in the archive is damaged, because its timelines do not increase")
         if lines:  # A file without lines only reserves the number.
-            for index, member in enumerate(chain):
-                histories[member] = histories.get(member) or effective_history(lines[:index])
+            for index, ancestor in enumerate(chain):
+                histories[ancestor] = histories.get(ancestor) or effective_history(lines[:index])
     return histories
 
 

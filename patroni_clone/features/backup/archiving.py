@@ -39,7 +39,7 @@ class ArchiveWatch:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._first, self._first_since = "", 0.0
+        self._oldest_ready, self._oldest_since = "", 0.0  # This file is first in the archiver's queue.
         self.state: Archiving | None = None
         self.position = 0
         """The LSN of the first segment that the server has not archived yet."""
@@ -52,23 +52,23 @@ class ArchiveWatch:
             ((on, failed, timeout, size, lsn),) = self._context.query(_STATE.format(current_lsn=current_lsn))
             directory = status_directory(server.settings.wal_dir)
             names = sorted(os.listdir(directory))
-            first = next((name.removesuffix(".ready") for name in names if name.endswith(".ready")), "")
-            if first != self._first:
-                self._first, self._first_since = first, time.monotonic()
-            stalled = time.monotonic() - self._first_since >= STALLED_SECONDS
-            failed_wal = first if on and (failed or stalled) else ""
+            oldest_ready = next((name.removesuffix(".ready") for name in names if name.endswith(".ready")), "")
+            if oldest_ready != self._oldest_ready:
+                self._oldest_ready, self._oldest_since = oldest_ready, time.monotonic()
+            stalled = time.monotonic() - self._oldest_since >= STALLED_SECONDS
+            failed_wal = oldest_ready if on and (failed or stalled) else ""
 
             # A status file is created when its segment is complete, and keeps its time when it is renamed.
             segments = list(filter(_SEGMENT_STATUS.fullmatch, names))
             waiting = next((name for name in segments if name.endswith(".ready")), "")
-            done = max((name for name in segments if on and (not waiting or name < waiting)), default="")
+            last_archived = max((name for name in segments if on and (not waiting or name < waiting)), default="")
             self.position = segment_start(waiting, size) if waiting else lsn - lsn % size
             self.segment_size = size
             self.state = Archiving(
                 on=on,
                 failing_since=self._failing_since(failed_wal),
                 failed_wal=failed_wal,
-                until=max(_status_time(directory, done), self.state.until if self.state else 0),
+                until=max(_status_time(directory, last_archived), self.state.until if self.state else 0),
                 waiting_since=_status_time(directory, waiting),
                 timeout=timeout,
             )
@@ -95,12 +95,12 @@ class StandbyPermission:
 
     def __init__(self, context: Context) -> None:
         self._context, self._due_at = context, float("-inf")
-        self._checked: object = None
+        self._checked_inputs: object = None
 
     def is_needed(self, settings: Settings) -> bool:
         """Return True if the check is due, or if something has changed that may alter its result."""
         running = settings.enabled and self._context.server.state is PgState.RUNNING
-        return running and (time.monotonic() >= self._due_at or self._inputs(settings) != self._checked)
+        return running and (time.monotonic() >= self._due_at or self._inputs(settings) != self._checked_inputs)
 
     def _inputs(self, settings: Settings) -> object:
         view, server = self._context.state.view, self._context.server
@@ -109,7 +109,7 @@ class StandbyPermission:
 
     def update(self, settings: Settings) -> None:
         """Repeat the check. This waits for the repository."""
-        self._checked, self._due_at = self._inputs(settings), time.monotonic() + _CHECK_SECONDS
+        self._checked_inputs, self._due_at = self._inputs(settings), time.monotonic() + _CHECK_SECONDS
         context, tool = self._context, PgBackRest(settings)
         with suppress(BackupError, OSError):  # The primary repeats the check, and reports its errors.
             repository = tool.info()
@@ -118,7 +118,7 @@ class StandbyPermission:
                 return
             ownership.permit_archiving(settings, context.server.settings.data_dir, not why)
             if not why and self._name_successor(tool, repository):
-                self._due_at = time.monotonic() + _RECHECK_SECONDS
+                self._due_at = time.monotonic() + _RECHECK_SECONDS  # Nothing is left to do, so check less often.
 
     def _name_successor(self, tool: PgBackRest, repository: Repository) -> bool:
         """In a demoted cluster, allow the cluster that it follows to continue the stanza. Raises BackupError.
@@ -126,7 +126,7 @@ class StandbyPermission:
         Return False if that must be repeated, because no server of the other cluster has responded."""
         server, obs, last = self._context.server, self._context.state.last, repository.last_by_daemon
         if server.role is not Role.STANDBY_LEADER or obs is None or last is None or last.cluster != tool.settings.scope:
-            return True
+            return True  # Only the standby leader of the cluster that owns the stanza names a successor.
         source = remote.member(obs)
         for host in each_host(source) if source.conn_kwargs else ():
             conn = {**address(host, server.settings.replication), "replication": "1"}

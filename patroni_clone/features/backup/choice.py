@@ -1,4 +1,7 @@
-"""Chooses the backup and the timeline for a restore, or refuses the target. This module does no I/O."""
+"""Chooses the backup and the timeline for a restore, or refuses the target. This module does no I/O.
+
+`choose` selects the archive, the timeline and the backup, in that order. A `Succession` (see `timelines`) is one
+archive with what is known about its timelines, and `number` is always a timeline."""
 
 from __future__ import annotations
 
@@ -105,8 +108,8 @@ def _succession_for(candidates: Sequence[Succession], target: Target) -> Success
         found = next((s for s in reversed(candidates) if s.archive.began <= target.time), candidates[0])
     elif target.kind == "lsn":  # The positions keep growing through an upgrade and its rollback.
         system_id = found.archive.database.system_identifier
-        same = (s for s in reversed(candidates) if s.archive.database.system_identifier == system_id)
-        found = next((s for s in same if any(b.stop_lsn <= target.lsn for b in s.archive.backups)), found)
+        same_cluster = (s for s in reversed(candidates) if s.archive.database.system_identifier == system_id)
+        found = next((s for s in same_cluster if any(b.stop_lsn <= target.lsn for b in s.archive.backups)), found)
     if not found.own or not found.archive.backups:
         raise _OutsidePeriod(f"The archive {found.archive.database.archive_id}, which has the target, has no backup")
     return found
@@ -124,7 +127,7 @@ def _timeline_for(succession: Succession, target: Target) -> int:
         candidates = _timelines_with(succession, target.lsn)
     else:
         candidates = succession.at(target.time if target.kind == "time" else math.inf)
-    if len(candidates) > 1:
+    if len(candidates) > 1:  # Never guess between timelines.
         reason = (
             f"LSN {target.value} exists on several timelines"
             if target.kind == "lsn"
@@ -135,8 +138,8 @@ def _timeline_for(succession: Succession, target: Target) -> int:
         raise TargetError(f"{reason}. Choose one with --timeline:{listed}")
     number = candidates[0]
     if target.kind == "lsn" and target.lsn < succession.archive.end_of(number):
-        return number
-    return succession.continuation(number)[-1]
+        return number  # The timeline's own segments contain the target.
+    return succession.continuation(number)[-1]  # The target may be in a segment that only a successor has archived.
 
 
 def _timelines_with(succession: Succession, lsn: int) -> list[int]:
@@ -199,11 +202,11 @@ def _backups_for(succession: Succession, number: int, target: Target, label: str
         return [_named_backup(backups, label, number)]
     archive = succession.archive
     segments, size = archive.intact(archive.segments_to(number)), archive.segment_size
-    first = backups[-1].start_lsn // size
-    while first - 1 in segments:
-        first -= 1
-    connected = [backup for backup in backups if backup.start_lsn // size >= first]
-    if last_before_gap(segments, first) < (backups[-1].stop_lsn - 1) // size:
+    first_segment = backups[-1].start_lsn // size
+    while first_segment - 1 in segments:  # Go back to the last gap before the newest backup.
+        first_segment -= 1
+    connected = [backup for backup in backups if backup.start_lsn // size >= first_segment]
+    if last_before_gap(segments, first_segment) < (backups[-1].stop_lsn - 1) // size:
         return backups[-1:]  # `_choice` explains that its WAL is missing.
     # The position of a restore point is unknown, so all the WAL after the last gap must be searched.
     ordered = sorted(connected if target.kind == "name" else reversed(connected), key=lambda backup: backup.damaged)
@@ -231,33 +234,33 @@ def _check_end(succession: Succession, number: int, target: Target) -> None:
         if target.lsn >= end:
             raise _OutsidePeriod(f"LSN {target.value} is after the end of the WAL of timeline {number}. {remedy}")
     elif target.kind == "time" and segments and not is_open:
-        archived = segments[max(segments)][1]
-        if target.time > archived + 1 and not any(other > number for other in succession.own):
+        archived_at = segments[max(segments)][1]
+        if target.time > archived_at + 1 and not any(other > number for other in succession.own):
             raise _OutsidePeriod(
                 f"The target is after the end of the WAL of timeline {number}, whose last segment was archived on "
-                f"{format_time(archived)}. {remedy}"
+                f"{format_time(archived_at)}. {remedy}"
             )
 
 
 def _choice(succession: Succession, number: int, backup: Backup, target: Target) -> Choice:
     archive, notes = succession.archive, []
-    size, segments = archive.segment_size, archive.segments_to(number)
-    last = max(segments, default=0)
-    reachable = last_before_gap(archive.intact(segments), backup.start_lsn // size)
-    if reachable < (backup.stop_lsn - 1) // size:
+    size, segments = archive.segment_size, archive.segments_to(number)  # Each value is (timeline, archived at).
+    last_segment = max(segments, default=0)
+    last_read = last_before_gap(archive.intact(segments), backup.start_lsn // size)
+    if last_read < (backup.stop_lsn - 1) // size:
         raise TargetError(
             f"The backup {backup.label} cannot be restored, because the archive lacks its WAL segment "
-            f"{segment_name(backup.timeline, (reachable + 1) * size, size)}. Choose a time before that backup ended, "
+            f"{segment_name(backup.timeline, (last_read + 1) * size, size)}. Choose a time before that backup ended, "
             "or an older backup with --backup"
         )
-    beyond = _may_follow(target, (reachable + 1) * size, segments[reachable][1])
-    if beyond and reachable + 1 not in segments and not (target.kind == "time" and succession.is_open(number)):
-        _check_fork(archive, number, segments[reachable][0], reachable + 1)
-    if beyond and reachable < last:
-        missing = segment_name(segments[reachable][0], (reachable + 1) * size, size)
+    may_need_more = _may_follow(target, (last_read + 1) * size, segments[last_read][1])
+    if may_need_more and last_read + 1 not in segments and not (target.kind == "time" and succession.is_open(number)):
+        _check_fork(archive, number, segments[last_read][0], last_read + 1)
+    if may_need_more and last_read < last_segment:
+        missing = segment_name(segments[last_read][0], (last_read + 1) * size, size)
         notes.append(
             f"The archive has a gap at the WAL segment {missing}, so no commit after "
-            f"{format_time(segments[reachable][1] + 1)} can be restored from this backup."
+            f"{format_time(segments[last_read][1] + 1)} can be restored from this backup."
         )
     return Choice(
         backup=backup.label,
@@ -265,7 +268,7 @@ def _choice(succession: Succession, number: int, backup: Backup, target: Target)
         target_timeline=_target_timeline(backup, number),
         system_id=archive.database.system_identifier,
         version=archive.database.version,
-        wal_end=(reachable if target.kind == "latest" else last) * size,
+        wal_end=(last_read if target.kind == "latest" else last_segment) * size,
         closed=succession.is_closed(number),
         notes=(*notes, *_notes(succession, number, backup, target)),
     )

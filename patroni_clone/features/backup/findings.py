@@ -175,17 +175,17 @@ def age_limit(settings: Settings) -> int:
 def contribution(cluster: Cluster, now: float) -> Contribution:
     """Return what backups and a restore add to the overall state."""
     restoring = {member.name: found for member in cluster.members if (found := restore_status(cluster, member))}
-    needed = list(needed_action(cluster))
-    problems = [*(result for _, result in restoring.values()), *needed, *backup_problems(cluster, now)]
+    actions = list(needed_action(cluster))
+    problems = [*(result for _, result in restoring.values()), *actions, *backup_problems(cluster, now)]
     states = {name: state for name, (state, _) in restoring.items()}
-    obstacle = needed[0] if needed and not (cluster.restore and cluster.restore.pending) else None
+    obstacle = actions[0] if actions and not (cluster.restore and cluster.restore.pending) else None
     return Contribution(problems, tuple(backup_notes(cluster, now)), states, _outage(cluster), obstacle)
 
 
 # ---------------------------------------------------------------- backups
 
 
-def _report(cluster: Cluster) -> Report | None:
+def _report_if_enabled(cluster: Cluster) -> Report | None:
     return leader_report(cluster) if shared_settings(cluster).enabled else None
 
 
@@ -212,7 +212,7 @@ def _problems_without_backups(cluster: Cluster) -> Iterator[CheckResult]:
 
 def backup_notes(cluster: Cluster, now: float) -> Iterator[str]:
     """Yield a sentence about the last usable backup, and one about a running backup."""
-    report = _report(cluster)
+    report = _report_if_enabled(cluster)
     if shared_settings(cluster).enabled and _dynamic(cluster).standby_cluster is not None:
         yield "This standby cluster takes no backups and archives no WAL, so its primary cluster must do that."
     if report is not None and report.restore_limit:
@@ -237,7 +237,7 @@ def backup_notes(cluster: Cluster, now: float) -> Iterator[str]:
 
 def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
     """Check the leader's report. Only failing archiving and a gap degrade the cluster."""
-    report = _report(cluster)
+    report = _report_if_enabled(cluster)
     if not shared_settings(cluster).enabled:
         yield from _problems_without_backups(cluster)
     if report is None:
@@ -267,12 +267,12 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
         yield _NO_BACKUP(remedy=remedy)
     elif last is not None and now - last.stopped > age_limit(shared_settings(cluster)):
         yield _OLD_BACKUP(duration=_duration(now - last.stopped), remedy=remedy)
-    served = any(SERVER_FIELD in member.data for member in cluster.members)
-    if served and report.standby_failure:
+    uses_standbys = any(SERVER_FIELD in member.data for member in cluster.members)
+    if uses_standbys and report.standby_failure:
         yield _FROM_PRIMARY(error=report.standby_failure)
     if last is not None and last.checksum_errors:
         standby = ". If patronictl events shows that a standby supplied the files, reinitialize that standby instead"
-        yield _CHECKSUM_ERRORS(label=last.label, stanza=report.stanza, standby=standby if served else "")
+        yield _CHECKSUM_ERRORS(label=last.label, stanza=report.stanza, standby=standby if uses_standbys else "")
     for each in report.further:
         if problem := _further_problem(each, now, age_limit(shared_settings(cluster))):
             yield _FURTHER_REPOSITORY(number=each.repository, problem=problem)
@@ -315,13 +315,13 @@ def restore_status(cluster: Cluster, member: Member) -> tuple[str, CheckResult] 
     """Return the state and the explanation of a member that a restore has taken out of service, or None."""
     key = cluster.restore
     if key is not None and key.pending and key.member == member.name:
-        return _STATES.get(key.phase, "restoring"), _pending(key)
+        return _STATES.get(key.phase, "restoring"), _describe_pending(key)
     if member.data.get("restore") == _DISCARDED:
-        return _DISCARDED, _DISCARDED_DATA(member.name)
+        return _DISCARDED, _DISCARDED_DATA(member.name)  # A committed restore has discarded this member's data.
     return None
 
 
-def _pending(key: Restore) -> CheckResult:
+def _describe_pending(key: Restore) -> CheckResult:
     target, commit = key.plan.target, key.reached.last_commit
     reached = f" (last commit at {format_time(commit)})" if commit else ""
     if key.phase == RestorePhase.FAILED:
@@ -338,7 +338,7 @@ def needed_action(cluster: Cluster) -> Iterator[CheckResult]:
     key = cluster.restore
     if key is None or not (key.pending or key.phase == RestorePhase.COMMITTED):
         empty = {member.role for member in cluster.members} == {"uninitialized"}
-        waiting = any(member.data.get("restore") == "needed" for member in cluster.members)
+        waiting = any(member.data.get("restore") == "needed" for member in cluster.members)  # See `restore.facts`.
         if empty and not cluster.leader_name and (waiting or (cluster.initialize and shared_settings(cluster).enabled)):
             yield _RESTORE_NEEDED()
     elif key.member not in cluster.by_name:

@@ -29,8 +29,8 @@ def abandoned_ends(restore: Restore | None) -> tuple[str, ...]:
     """Return the recorded ends of the timelines that the cluster has left. Without a commit, it may continue them."""
     if restore is None:
         return ()
-    first = f"{restore.first_timeline(restore.plan.system_identifier):08X}"
-    return tuple(end for end in restore.plan.archive_ends if end.partition("/")[2] < first)
+    first_timeline = f"{restore.first_timeline(restore.plan.system_identifier):08X}"
+    return tuple(end for end in restore.plan.archive_ends if end.partition("/")[2] < first_timeline)
 
 
 def other_owner(settings: Settings, repository: Repository) -> str:
@@ -98,7 +98,7 @@ def _remedy(owner: str) -> str:
 def permit_archiving(settings: Settings, data_dir: str, permitted: bool) -> None:
     """Create or remove the file that `archive_command` tests. Raises OSError."""
     path = Path(permission_file(settings, data_dir))
-    if permitted == settings.needs_permission:
+    if permitted == settings.needs_permission:  # The file either permits or forbids; see `permission_file`.
         path.touch(0o600)
     else:
         path.unlink(missing_ok=True)

@@ -78,8 +78,8 @@ def limited_restore_command(settings: Settings, data_dir: str) -> str:
     for eight minutes if S3 is unreachable. Backups and pg_rewind do not copy the directory that holds the marker."""
     marker = shlex.quote(os.path.join(data_dir, "pg_stat_tmp", "archive_timed_out")).replace("%", "%%")
     fetch = f"{KILL_AFTER} {settings.fetch_timeout} {restore_command(settings, data_dir)}"
-    note = f"[ $? -lt 124 ] || touch {marker}; exit 1"
-    return f'[ -z "$(find {marker} -mmin -1 2>/dev/null)" ] && {{ {fetch} || {{ {note}; }}; }}'
+    mark_timeout = f"[ $? -lt 124 ] || touch {marker}; exit 1"  # `timeout` exits with 124 or more.
+    return f'[ -z "$(find {marker} -mmin -1 2>/dev/null)" ] && {{ {fetch} || {{ {mark_timeout}; }}; }}'
 
 
 def standby_command(settings: Settings, data_dir: str) -> str:
@@ -288,7 +288,7 @@ class PgBackRest:
 
 
 def _failure(command: str, done: Completed) -> str:
-    if done.code is None:  # The last line is the explanation of `Commands`.
+    if done.code is None:  # The program did not exit by itself, and `Commands` has added a line that explains why.
         return without_secrets(done.tail(1))
     errors = (done.code == _NO_SERVER and _UNUSABLE_SERVER.findall(done.stderr)) or _ERROR.findall(done.stderr)
     reason = without_secrets(errors[-1] if errors else done.tail(1))

@@ -64,18 +64,18 @@ def with_reachable_repository(settings: Settings) -> Settings:
 
     The selected repository stays, unless it fails, is silent or is empty, and another one has a full backup. One that
     has only WAL stays too, because a restore from another one would not see a timeline that only it has."""
-    found = _configured(settings)
-    if len(found) < 2:
-        return settings.of_repository(found[0]) if found and settings.repository else settings
-    chosen = found[0]
-    for number in found:
+    configured = _configured(settings)
+    if len(configured) < 2:  # There is nothing to choose from.
+        return settings.of_repository(configured[0]) if configured and settings.repository else settings
+    chosen = configured[0]
+    for number in configured:
         done = Commands().run(_listing(settings, number, "backup", _FULL_BACKUPS))
-        if done.ok and not without_warnings(done.stdout).strip() and number == found[0]:
+        if done.ok and not without_warnings(done.stdout).strip() and number == configured[0]:
             done = Commands().run(_listing(settings, number, "archive", _ARCHIVES))
         if done.ok and without_warnings(done.stdout).strip():
             chosen = number
             break
-    return replace(settings, repository=chosen, further=tuple(number for number in found if number != chosen))
+    return replace(settings, repository=chosen, further=tuple(number for number in configured if number != chosen))
 
 
 def fallback_note(settings: Settings) -> str:
@@ -144,7 +144,7 @@ def recovery_command(settings: Settings, data_dir: str, markers: str, *, to_end:
         return pgbackrest.restore_command(settings, data_dir)
     calls = [f'get {n} {answer_seconds(settings)} {settings.fetch_timeout} || l="$l {n}"' for n in numbers(settings)]
     if not to_end:
-        calls.insert(1, "selected=$l")
+        calls.insert(1, "selected=$l")  # `$l` lists those that have not answered, so far only the selected one.
         calls.append('[ "$selected" ] || [ -e "${m}%f" ] || { touch "${m}%f"; exit 1; }')
     seconds = max(int(pgbackrest.TIMEOUT), settings.fetch_timeout)
     calls.append(f'for r in $l; do get $r {seconds} 0 || touch "$m$r"; done')

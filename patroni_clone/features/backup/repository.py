@@ -146,7 +146,7 @@ def parse_info(stanza: str, output: str) -> Repository:
             return Repository(stanza=stanza)
         codes = {repo["key"]: repo["status"]["code"] for repo in found.get("repo") or ()}
         number, *others = sorted(codes) or [1]
-        unused = tuple(other for other in others if codes[other])
+        unused = tuple(other for other in others if codes[other])  # Any status but `ok` (0) means no backup.
         return replace(_repository(found), number=number, others=tuple(others), unused=unused)
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise BackupError(
@@ -155,20 +155,20 @@ def parse_info(stanza: str, output: str) -> Repository:
 
 
 def _repository(entry: Mapping[str, Any]) -> Repository:
-    first = min(entry.get("repo") or [{"key": 1, "status": entry["status"]}], key=lambda repo: repo["key"])
-    if first["status"]["code"] in _MISSING:
+    first_repo = min(entry.get("repo") or [{"key": 1, "status": entry["status"]}], key=lambda repo: repo["key"])
+    if first_repo["status"]["code"] in _MISSING:
         return Repository(stanza=entry["name"])
-    if first["status"]["code"] not in _READABLE:
-        message = first["status"]["message"]
+    if first_repo["status"]["code"] not in _READABLE:
+        message = first_repo["status"]["message"]
         if "unable to load info file" in message and re.search("(Crypto|Format)Error", message):
-            option = f"repo{first['key']}-cipher-type"
+            option = f"repo{first_repo['key']}-cipher-type"
             message = f"its info file is damaged or cannot be decrypted. Check {option} and the passphrase"
         raise BackupError(f"The repository cannot be read: {without_secrets(message)}")
 
-    def in_first(name: str) -> list[Mapping[str, Any]]:
-        return [item for item in entry[name] if item.get("database", item)["repo-key"] == first["key"]]
+    def in_first_repo(name: str) -> list[Mapping[str, Any]]:
+        return [item for item in entry[name] if item.get("database", item)["repo-key"] == first_repo["key"]]
 
-    archives = {archive["database"]["id"]: archive for archive in in_first("archive")}
+    archives = {archive["database"]["id"]: archive for archive in in_first_repo("archive")}
     databases = (
         Database(
             id=database["id"],
@@ -177,18 +177,18 @@ def _repository(entry: Mapping[str, Any]) -> Repository:
             first_wal=archives.get(database["id"], {}).get("min") or "",
             last_wal=archives.get(database["id"], {}).get("max") or "",
         )
-        for database in in_first("db")
+        for database in in_first_repo("db")
     )
-    online = [backup for backup in in_first("backup") if backup["archive"]["stop"]]
+    online = [backup for backup in in_first_repo("backup") if backup["archive"]["stop"]]  # Offline ones have no WAL.
     damaged = {backup["label"] for backup in online if lookup(backup, f"annotation.{DAMAGED}")}
-    keys = {key for backup in online for key in backup.get("annotation") or ()}
+    annotations = {key for backup in online for key in backup.get("annotation") or ()}
     backups = (_backup(backup, damaged) for backup in online)
     return Repository(
         stanza=entry["name"],
         databases=tuple(sorted(databases, key=lambda database: database.id)),
         backups=tuple(sorted(backups, key=lambda backup: backup.stopped)),
         locked=bool(lookup(entry, "status.lock.backup.held")),
-        damaged_wal=tuple(sorted(key.removeprefix(DAMAGED_WAL) for key in keys if key.startswith(DAMAGED_WAL))),
+        damaged_wal=tuple(sorted(key.removeprefix(DAMAGED_WAL) for key in annotations if key.startswith(DAMAGED_WAL))),
     )
 
 

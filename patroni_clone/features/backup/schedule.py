@@ -50,8 +50,8 @@ def _has_left(repository: Repository, system_identifier: str, restore: Restore |
     assert repository.current is not None
     if restore is None or not restore.first_timeline(system_identifier):
         return False
-    known = any(database.system_identifier == system_identifier for database in repository.databases)
-    return known and any(end.partition("/")[0] == repository.current.archive_id for end in restore.plan.archive_ends)
+    stored = any(database.system_identifier == system_identifier for database in repository.databases)
+    return stored and any(end.partition("/")[0] == repository.current.archive_id for end in restore.plan.archive_ends)
 
 
 def foreign_stanza(repository: Repository, system_identifier: str) -> str:
@@ -87,15 +87,15 @@ def next_backup(
 
     With `gap`, WAL is missing after the last backup, so no later time can be restored until there is a new one."""
     fulls = [backup for backup in usable if backup.type == "full" and backup.timeline >= restored_timeline]
-    if not fulls or usable[-1] != repository.backups[-1]:
+    if not fulls or usable[-1] != repository.backups[-1]:  # pgBackRest would build on the newest backup.
         return Plan("full", _replacement_due_at(settings, repository, restored_timeline), required=True)
     due_at = slot_after(settings, usable[-1].stopped)
     last = repository.last_by_daemon
     if settings.scope and last is not None and last.cluster not in ("", settings.scope):
         due_at = 0  # Only a backup records that this cluster has taken over the stanza.
     # A backup starts slightly after its slot, so an exact comparison would postpone each full backup by one slot.
-    full = max(now, due_at) - fulls[-1].started >= settings.full_every - settings.every / 2
-    return Plan("full" if full else "incr", 0 if gap else due_at)
+    full_is_due = max(now, due_at) - fulls[-1].started >= settings.full_every - settings.every / 2
+    return Plan("full" if full_is_due else "incr", 0 if gap else due_at)
 
 
 def _replacement_due_at(settings: Settings, repository: Repository, restored_timeline: int) -> int:
@@ -116,8 +116,8 @@ def expiry_is_safe(settings: Settings, repository: Repository, kind: BackupType)
 
     The new backup may be the first bad one. So the only full backup is left for the next incremental one to expire."""
     fulls = [backup for backup in repository.backups if backup.type == "full"]
-    earlier = [backup.damaged for backup in fulls[:-1]]
-    if all(earlier[-_MOST_DAMAGED_FULLS:]) and not all(earlier):
+    earlier_damaged = [backup.damaged for backup in fulls[:-1]]
+    if all(earlier_damaged[-_MOST_DAMAGED_FULLS:]) and not all(earlier_damaged):
         return False  # The cause of the damage may persist, and the verification of the newest one waits for a day.
     replaces_only_full = kind == "full" and len(fulls) == 1
     return not protected_backup(repository) and not (replaces_only_full and settings.every < settings.full_every)

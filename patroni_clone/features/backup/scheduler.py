@@ -1,4 +1,7 @@
-"""Takes the backups on the primary. The loop's thread only starts threads here, and reads what they have found."""
+"""Takes the backups on the primary. The loop's thread only starts threads here, and reads what they have found.
+
+`after_cycle` starts `_work` when a repository is due to be read or a job (a requested backup) waits. `_step` then reads
+the repository, publishes a `Report`, and takes the backup that is due. `_watch` follows the archiver meanwhile."""
 
 from __future__ import annotations
 
@@ -99,7 +102,7 @@ class _Term:
         """Whether a backup was allowed to start in the last cycle."""
         self.read_at, self.read_position = 0.0, 0
         """When the repository was last read, and up to which segment the server had then archived."""
-        self.missing: Gap | None = None
+        self.missing: Gap | None = None  # This is the last gap that was found, even if it is not confirmed yet.
         self.missing_since = 0.0
         self.damaged: frozenset[str] = frozenset()
         """The labels that the members reported as damaged in the last cycle."""
@@ -123,7 +126,7 @@ class Scheduler:
         self._watcher = _Background("archive watch")
         self._checker, self._permission = _Background("stanza check"), StandbyPermission(context)
         self._term: _Term | None = None
-        self._inherited: LastBackup | None = None
+        self._last_published: LastBackup | None = None  # A new term reports this until it has read the repository.
         self._new_cluster = False
         """The cluster is being created or awaits its first promotion, so a missing stanza is no sign of a fault."""
         self._lock = threading.Lock()
@@ -137,10 +140,10 @@ class Scheduler:
         settings, server, view = context.settings(), context.snapshot(), context.state.view
         context.server.remarks.put("backup", *(settings.mistakes if settings.enabled else ()))
         if (report := leader_report(view)) is not None and report.known:
-            self._inherited, self._new_cluster = report.last, self._new_cluster and report.last is None
+            self._last_published, self._new_cluster = report.last, self._new_cluster and report.last is None
         elif context.state.view_at and not view.initialize and not server.system_identifier:
-            self._new_cluster = True
-        elif context.state.dynamic(view).standby_cluster is not None and not view.history:
+            self._new_cluster = True  # The DCS has been read, and neither it nor this member has a cluster.
+        elif context.state.dynamic(view).standby_cluster is not None and not view.history:  # It was never promoted.
             self._new_cluster = view.status.demotion is None and settings.stanza == settings.scope
         term = self._term
         if not settings.enabled or not context.is_primary():
@@ -148,11 +151,11 @@ class Scheduler:
                 self._checker.start(lambda: self._permission.update(settings))
             return self._end_term(_NOT_PRIMARY if settings.enabled else "backups have been disabled")
         identity = settings.stanza, server.system_identifier, server.timeline
-        known = server.in_recovery is False and all(identity)
-        if known and (term is None or identity != (term.settings.stanza, term.identifier, term.timeline)):
-            term = self._term = _Term(context, settings, self._inherited)
+        is_identified = server.in_recovery is False and all(identity)
+        if is_identified and (term is None or identity != (term.settings.stanza, term.identifier, term.timeline)):
+            term = self._term = _Term(context, settings, self._last_published)
         if term is None:
-            return None
+            return None  # The server has not reported its identifier and timeline as a primary yet.
         may_start = not busy and not self._obstacle(term)
         damaged = damaged_labels(view)
         changed = settings != term.settings or (may_start and not term.may_start) or damaged - term.damaged
@@ -165,9 +168,10 @@ class Scheduler:
         if context.server.disk_silent():
             return None
         self._watcher.start(lambda: self._watch(term))
-        due = min((term,) if term.report.excluded else term.all, key=lambda each: 0 if each.stale else each.wake_at)
-        if due.stale or time.time() >= due.wake_at or self._waiting_job():
-            self._worker.start(lambda: self._work(due))
+        # While WAL is withheld (`excluded`), only the first repository is read, which repeats the check of its owner.
+        soonest = min((term,) if term.report.excluded else term.all, key=lambda each: 0 if each.stale else each.wake_at)
+        if soonest.stale or time.time() >= soonest.wake_at or self._waiting_job():
+            self._worker.start(lambda: self._work(soonest))
         return None
 
     def report(self) -> Report | None:
@@ -203,7 +207,7 @@ class Scheduler:
         with self._lock:
             self._term = None
         if job := self._waiting_job():
-            self._update(job, state="failed", error=reason)
+            self._update_job(job, state="failed", error=reason)
 
     def _is_current(self, term: _Term) -> bool:
         return self._term is term.first and term in term.first.all
@@ -223,7 +227,7 @@ class Scheduler:
         with self._lock:
             return next((job for job in self._jobs.values() if job.state == "waiting"), None)
 
-    def _update(self, job: Job | None, **changes: Any) -> None:
+    def _update_job(self, job: Job | None, **changes: Any) -> None:
         with self._lock:
             if job is not None and job.id in self._jobs:
                 self._jobs[job.id] = replace(job, **changes)
@@ -239,28 +243,28 @@ class Scheduler:
         if before is None or (before.on, before.failed_wal) != (after.on, after.failed_wal):
             self._context.state.wake()
         # When archiving begins to fail, only reading the repositories shows which of several is the cause.
-        turned = before is not None and bool(before.failed_wal) != bool(after.failed_wal)
+        failure_toggled = before is not None and bool(before.failed_wal) != bool(after.failed_wal)
         for each in term.all:
-            if turned and (term.further or not after.failed_wal):
+            if failure_toggled and (term.further or not after.failed_wal):
                 each.stale = True
             elif term.archiving.position != each.read_position and each.report.failure is None:
                 each.wake_at = min(each.wake_at, each.read_at + _NEW_WAL_SECONDS)
 
     def _work(self, term: _Term) -> None:
         job = self._waiting_job()
-        self._update(job, state="running")
+        self._update_job(job, state="running")
         if job is not None:
             term = term.first.further.get(job.request.repository, term.first)
         term.stale, term.wake_at = False, time.time() + REFRESH_SECONDS
         term.read_at, term.read_position = time.time(), term.archiving.position
         try:
-            self._update(job, state="done", backup=self._step(term, job.request if job else None))
+            self._update_job(job, state="done", backup=self._step(term, job.request if job else None))
         except Refused as refusal:
             term.wake_at = min(term.wake_at, _next_reading(term))
-            self._update(job, state="failed", error=str(refusal))
+            self._update_job(job, state="failed", error=str(refusal))
         except Exception as error:
             self._fail(term, str(error))
-            self._update(job, state="failed", error=str(error))
+            self._update_job(job, state="failed", error=str(error))
             if not isinstance(error, BackupError):
                 raise
 
@@ -276,30 +280,31 @@ class Scheduler:
         usable, plan = self._assess(term, repository)
         if self._context.is_paused() or not self._is_current(term) or not self._context.is_primary():
             raise Refused(self._obstacle(term) or _NOT_PRIMARY)
-        with self._explaining(tool):
+        with self._blaming_old_version(tool):
             self._prepare_stanza(term, tool, repository)
         if request and request.since:
             for backup in usable:
                 if backup.started >= request.since and request.type in (None, backup.type):
                     term.stale = True
-                    return _summary(backup)
+                    return _summary(backup)  # An existing backup satisfies the request.
         if request is None and term.retry is None and plan.due_at > time.time():
             self._succeed(term, plan.due_at)
-            return None
+            return None  # No backup is requested, to be repeated or due.
         if obstacle := self._obstacle(term) or ("" if term.may_start else "the server is being stopped or restarted"):
             if term.retry is None:
-                term.report = replace(term.report, failure=None)
+                term.report = replace(term.report, failure=None)  # The repository was read, and no backup has failed.
             raise Refused(obstacle)
         if repository.locked and request is None:  # an operator or a killed daemon has started a backup
             term.wake_at = time.time() + _LOCKED_SECONDS
             return None
-        wanted = request.type if request else term.retry if plan.type != "full" else None
-        kind = "full" if plan.required else wanted or plan.type
+        # A full backup that is due replaces the retry of a failed one.
+        wanted_kind = request.type if request else term.retry if plan.type != "full" else None
+        kind = "full" if plan.required else wanted_kind or plan.type
         why = "An operator requested it." if request else _why_due(term.report, plan)
-        return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind), term.where)
+        return self._back_up_with_events(kind, why, lambda: self._back_up(term, tool, repository, kind), term.where)
 
     @contextmanager
-    def _explaining(self, tool: PgBackRest) -> Iterator[None]:
+    def _blaming_old_version(self, tool: PgBackRest) -> Iterator[None]:
         """Report a pgBackRest that is too old instead of the error that this causes."""
         try:
             yield
@@ -308,7 +313,7 @@ class Scheduler:
                 require_backups(tool, self._context.major_version())
             raise
 
-    def _reported(
+    def _back_up_with_events(
         self, kind: BackupType, why: str, back_up: Callable[[], tuple[LastBackup, str]], where: str
     ) -> LastBackup:
         """Take a backup, and record its beginning and its end for `patronictl events`."""
@@ -381,7 +386,7 @@ class Scheduler:
             known=True,
             last=last,
             standby_ready=not plan.required,
-            next_at=plan.due_at or min(term.report.next_at or now, now),
+            next_at=plan.due_at or min(term.report.next_at or now, now),  # A `due_at` of 0 means at once.
             gap=gap,
             damaged=next((backup.label for backup in repository.backups[-1:] if backup.damaged), ""),
             protected=schedule.protected_backup(repository),
@@ -411,7 +416,7 @@ class Scheduler:
                 "member. To create the stanza, run patronictl backup enable"
             )
 
-    def _back_up(self, term: _Term, tool: PgBackRest, before: Repository, kind: BackupType) -> tuple[LastBackup, str]:
+    def _back_up(self, term: _Term, tool: PgBackRest, previous: Repository, kind: BackupType) -> tuple[LastBackup, str]:
         """Take a backup. Return it with a sentence about the member that has supplied its files."""
         server, running = self._context.server, Running(type=kind, started=int(time.time()))
 
@@ -424,28 +429,28 @@ class Scheduler:
             return "" if self._is_current(term) else "backups have been disabled or moved to another stanza"
 
         on_progress(0)
-        term.retry = kind
+        term.retry = kind  # It stays set if this attempt fails.
         self._context.state.wake()
         # The history is missing from the archive if archiving was turned on after the last promotion.
         if os.path.exists(os.path.join(server.settings.wal_dir, history := history_name(term.timeline))):
             try:
                 tool.archive(server.settings.data_dir, history)
             except BackupError:  # The failure of one repository must not prevent the backups in another.
-                current = before.current.archive_id if before.current else ""
-                if not (term.first.further and tool.list_files(f"archive/{before.stanza}/{current}", f"^{history}$")):
+                current = previous.current.archive_id if previous.current else ""
+                if not (term.first.further and tool.list_files(f"archive/{previous.stanza}/{current}", f"^{history}$")):
                     raise
         expire = schedule.may_expire(term.settings, self._context.state.view.restore, time.time())
-        expire = expire and schedule.expiry_is_safe(term.settings, before, kind)
+        expire = expire and schedule.expiry_is_safe(term.settings, previous, kind)
 
         def run(standby: Sequence[str]) -> None:
             data_dir, conn = server.settings.data_dir, server.long_conn_kwargs()
             tool.backup(kind, data_dir, conn, on_progress, abort, expire=expire, standby=standby)
 
-        with self._explaining(tool):
+        with self._blaming_old_version(tool):
             source, failure = from_standby.back_up(tool.settings, self._context.state.view, run, abort)
         term.retry, term.report = None, replace(term.report, standby_failure=failure)
         usable, plan = self._assess(term, tool.info())
-        if not usable or usable[-1] in before.backups or plan.required:
+        if not usable or usable[-1] in previous.backups or plan.required:
             raise BackupError("pgBackRest has reported success, but the repository has no new usable backup")
         self._succeed(term, plan.due_at)
         return _summary(usable[-1]), source

@@ -66,7 +66,7 @@ class Knowledge(Struct, frozen=True):
         if primary_timeline is None and leader and leader.role == "primary" and leader.running:
             primary_timeline = leader.timeline and max(leader.timeline, cluster.timeline)
         promotions = {}
-        for row in cluster.history.rows if cluster.history else ():
+        for row in cluster.history.rows if cluster.history else ():  # A row is [timeline, LSN, reason, time, ...].
             ended_timeline, lsn, promoted_at = parse_int(row[0]), parse_int(row[1]), None
             with suppress(IndexError, TypeError, ValueError, OverflowError):
                 promoted_at = from_iso(row[3]).timestamp()
@@ -100,8 +100,9 @@ def in_history(backup: Backup, timeline: int, history: Sequence[HistoryLine]) ->
 class Succession:
     """The timelines of one archive that the cluster's primaries have written, and when each of them began.
 
-    `own` and `doubtful` are ascending lists, which is also the order in time, because a promotion takes a number above
-    all in the archive. The other timelines belong to copies. The evidence about a timeline has three grades:
+    `own` lists the cluster's timelines, and `doubtful` those that may be its own. The others belong to copies. Both
+    lists ascend, which is also the order in time, because a promotion takes a number above all in the archive. The
+    evidence about a timeline has three grades:
 
     * It is *confirmed* if the DCS or a backup by the daemon names it.
     * It is *proven* if it is confirmed, or is an ancestor of a confirmed one.
@@ -179,7 +180,7 @@ class Succession:
             if known.running and number > known.timeline:
                 continue  # The running primary has not reached this timeline.
             continues_own = bool(self.own) and self.continues(self.own[-1], number)
-            newer_than_dcs = 0 < known.timeline < number
+            newer_than_dcs = 0 < known.timeline < number  # The DCS names an earlier timeline as the cluster's.
             if number in self._confirmed_at:
                 self.own.append(number)
             elif number in self._contested:
@@ -189,11 +190,11 @@ class Succession:
             elif number in self._proven:
                 self.own.append(number)
             elif self._skipped_by_failover(number):
-                if continues_own:
+                if continues_own:  # Otherwise it belongs to a copy.
                     self.doubtful.append(number)
             elif continues_own and not newer_than_dcs and not self._has_other_candidate(number):
-                self.own.append(number)
-            elif self.own:
+                self.own.append(number)  # It has no record, but is the only continuation, as after a failover.
+            elif self.own:  # An unproven timeline before the cluster's first one enters neither list.
                 self.doubtful.append(number)
 
     def _has_other_candidate(self, number: int) -> bool:
@@ -235,11 +236,11 @@ class Succession:
             )
             recorded = self._recorded_start(timeline)
             if recorded is not None and recorded <= latest + _ARCHIVING_DELAY:
-                bounds[number] = _Bounds(recorded, recorded)
+                bounds[number] = _Bounds(recorded, recorded)  # The archive does not contradict the DCS.
             elif self._original_times and timeline.archived_at <= latest + _ARCHIVING_DELAY:
                 bounds[number] = _Bounds(min(timeline.archived_at, latest) - _ARCHIVING_DELAY, latest)
             else:
-                bounds[number] = _Bounds(-math.inf, latest)
+                bounds[number] = _Bounds(-math.inf, latest)  # Neither the DCS nor the file's time gives a lower bound.
         return bounds
 
     def _recorded_start(self, timeline: Timeline) -> float | None:
@@ -248,7 +249,7 @@ class Succession:
             if restore.timeline == timeline.number:
                 return restore.committed_at
         lsn, promoted_at = self.known.promotions.get(timeline.number, (0, None))
-        return promoted_at if timeline.fork in (0, lsn) else None
+        return promoted_at if timeline.fork in (0, lsn) else None  # Another LSN means another timeline.
 
     def began(self, number: int) -> _Bounds:
         """Return the earliest and the latest time at which a timeline may have become the primary's.
@@ -319,14 +320,14 @@ class Succession:
         backups_by_last_segment: dict[int, list[Backup]] = {}
         intact, last_segment = self.archive.intact(segments), -1
         for backup in self.backups_for(number):
-            if backup.start_lsn // size > last_segment:
+            if backup.start_lsn // size > last_segment:  # This backup is the first, or lies after a gap.
                 last_segment = last_before_gap(intact, backup.start_lsn // size)
             if not backup.damaged and last_segment >= (backup.stop_lsn - 1) // size:
                 backups_by_last_segment.setdefault(last_segment, []).append(backup)
         has_successor = self.is_closed(number) and number != self.own[-1]
         for last_segment, backups in backups_by_last_segment.items():
-            complete = has_successor and last_segment == max(segments)
-            end = math.inf if complete else self._end_time(segments, backups[-1], last_segment, last_commit)
+            reaches_successor = has_successor and last_segment == max(segments)
+            end = math.inf if reaches_successor else self._end_time(segments, backups[-1], last_segment, last_commit)
             yield Period(backups[0].stopped + 1, max(end, backups[-1].stopped + 1))
 
     def _end_time(
@@ -342,7 +343,7 @@ class Succession:
             committed_at = last_commit(segment_name(timeline, segment * size, size)) if searched else None
             if committed_at is None:
                 return archived_at
-            if committed_at:
+            if committed_at:  # With 0, this segment has no commit, so the search goes on.
                 return committed_at
         return 0
 

@@ -50,38 +50,38 @@ def enable(
     if settings.stanza != read_settings(dcs.name, {}, config).stanza:
         _check_no_restore(cluster)
     checks = _check_members(dcs, cluster, given.get("stanza", ""))
-    first = checks[leader_of(cluster).name]
+    on_leader = checks[leader_of(cluster).name]
     _confirm_replacement(checks, force)
-    _create_stanza(dcs, cluster, first)
-    _check_shared(dcs, cluster, first.stanza)
-    stanzas = first.repositories or {}
-    if len(stanzas) > 1 or "repositories" in section:
-        section["repositories"] = sorted(stanzas) if len(stanzas) > 1 else None
+    _create_stanza(dcs, cluster, on_leader)
+    _check_shared(dcs, cluster, on_leader.stanza)
+    stanzas = on_leader.repositories or {}
+    if len(stanzas) > 1 or "repositories" in section:  # `stanzas` has an entry for each repository.
+        section["repositories"] = sorted(stanzas) if len(stanzas) > 1 else None  # None removes the key.
     _write(dcs, config, {"backup": section, **_without_placeholder(config)})
     click.echo(
         f"Enabled a backup every {section['every']} and a full backup every {section['full_every']}, counted from "
         f"{settings.at // 3600:02}:{settings.at % 3600 // 60:02} UTC"
     )
     _restart_members(dcs, cluster, checks, restart, force)
-    _wait(dcs, lambda view: _is_archiving(view, first.stanza), "The primary does not archive its WAL yet")
-    before = leader_report(cluster)
-    if before is None or before.stanza != first.stanza or not before.standby_ready:  # Otherwise only the times change.
-        take_backup(dcs, BackupRequest("full", since=first.time))
-        _check_shared(dcs, dcs.read(), first.stanza)  # Only a new backup tells a repository from an exact copy of it.
-    _back_up_further(dcs, before, first)
+    _wait(dcs, lambda view: _is_archiving(view, on_leader.stanza), "The primary does not archive its WAL yet")
+    report = leader_report(cluster)  # If this earlier report had a usable backup, only the schedule has changed.
+    if report is None or report.stanza != on_leader.stanza or not report.standby_ready:
+        take_backup(dcs, BackupRequest("full", since=on_leader.time))
+        _check_shared(dcs, dcs.read(), on_leader.stanza)  # Only a new backup tells a repository from its exact copy.
+    _back_up_further(dcs, report, on_leader)
 
 
-def _back_up_further(dcs: ClusterConnection, before: Report | None, first: Check) -> None:
+def _back_up_further(dcs: ClusterConnection, report: Report | None, on_leader: Check) -> None:
     """Take a backup in each further repository that has none, or whose last attempt has failed."""
-    stanzas = first.repositories or {}
-    further = sorted(stanzas)[1:]
+    fingerprints = on_leader.repositories or {}
+    further = sorted(fingerprints)[1:]
     _wait(dcs, lambda view: _scheduled(view) == further, "The primary has not applied the list of repositories")
-    ready = {each.repository for each in (before.further if before else ()) if each.standby_ready and not each.failure}
+    ready = {each.repository for each in (report.further if report else ()) if each.standby_ready and not each.failure}
     for number in further:
-        if number not in ready or not stanzas[number]:
+        if number not in ready or not fingerprints[number]:  # Without a fingerprint, it had no stanza.
             click.echo(f"The schedule also includes repo{number}")
-            take_backup(dcs, BackupRequest(since=first.time, repository=number))
-            _check_shared(dcs, dcs.read(), first.stanza)
+            take_backup(dcs, BackupRequest(since=on_leader.time, repository=number))
+            _check_shared(dcs, dcs.read(), on_leader.stanza)
 
 
 def _scheduled(cluster: Cluster) -> list[int]:
@@ -165,7 +165,7 @@ def _check_members(dcs: ClusterConnection, cluster: Cluster, stanza: str, marker
 def _check_shared(dcs: ClusterConnection, cluster: Cluster, stanza: str) -> None:
     """Check that the leader may use the stanza, and that all members can read it. Raises ClickException."""
     leader, marker = leader_of(cluster), secrets.token_hex(8)
-    _ask(dcs, leader, CheckRequest("mark", stanza, marker))
+    _ask(dcs, leader, CheckRequest("mark", stanza, marker))  # With any marker, the members report a fingerprint.
     _check_members(dcs, cluster, stanza, marker)
 
 
@@ -184,8 +184,8 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
             "pgBackRest's file on every member. A directory must be on a file system that all of them mount"
         )
     for name, check in checks.items():
-        own, wanted = check.repositories or {}, checks[leader].repositories or {}
-        if own and wanted and (numbers := {number for number, _ in own.items() ^ wanted.items()}):
+        repos, leader_repos = check.repositories or {}, checks[leader].repositories or {}
+        if repos and leader_repos and (numbers := {number for number, _ in repos.items() ^ leader_repos.items()}):
             return (
                 f"{name} and {leader} do not share repo{min(numbers)}. Configure it in pgBackRest's files on every "
                 "member. A directory must be on a file system that all of them mount"
@@ -244,7 +244,7 @@ def _restart_members(
     _wait(dcs, all_pending, "Not all members have applied the configuration")
     click.echo(f"archive_mode requires a restart of {', '.join(names)}")
     in_place = all(member.name == cluster.leader_name or member.tags.nofailover for member in cluster.members)
-    if restart(dcs.session, dcs.name, in_place, force):
+    if restart(dcs.session, dcs.name, in_place, force):  # It returns an exit code.
         raise click.ClickException(
             "Backups are enabled, but begin only when all members have been restarted. To do that, repeat this command"
         )

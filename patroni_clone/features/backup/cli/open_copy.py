@@ -47,22 +47,22 @@ def inspect(session: Session, name: str | None, options: InspectOptions) -> None
     seconds = 0 if options.lifetime is None else _parse_lifetime(options.lifetime)
     dcs, cluster = open_cluster(session, name)
     named = choose_member(cluster, options.member) if options.member else None
-    holders = [named] if named else [holder for holder, _ in live_copies(cluster)]
-    copies = [(each, copy) for each in holders if (copy := ask(dcs, each, "GET", _PATH, State).live_copy)]
+    hosts = [named] if named else [host for host, _ in live_copies(cluster)]
+    copies = [(each, copy) for each in hosts if (copy := ask(dcs, each, "GET", _PATH, State).live_copy)]
     if target:
-        same = [each for each, copy in copies if copy.serves(target, timeline, backup)]
-        if not same:
-            for holder, copy in copies:
-                question = f"Close the copy on {holder.name}, which is restored to {escaped(copy.target)}?"
+        with_same_copy = [each for each, copy in copies if copy.serves(target, timeline, backup)]
+        if not with_same_copy:
+            for host, copy in copies:
+                question = f"Close the copy on {host.name}, which is restored to {escaped(copy.target)}?"
                 refusal = "That copy stays open. For a second one, name another standby with --member"
                 confirm(question, refusal, options.force)
-                _close(dcs, cluster, holder, copy)
+                _close(dcs, cluster, host, copy)
             archive_current_wal(dcs, cluster, target)
         body = {"to": target, "timeline": timeline, "backup": backup, "seconds": seconds}
-        _follow(dcs, cluster, *_begin(dcs, same or holders or _standbys(cluster), body))
+        _follow(dcs, cluster, *_begin(dcs, with_same_copy or hosts or _standbys(cluster), body))
     elif copies:
-        for holder, copy in copies:
-            (_close if options.close else _follow)(dcs, cluster, holder, copy)
+        for host, copy in copies:
+            (_close if options.close else _follow)(dcs, cluster, host, copy)
     else:
         _show_last(cluster, named)
 
@@ -94,7 +94,7 @@ def _begin(dcs: ClusterConnection, standbys: Sequence[Member], body: Mapping[str
             if copy := ask(dcs, standby, "POST", _PATH, State, body).copy:
                 return standby, copy
         except Refusal as refusal:
-            if refusal.status != 400 or "unknown field" not in refusal.reason:
+            if refusal.status != 400 or "unknown field" not in refusal.reason:  # An older daemon lacks `to`.
                 raise
     if not standbys:
         raise click.ClickException("A copy for inspection needs a streaming standby, and the cluster has none")
@@ -105,42 +105,42 @@ def _begin(dcs: ClusterConnection, standbys: Sequence[Member], body: Mapping[str
 
 
 def _await(
-    dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy, done: Callable[[Copy], object]
+    dcs: ClusterConnection, cluster: Cluster, host: Member, copy: Copy, is_done: Callable[[Copy], object]
 ) -> Copy:
     """Poll until the copy is closed, or `done` returns a true value. Raises ClickException."""
     progress, started = Progress(), copy.started
-    while not (copy.closed or done(copy)):
-        state = poll(dcs, holder, "verification", State, loop_seconds(cluster))
+    while not (copy.closed or is_done(copy)):
+        state = poll(dcs, host, "verification", State, loop_seconds(cluster))
         if state.copy is None or state.copy.started != started:
-            raise click.ClickException(f"The copy on {holder.name} has been closed or replaced meanwhile")
+            raise click.ClickException(f"The copy on {host.name} has been closed or replaced meanwhile")
         copy = state.copy
         progress.show(escaped(state.progress))
     return copy
 
 
-def _follow(dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy) -> None:
+def _follow(dcs: ClusterConnection, cluster: Cluster, host: Member, copy: Copy) -> None:
     """Wait until the copy is open, and show how to connect. Raises ClickException."""
     if not copy.until:
-        say(f"{holder.name} is restoring a copy into {copy.directory}, and keeps streaming.")
+        say(f"{host.name} is restoring a copy into {copy.directory}, and keeps streaming.")
     with notice_on_interrupt(f"The restore continues. To follow it, repeat the command. To stop it, run: {_CLOSE}"):
-        copy = _await(dcs, cluster, holder, copy, lambda now: now.until)
+        copy = _await(dcs, cluster, host, copy, lambda now: now.until)  # `until` is set when the copy is open.
     if copy.closed:
         remedy = f"\nAnother standby can be chosen with --member. {_alternative(copy.target)}" if copy.refused else ""
-        raise click.ClickException(escaped(f"No copy was opened on {holder.name}: {copy.closed}.{remedy}", keep="\n"))
-    say(f"{holder.name} has a read-only copy, restored to {copy.target} from the backup {copy.backup}.")
+        raise click.ClickException(escaped(f"No copy was opened on {host.name}: {copy.closed}.{remedy}", keep="\n"))
+    say(f"{host.name} has a read-only copy, restored to {copy.target} from the backup {copy.backup}.")
     if copy.last_commit:
         say(f"The last replayed commit is from {format_time(copy.last_commit)}.")
     for note in copy.notes:
         say(f"Note: {note}")
-    say(f"To inspect the data, connect on the machine of {holder.name} as root or the daemon's OS user:")
+    say(f"To inspect the data, connect on the machine of {host.name} as root or the daemon's OS user:")
     say(f"  psql {quoted(copy.conninfo)}")
     say(f"The copy is removed on {format_time(int(copy.until))}, or when you run: {_CLOSE}")
 
 
-def _close(dcs: ClusterConnection, cluster: Cluster, holder: Member, copy: Copy) -> None:
-    ask(dcs, holder, "POST", _PATH, State, {"close": True})
-    _await(dcs, cluster, holder, copy, lambda now: False)
-    say(f"The copy on {holder.name} is closed.")
+def _close(dcs: ClusterConnection, cluster: Cluster, host: Member, copy: Copy) -> None:
+    ask(dcs, host, "POST", _PATH, State, {"close": True})
+    _await(dcs, cluster, host, copy, lambda now: False)
+    say(f"The copy on {host.name} is closed.")
 
 
 def _show_last(cluster: Cluster, named: Member | None) -> None:

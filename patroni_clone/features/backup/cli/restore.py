@@ -136,7 +136,7 @@ def is_repeated(cluster: Cluster, key: Restore, target: Target, options: Restore
     if options.backup and options.backup != (key.reached.backup or key.plan.backup):
         return False
     if key.phase not in COMMITTING and not cluster.initialized and options.keep_config == key.plan.with_config:
-        return False
+        return False  # The two are opposites, so the operator has changed --keep-config.
     same_target = key.plan.target == str(target) and options.timeline in (None, key.plan.timeline)
     return same_target and options.member in (None, key.member)
 
@@ -160,12 +160,12 @@ def choose_member(cluster: Cluster, name: str | None) -> Member:
             "the primary. Start the daemon of such a member, and try again"
         )
 
-    def cost(member: Member) -> tuple[object, ...]:
+    def cost(member: Member) -> tuple[object, ...]:  # The lowest tuple wins, and False is below True.
         if leader is None:  # A member that still has data may have commits that the archive lacks.
             return (member.role != "uninitialized", member.lsn or 0, -member.tags.failover_priority, member.name)
         synchronous = cluster.sync.lists(member.name)
-        feeds = any(other.tags.replicatefrom == member.name for other in cluster.members)
-        preference = (member.site != leader.site, synchronous, feeds, -member.tags.failover_priority)
+        is_upstream = any(other.tags.replicatefrom == member.name for other in cluster.members)
+        preference = (member.site != leader.site, synchronous, is_upstream, -member.tags.failover_priority)
         return (not member.running, *preference, member.name)
 
     return min(candidates, key=cost)
@@ -211,9 +211,9 @@ def _show_impact(dcs: ClusterConnection, cluster: Cluster, key: Restore, keep_co
     preview, member = None, cluster.member(key.member)
     if key.plan.with_config and not keep_config and member is not None:
         preview = ask(dcs, member, "POST", _PATH, Preview, {"action": "config"}, REPOSITORY_SECONDS)
-    if (preview or dynamic(cluster)).strict:
+    if (preview or dynamic(cluster)).strict:  # The restored configuration applies, if there is one.
         texts.say(texts.STRICT_MODE)
-    impact = _Impact((), (), (), None if primary else ())
+    impact = _Impact((), (), (), None if primary else ())  # None means that the unlogged tables are unknown.
     if primary is not None:
         try:
             impact = ask(dcs, primary, "POST", _PATH, _Impact, {"action": "impact"}, REPOSITORY_SECONDS)

@@ -43,7 +43,7 @@ def follow_preparation(dcs: ClusterConnection, key: Restore) -> Restore:
 def follow_commit(dcs: ClusterConnection, key: Restore) -> None:
     """Wait until a primary runs on the restored data. Raises ClickException if the commit fails."""
     printed: set[str] = set()
-    promotion = None
+    promotion_deadline = None
     with notice_on_interrupt(_CONTINUES):
         for cluster, current in _states(dcs, key):
             if current.phase == RestorePhase.DONE:
@@ -51,8 +51,8 @@ def follow_commit(dcs: ClusterConnection, key: Restore) -> None:
                 if primary and (primary.timeline or 0) >= current.timeline:
                     texts.say(texts.committed(current, primary, is_enabled(dynamic(cluster).data)))
                     return
-                promotion = promotion or Deadline(2 * loop_seconds(cluster))
-                if promotion.passed:
+                promotion_deadline = promotion_deadline or Deadline(2 * loop_seconds(cluster))
+                if promotion_deadline.passed:
                     raise click.ClickException(
                         "The restore has been committed, but the cluster has no primary yet. Run patronictl status to "
                         f"see why. {texts.undo(current)}"
@@ -71,29 +71,29 @@ def _states(dcs: ClusterConnection, key: Restore) -> Iterator[tuple[Cluster, Res
     also return a key from before the request, if the DCS server that answers lags behind.
     """
     timeout = loop_seconds(dcs.read())
-    deadline, seen, warned = Deadline(timeout), False, False
+    deadline, key_seen, warned = Deadline(timeout), False, False
     while True:
         try:
             cluster = dcs.read()
         except DcsUnreachable as error:
-            cause, problem = "the DCS", f"{error.message}\n{_CONTINUES}"
+            unreachable, error_at_timeout = "the DCS", f"{error.message}\n{_CONTINUES}"
         else:
             current = cluster.restore
             if current is None or current.id != key.id:
-                if seen:
+                if key_seen:
                     raise click.ClickException(_REPLACED)
-                cause, problem = "", _REPLACED
+                unreachable, error_at_timeout = "", _REPLACED
             else:
-                seen = True
+                key_seen = True
                 _check_continues(current)
-                cause, problem = f"the daemon of {current.member}", texts.member_down(current)
+                unreachable, error_at_timeout = f"the daemon of {current.member}", texts.member_down(current)
                 if current.phase == RestorePhase.DONE or cluster.member(current.member):
-                    deadline, cause, warned = Deadline(timeout), "", False
+                    deadline, unreachable, warned = Deadline(timeout), "", False
                     yield cluster, current
         if deadline.passed:
-            raise click.ClickException(problem)
-        if cause and not warned:
-            texts.warn(f"Waiting up to {timeout:.0f} s for {cause}, which is unreachable")
+            raise click.ClickException(error_at_timeout)
+        if unreachable and not warned:
+            texts.warn(f"Waiting up to {timeout:.0f} s for {unreachable}, which is unreachable")
             warned = True
         time.sleep(_POLL_SECONDS)
 

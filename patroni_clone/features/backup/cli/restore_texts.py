@@ -124,15 +124,15 @@ def failed(key: Restore) -> str:
 
 
 def member_down(key: Restore) -> str:
-    again = f"patronictl restore --to {shlex.quote(key.plan.target)} --member MEMBER"
+    command = f"patronictl restore --to {shlex.quote(key.plan.target)} --member MEMBER"
     if key.committed:
         return (
             f"The restore has been committed, but the daemon of {key.member} is down, so the cluster has no primary. "
-            f"Start that daemon, or restore on another member with: {again}"
+            f"Start that daemon, or restore on another member with: {command}"
         )
     return (
         f"The daemon of {key.member} is down, and the restore is not committed. Start that daemon, cancel the restore "
-        f"with patronictl restore --cancel, or restore on another member with: {again}"
+        f"with patronictl restore --cancel, or restore on another member with: {command}"
     )
 
 
@@ -183,13 +183,13 @@ def other_changes(key: Restore, subscriptions: Sequence[str], unlogged: Sequence
             f"The subscriptions {_listed(reached.subscriptions)} are disabled, because their publishers do not send "
             "changes twice. Synchronize their tables again. Until then, their slots retain WAL on the publishers."
         )
-    if not reached.backup:
+    if not reached.backup:  # Earlier releases do not report the backup.
         yield f"{key.member} runs an earlier release, which leaves subscriptions enabled although they lack changes."
     elif later := [name for name in subscriptions if name not in reached.subscriptions]:
         yield f"The subscriptions {_listed(later)} did not exist at the target. Drop their slots on the publishers."
     if unlogged:
         yield f"The unlogged tables {_listed(unlogged)} lose all their rows, which an undo does not bring back."
-    elif unlogged is None or reached.unlogged_tables != 0:
+    elif unlogged is None or reached.unlogged_tables != 0:  # They are unknown, or the restored data may have some.
         yield "All unlogged tables are empty afterwards, and an undo does not bring back their rows."
     if reached.prepared_transactions:
         yield "The transactions that were prepared at the target hold their locks again. See pg_prepared_xacts."

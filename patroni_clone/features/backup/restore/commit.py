@@ -46,7 +46,7 @@ def commit(procedure: CommitData, state: LoopState, task: CriticalTask) -> bool:
         outcome = _write_outcome(state, task, key, stop)
     except DcsError as error:
         logger.warning("The restore may or may not be committed, so PostgreSQL stays down: %s", error)
-    if outcome is not None and outcome.commits != key.commits:
+    if outcome is not None and outcome.commits != key.commits:  # The restore is committed.
         _hand_over(state, key)
     elif was_primary:
         _abort_hand_over(state, task, may_resume=outcome is not None and stop.end is not None)
@@ -56,13 +56,13 @@ def commit(procedure: CommitData, state: LoopState, task: CriticalTask) -> bool:
 def _stop_server(state: LoopState, task: CriticalTask) -> _Stop:
     """Stop the server cleanly, which archives its remaining WAL."""
     server, obs = state.parts.server, state.last
-    timeout, full = sync.stop_timeout(obs), obs is not None and assessment.full(obs.vitals)
+    timeout, disk_full = sync.stop_timeout(obs), obs is not None and assessment.full(obs.vitals)
 
     def withdrawn() -> bool:
         found = state.view.restore
         return task.cancelled or found is None or found.phase != RestorePhase.READY
 
-    if handover.is_primary(state) and not full:
+    if handover.is_primary(state) and not disk_full:
         problem = server.checkpoint(timeout or CHECKPOINT_SECONDS)
         if problem:
             logger.info("Stopping without waiting for the checkpoint: %s", problem)
@@ -98,7 +98,7 @@ def _write_outcome(state: LoopState, task: CriticalTask, key: Restore, stop: _St
         return None
     wanted = facts.failed(key, failure) if failure else _committed(state, key, stop.end)
     found = write_key(state, wanted)
-    if found is None:
+    if found is None:  # The compare-and-set was refused, so read what the key has become.
         found = state.parts.dcs.get_cluster().restore
     unchanged = found is None or found.phase == RestorePhase.READY or found.revision == wanted.revision
     return None if unchanged else found
@@ -121,8 +121,8 @@ def _committed(state: LoopState, key: Restore, end: ShutdownLsns | None) -> Rest
     entry = CommittedRestore(key.plan.system_identifier, timeline, now, key.timeline, key.id, position)
     commits = (*key.commits, entry)[-_KEPT_COMMITS:]
     view = state.view
-    last = max(view.timeline, int(view.initialized), key.first_timeline(key.plan.system_identifier))
-    key = replace(key, last_timeline=timeline or last)
+    last_known_timeline = max(view.timeline, int(view.initialized), key.first_timeline(key.plan.system_identifier))
+    key = replace(key, last_timeline=timeline or last_known_timeline)
     return replace(key, phase=RestorePhase.COMMITTED, commits=commits, reached=replace(key.reached, conninfo=""))
 
 

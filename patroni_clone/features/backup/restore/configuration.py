@@ -76,16 +76,16 @@ def inherit(
             "The backup holds no usable patroni.dynamic.json, so most of its settings are unknown. After the commit, "
             "set them with patronictl edit-config."
         )
-    former = _with_parameters(stored or {}, _raised(parameters_of(stored or current), replayed))
-    if copy or stored is None:
-        wanted = _for_copy(former, current)
-        if omitted := [name for name in _libraries(former) if name not in _libraries(wanted)]:
+    from_backup = _with_parameters(stored or {}, _raised(parameters_of(stored or current), replayed))
+    if copy or stored is None:  # Only the safe parameters are inherited.
+        wanted = _for_copy(from_backup, current)
+        if omitted := [name for name in _libraries(from_backup) if name not in _libraries(wanted)]:
             warnings.append(
                 f"The copy does not preload {', '.join(omitted)}. A library may run the original's jobs, so add it to "
                 f"{LIBRARIES} with patronictl edit-config only if those cannot reach the original."
             )
     else:
-        wanted = _with_edits(_for_same_cluster(former, current), initial or current, current)
+        wanted = _with_edits(_for_same_cluster(from_backup, current), initial or current, current)
     values = parameters_of(wanted)
     for name in (LIBRARIES, "session_preload_libraries"):
         libraries = _libraries(wanted, name)
@@ -113,7 +113,7 @@ def _with_edits(stored: Mapping[str, Any], initial: Mapping[str, Any], current: 
     """Apply the changes from `initial` to `current`. A patch could not tell an empty value from a removed one."""
     result = {name: value for name, value in stored.items() if name in current or name not in initial}
     for name, value in current.items():
-        if name in initial and same_values(initial[name], value):
+        if name in initial and same_values(initial[name], value):  # The operator has not edited it.
             continue
         sections = stored.get(name), initial.get(name, {}), value
         nested = all(isinstance(section, Mapping) for section in sections)
@@ -126,8 +126,8 @@ def _for_copy(stored: Mapping[str, Any], current: Mapping[str, Any]) -> Mapping[
     safe = {name: value for name, value in parameters_of(stored).items() if name in _SAFE_PARAMETERS}
     libraries = [name for name in _libraries(stored) if name.removeprefix("$libdir/") in _SAFE_LIBRARIES]
     safe |= {LIBRARIES: ",".join(libraries)} if libraries else {}
-    own = parameters_of(current)
-    return _with_parameters(current, {name: value for name, value in safe.items() if name not in own})
+    already_set = parameters_of(current)
+    return _with_parameters(current, {name: value for name, value in safe.items() if name not in already_set})
 
 
 def in_wal(control: ControlData, major: int) -> dict[str, Any]:
@@ -148,7 +148,7 @@ def _raised(values: Mapping[str, Any], replayed: Mapping[str, Any]) -> dict[str,
     def is_lower(value: Any, needed: Any) -> bool:
         if isinstance(needed, int):
             return (parse_int(value) or 0) < needed
-        return not parse_bool(value) and str(value).lower() != needed
+        return not parse_bool(value) and str(value).lower() != needed  # The needed value is "on" or "logical".
 
     return {name: needed for name, needed in replayed.items() if is_lower(values.get(name), needed)}
 
@@ -180,11 +180,11 @@ def preview(current: Mapping[str, Any], inheritance: Inheritance, members: int) 
 def _with_same_sections(one: Mapping[str, Any], other: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Give both configurations the sections of either, so that their difference has one line for each setting."""
     # An empty value is a setting too, as it is for a physical slot.
-    first, second = ({name: "null" if value is None else value for name, value in c.items()} for c in (one, other))
+    left, right = ({name: "null" if value is None else value for name, value in c.items()} for c in (one, other))
     for name in (*one, *other):
         if any(sections := (one.get(name, {}), other.get(name, {}))) and all(isinstance(s, Mapping) for s in sections):
-            first[name], second[name] = _with_same_sections(*sections)
-    return first, second
+            left[name], right[name] = _with_same_sections(*sections)
+    return left, right
 
 
 def _blocked_commits(config: Mapping[str, Any], members: int) -> Iterator[str]:

@@ -84,8 +84,8 @@ def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None
     if os.path.exists(os.path.join(data_dir, "global", "pg_control")) and not links.remembered(data_dir):
         links.remember(data_dir)
     resumable = any(os.path.exists(os.path.join(data_dir, name)) for name in _RESUMABLE)
-    remains = not resumable and os.path.isdir(data_dir) and removal.entries_of(data_dir)
-    if remains and not server.clear_data_directory():
+    leftovers = not resumable and os.path.isdir(data_dir) and removal.entries_of(data_dir)
+    if leftovers and not server.clear_data_directory():
         raise RestoreError(f"{data_dir} cannot be emptied. See the daemon's log")
     if not resumable:
         links.default_to(data_dir, user_option(server.settings.basebackup_options, "waldir"), may_rename=True)
@@ -101,7 +101,7 @@ def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None
     show(0)
     tool.restore(data_dir, plan.backup, options, show)
     location, name = os.path.split(os.path.realpath(os.path.join(data_dir, links.WAL)))
-    if name == removal.STAGING:
+    if name == removal.STAGING:  # `_wal_destination` has chosen a subdirectory of the WAL directory.
         removal.remove_unlinked(location, data_dir)
         removal.unstage(data_dir)
     os.makedirs(os.path.join(data_dir, PRIVATE_DIRECTORY), 0o700, exist_ok=True)
@@ -122,21 +122,21 @@ def _place_links(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> lis
 
     Tablespaces that the backup lacks are emptied, because the replay of their creation would find their old files."""
     data_dir = server.settings.data_dir
-    previous = links.remembered(data_dir)
-    wal = previous.pop(links.WAL, "")
-    own = {name.rpartition("/")[2]: path for name, path in previous.items()}
+    own_links = links.remembered(data_dir)
+    wal = own_links.pop(links.WAL, "")
+    own_tablespaces = {name.rpartition("/")[2]: path for name, path in own_links.items()}
     stored = stored_tablespaces(tool, plan.backup)
     programs = [os.path.basename(server.settings.program("postgres"))]
     for oid, path in stored.items():
-        if oid not in own and (user := user_of(path, programs)):
+        if oid not in own_tablespaces and (user := user_of(path, programs)):
             raise RestoreError(
                 f"The tablespace {oid} would be restored into {path}, which the server in {user} uses. Restore on "
                 "another member, or reinitialize this one with a tablespace mapping first"
             )
-    for path in (path for oid, path in own.items() if oid not in stored and os.path.isdir(path)):
-        if not user_of(path, programs):
+    for path in (path for oid, path in own_tablespaces.items() if oid not in stored and os.path.isdir(path)):
+        if not user_of(path, programs):  # No running server uses that directory.
             removal.empty_tablespace(data_dir, path)
-    mapped = [f"--tablespace-map={oid}={path}" for oid, path in own.items() if oid in stored]
+    mapped = [f"--tablespace-map={oid}={path}" for oid, path in own_tablespaces.items() if oid in stored]
     return [*mapped, *([f"--link-map=pg_wal={_wal_destination(wal)}"] if wal else ())]
 
 

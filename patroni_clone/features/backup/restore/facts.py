@@ -39,11 +39,12 @@ _TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's
 
 def known_key(obs: Observation) -> Restore | None:
     """Return `/restore`, or the key that this member remembers if the DCS does not show the last committed restore."""
-    found, last = obs.cluster.restore, obs.memory.restore.restore_key
-    if last is None or (found is not None and not _predates(found, last)):
-        return found
-    phase = RestorePhase.CANCELLED if last.pending else last.phase
-    return replace(last, phase=phase, revision=found.revision if found else 0)
+    in_dcs, remembered = obs.cluster.restore, obs.memory.restore.restore_key
+    if remembered is None or (in_dcs is not None and not _predates(in_dcs, remembered)):
+        return in_dcs
+    # A restore that the DCS has lost is not resumed.
+    phase = RestorePhase.CANCELLED if remembered.pending else remembered.phase
+    return replace(remembered, phase=phase, revision=in_dcs.revision if in_dcs else 0)
 
 
 def _predates(key: Restore, other: Restore) -> bool:
@@ -77,9 +78,10 @@ def discarded_wal_archived(obs: Observation, key: Restore) -> bool:
     """Return True if the restore that has discarded this member's data has stopped the primary cleanly.
 
     Otherwise the last WAL segment is incomplete, so it is neither archived nor marked for archiving."""
-    own = own_timeline(obs.server)
-    later = (one for one in key.commits if one.system_identifier == obs.server.system_identifier and one.timeline > own)
-    return next((one.former_timeline > 0 for one in later), False)
+    timeline = own_timeline(obs.server)
+    later = (c for c in key.commits if c.system_identifier == obs.server.system_identifier and c.timeline > timeline)
+    # `former_timeline` is 0 unless the primary was stopped cleanly.
+    return next((c.former_timeline > 0 for c in later), False)
 
 
 def newest_timeline(obs: Observation, key: Restore) -> int:

@@ -46,9 +46,9 @@ def archive_current_wal(runtime: ServerRuntime, settings: Settings | None = None
     def archived(seconds: float) -> bool:
         return wait_until(lambda: not os.path.exists(marker), seconds, 0.05)
 
-    silent = 0 if settings is None or archived(_USUAL_ARCHIVE_SECONDS) else next(silent_repositories(settings), 0)
-    if silent and not archived(0):
-        return f"The primary cannot archive the WAL segment {name}, because repo{silent} does not answer"
+    silent_repo = 0 if settings is None or archived(_USUAL_ARCHIVE_SECONDS) else next(silent_repositories(settings), 0)
+    if silent_repo and not archived(0):
+        return f"The primary cannot archive the WAL segment {name}, because repo{silent_repo} does not answer"
     if archived(_ARCHIVE_SECONDS):
         return ""
     return f"The primary has not archived the WAL segment {name} within {_ARCHIVE_SECONDS:.0f} seconds"

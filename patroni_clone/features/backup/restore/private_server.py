@@ -2,7 +2,9 @@
 
 It listens only on a socket in a directory of the daemon's OS user. It trusts that user, because the restored data may
 have other passwords than the daemon. It runs in standby mode, so that the end of the WAL never promotes it.
-"""
+
+A restore calls `recover`, then `promote` and `shut_down`. A copy for inspection calls `recover` and
+`reopen_read_only`."""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ from .record import PRIVATE_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
-_FROZEN, _MISSED = f"{PRIVATE_DIRECTORY}/frozen", f"{PRIVATE_DIRECTORY}/missed"
+_NO_FETCH, _FETCH_FAILED = f"{PRIVATE_DIRECTORY}/frozen", f"{PRIVATE_DIRECTORY}/missed"
 """While the first file exists, nothing is fetched from the archive. The second shows that the last fetch has failed."""
 MARKERS = f"{PRIVATE_DIRECTORY}/repo"
 """The beginning of the names of the files in which `restore_command` records what the repositories have answered."""
@@ -54,7 +56,7 @@ _LOG = f"{PRIVATE_DIRECTORY}/server.log"
 _SCRIPT, _LONGEST_COMMAND = f"{PRIVATE_DIRECTORY}/restore_command", 700
 _LONGEST_SOCKET_DIRECTORY = 90  # bytes; the whole path may have 107
 _SOCKET_PREFIX = "pitr-"  # of the temporary directory that replaces a longer one
-_OOM_FIRST = "1000"
+_HIGHEST_OOM_SCORE = "1000"
 _POLL_SECONDS = 0.1
 _QUERY_SECONDS = 10.0
 _STOP_SECONDS = 10.0
@@ -106,10 +108,10 @@ class PrivateServer:
         """`parameters` override the server's configuration. A `scratch` server runs beside the member's own. It admits
         only the daemon's superuser, and the kernel kills it first if memory runs out."""
         self._parameters, self._scratch = parameters or {}, scratch
-        self._recovery: Mapping[str, str] = {}
+        self._recovery_values: Mapping[str, str] = {}  # These are the recovery settings of the last start.
         self._server, self._runtime = server, server.runtime
         self._process: ScratchProcess | None = None
-        self._sockets = ""
+        self._socket_dir = ""
         self.promoted = False
         """True if `promote` has ended the recovery of the running server."""
 
@@ -131,13 +133,13 @@ class PrivateServer:
 
     def _address(self) -> dict[str, Any]:
         settings = self._runtime.settings
-        conn = {"host": self._sockets, "port": settings.port, "user": settings.superuser.username}
+        conn = {"host": self._socket_dir, "port": settings.port, "user": settings.superuser.username}
         return {**{name: value for name, value in conn.items() if value}, "dbname": settings.database}
 
     def _query(self, sql: str, *parameters: object) -> tuple[Any, ...]:
         return run_once(self.conn(), sql, parameters or None, timeout=_QUERY_SECONDS)[0]
 
-    def _pause(self, seconds: float = _POLL_SECONDS) -> None:
+    def _sleep(self, seconds: float = _POLL_SECONDS) -> None:
         if not self._runtime.commands.pause(seconds):
             raise RestoreError("The restore was cancelled")
 
@@ -149,12 +151,12 @@ class PrivateServer:
         `again` means that it has been started for this restore before, so that `latest` must keep its meaning."""
         target = parse_target(plan.target)
         os.makedirs(self._path(PRIVATE_DIRECTORY), 0o700, exist_ok=True)
-        if not again:
-            for name in (_FROZEN, *glob.glob(f"{glob.escape(self._path(MARKERS))}*")):
+        if not again:  # A new recovery may fetch WAL again, and forgets what the repositories have answered.
+            for name in (_NO_FETCH, *glob.glob(f"{glob.escape(self._path(MARKERS))}*")):
                 self._remove(name)
         restore_command = self._shortened(restore_command)
         reached = self._replay(plan, target, restore_command)
-        Path(self._path(_FROZEN)).touch()
+        Path(self._path(_NO_FETCH)).touch()
         if target.kind != "latest" and not self._query("SELECT pg_catalog.pg_is_wal_replay_paused()")[0]:
             # The timeline has ended first. PostgreSQL refuses a promotion before its target, so that is removed.
             self.stop()
@@ -179,25 +181,25 @@ class PrivateServer:
             logger.info("Restarting the restored server, because its WAL requires higher limits")
             self.stop()
 
-    def _start(self, values: Mapping[str, str], *, standby: bool = True) -> None:
+    def _start(self, recovery_values: Mapping[str, str], *, standby: bool = True) -> None:
         settings, configuration, major = self._runtime.settings, self._server.configuration, self._runtime.major
-        self.promoted, self._recovery = False, values
-        self._remove(_MISSED)
+        self.promoted, self._recovery_values = False, recovery_values
+        self._remove(_FETCH_FAILED)
         postmaster.remove_unusable_pid_file(settings.data_dir)
-        recovery.write_signal(settings, {**values, "standby_mode": "on" if standby else "off"}, major)
+        recovery.write_signal(settings, {**recovery_values, "standby_mode": "on" if standby else "off"}, major)
         configuration.recovery = None
         arguments = configuration.write_for_start(controldata.read_control_data(settings))
-        own, hba = self._path(PRIVATE_DIRECTORY), self._path(f"{PRIVATE_DIRECTORY}/pg_hba.conf")
+        private_dir, hba = self._path(PRIVATE_DIRECTORY), self._path(f"{PRIVATE_DIRECTORY}/pg_hba.conf")
         admitted = identifier(settings.superuser.username or getpass.getuser()) if self._scratch else "all"
         Path(hba).write_text(f"local all {admitted} trust\n", "utf-8")
-        fits = len(os.fsencode(own)) <= _LONGEST_SOCKET_DIRECTORY
-        self._sockets = own if fits else tempfile.mkdtemp(prefix=_SOCKET_PREFIX)
-        overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": identifier(self._sockets)}
+        fits = len(os.fsencode(private_dir)) <= _LONGEST_SOCKET_DIRECTORY
+        self._socket_dir = private_dir if fits else tempfile.mkdtemp(prefix=_SOCKET_PREFIX)
+        overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": identifier(self._socket_dir)}
         overrides |= {"archive_library": ""} if major >= pg.ARCHIVE_LIBRARY else {}
-        overrides |= values if major >= pg.RECOVERY_PARAMETERS else {}
+        overrides |= recovery_values if major >= pg.RECOVERY_PARAMETERS else {}
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
-        env = child_environment({"PG_OOM_ADJUST_VALUE": _OOM_FIRST} if self._scratch else {}, for_server=True)
+        env = child_environment({"PG_OOM_ADJUST_VALUE": _HIGHEST_OOM_SCORE} if self._scratch else {}, for_server=True)
         if foreign_pid := postmaster.foreign_pid(settings.data_dir):
             env["PG_GRANDPARENT_PID"] = str(foreign_pid)
         self._process = ScratchProcess(
@@ -205,67 +207,67 @@ class PrivateServer:
         )
         if self._scratch:
             with contextlib.suppress(OSError), open(f"/proc/{self._process.pid}/oom_score_adj", "wb") as score:
-                score.write(_OOM_FIRST.encode())
+                score.write(_HIGHEST_OOM_SCORE.encode())
 
     def _await_target(self, plan: RestorePlan, target: Target) -> Reached | None:
         """Return where recovery has stopped, or None if it needs a restart with higher limits."""
-        waiting = "RecoveryRetrieveRetryInterval" if self._runtime.major >= pg.RETRY_WAIT_EVENT else "RecoveryWalStream"
-        reached, retries = Reached(), 0
+        event = "RecoveryRetrieveRetryInterval" if self._runtime.major >= pg.RETRY_WAIT_EVENT else "RecoveryWalStream"
+        reached, retries = Reached(), 0  # `event` is what the startup process waits for when it has run out of WAL.
         while self.running:
-            self._pause()
+            self._sleep()
             if not self._ready():
                 self._check_start()
                 continue
             try:
-                paused, in_recovery, out_of_wal, position, last_commit = self._query(_STATUS, waiting)
+                paused, in_recovery, out_of_wal, position, last_commit = self._query(_STATUS, event)
             except QueryError as error:
-                if self._ready() and self._refuses():
+                if self._ready() and self._refuses_logins():
                     raise RestoreError(f"The restored server cannot be queried: {error}") from None
                 continue
-            retries = retries if position == reached.position else 0
+            retries = retries if position == reached.position else 0  # Only retries without progress count.
             reached = Reached(int(position or 0), float(last_commit or 0), self.conninfo())
             self._runtime.set_progress(Progress("pgbackrest", f"replaying WAL at {format_lsn(reached.position)}"))
             if not in_recovery:
                 raise RestoreError("PostgreSQL has ended recovery instead of pausing. Choose a later target", reached)
-            if paused:
+            if paused:  # PostgreSQL pauses at the target, but also if the WAL needs higher limits.
                 return None if self._limits_too_low() else reached
             if out_of_wal and reached.position > plan.wal_end and ends_with_wal(plan, target):
-                return reached
+                return reached  # All known WAL is replayed, and its end is the target.
             if out_of_wal and (retries := retries + 1) > _RETRIES:
-                raise RestoreError(self._shortfall(plan, target, reached), reached)
+                raise RestoreError(self._explain_missing_wal(plan, target, reached), reached)
             if out_of_wal:
-                self._pause(_RETRY_SECONDS)
-                self._signal(signal.SIGHUP)  # This ends the wait.
-        if self._limits_too_low():
+                self._sleep(_RETRY_SECONDS)
+                self._signal(signal.SIGHUP)  # This makes the startup process ask the archive again.
+        if self._limits_too_low():  # The server has exited, as older versions do instead of pausing.
             return None
         raise RestoreError(f"The restored server has stopped: {self._last_error('FATAL', 'PANIC')}", reached)
 
     def _check_start(self) -> None:
         """Raise RestoreError if a server that does not accept connections yet never will."""
         with contextlib.suppress(FileNotFoundError):
-            if time.time() - os.stat(self._path(_MISSED)).st_mtime > _STALLED_SECONDS:
+            if time.time() - os.stat(self._path(_FETCH_FAILED)).st_mtime > _STALLED_SECONDS:
                 cause = self._last_error("ERROR: [") or "it is missing from the archive"
                 raise RestoreError(f"The WAL that makes the backup consistent cannot be fetched: {cause}")
 
-    def _refuses(self) -> bool:
+    def _refuses_logins(self) -> bool:
         """Return True if several attempts to log in fail. The server may just have become ready, or be stopping."""
         for _ in range(_RETRIES):
             with contextlib.suppress(QueryError):
-                return not self._query("SELECT true")[0]
-            self._pause(_RETRY_SECONDS)
+                return not self._query("SELECT true")[0]  # The login works, so this returns False.
+            self._sleep(_RETRY_SECONDS)
         return self.running
 
     def _limits_too_low(self) -> bool:
         control = controldata.read_control_data(self._runtime.settings)
         return bool(wal_limits.too_low(self._server.configuration.written, control))
 
-    def _shortfall(self, plan: RestorePlan, target: Target, reached: Reached) -> str:
+    def _explain_missing_wal(self, plan: RestorePlan, target: Target, reached: Reached) -> str:
         where = format_lsn(reached.position)
         if reached.position > plan.wal_end:
             return (
                 f"The archived WAL ends at {where}, before {target.describe()}. To restore all of it, use --to latest"
             )
-        cause = self._last_error("ERROR: [")
+        cause = self._last_error("ERROR: [")  # pgBackRest's errors begin like this.
         return f"The WAL after {where} " + (f"cannot be fetched: {cause}" if cause else "is missing from the archive")
 
     def _last_error(self, *marks: str) -> str:
@@ -298,7 +300,7 @@ class PrivateServer:
 
         Their workers start at the promotion, and a hot standby cannot have fewer worker slots than the primary."""
         self.stop()
-        self._start({**self._recovery, "recovery_target_action": "promote"}, standby=False)
+        self._start({**self._recovery_values, "recovery_target_action": "promote"}, standby=False)
         self._await_ready("Recovery could not be ended")
         if (ended := self._query(_REPLAYED)[1]) != position:
             raise RestoreError(f"Recovery has ended at {ended} instead of {position}. Choose a slightly later target")
@@ -307,7 +309,7 @@ class PrivateServer:
         while not self._ready():
             if not self.running:
                 raise RestoreError(f"{failure}: {self._last_error('FATAL', 'PANIC')}")
-            self._pause()
+            self._sleep()
 
     def _ready(self) -> bool:
         process = self._process
@@ -315,12 +317,12 @@ class PrivateServer:
 
     def _promote_running(self) -> None:
         try:
-            with open(self._path("promote"), "wb"):
+            with open(self._path("promote"), "wb"):  # pg_ctl promote also creates this file and sends this signal.
                 self._signal(signal.SIGUSR1)
             with contextlib.suppress(QueryError):  # It fails if the promotion has begun, and is needed only before 13.
                 self._query("SELECT pg_catalog.pg_wal_replay_resume()")
             while self._query("SELECT pg_catalog.pg_is_in_recovery()")[0]:
-                self._pause()
+                self._sleep()
         except QueryError as error:
             raise RestoreError(f"Recovery could not be ended: {self._last_error('FATAL', 'PANIC') or error}") from None
         finally:
@@ -343,7 +345,7 @@ class PrivateServer:
         Recovery stops just before the commit of a DROP TABLE, and only its end releases the lock on that table. In a
         standby, not even a superuser can write, and no subscription or job scheduler starts."""
         self.promote()
-        workers = self._query("SHOW max_worker_processes")[0]
+        workers = self._query("SHOW max_worker_processes")[0]  # `promote` may have lowered it, and that is kept.
         self._stop_cleanly()
         self._parameters = {**self._parameters, "max_worker_processes": workers}
         plan = RestorePlan("latest", target_timeline="current")
@@ -353,14 +355,14 @@ class PrivateServer:
     def _stop_cleanly(self) -> None:
         self._signal(signal.SIGINT)
         while self.running:
-            self._pause()
+            self._sleep()
         self.stop()
 
     def stop(self, *, immediate: bool = False) -> None:
         """Stop the server, even one that an earlier daemon has started. The data need no clean shutdown."""
         settings = self._runtime.settings
         pid_file = postmaster.read_pid_file(settings.data_dir)
-        sockets = self._sockets or (pid_file.socket_dir if pid_file else "")
+        sockets = self._socket_dir or (pid_file.socket_dir if pid_file else "")
         found = postmaster.find(settings.data_dir, os.path.basename(settings.program("postgres")))
         if self._process is not None and self.running:
             found = postmaster.Postmaster(self._process.pid)  # It may have no pid file yet.
@@ -371,8 +373,8 @@ class PrivateServer:
             self._process = None
         postmaster.kill_backends(settings.data_dir)
         if re.fullmatch(re.escape(os.path.join(tempfile.gettempdir(), _SOCKET_PREFIX)) + r"\w{8}", sockets):
-            shutil.rmtree(sockets, ignore_errors=True)
-        self._sockets = ""
+            shutil.rmtree(sockets, ignore_errors=True)  # The name shows that `_start` has made it with mkdtemp.
+        self._socket_dir = ""
 
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None:
@@ -388,7 +390,7 @@ def ends_with_wal(plan: RestorePlan, target: Target) -> bool:
 
 
 def _recovery_settings(plan: RestorePlan, target: Target, restore_command: str, major: int) -> dict[str, str]:
-    frozen, missed = shlex.quote(_FROZEN), shlex.quote(_MISSED)
+    frozen, missed = shlex.quote(_NO_FETCH), shlex.quote(_FETCH_FAILED)
     values = {
         "restore_command": f"rm -f {missed}; test ! -e {frozen} && {restore_command} || {{ : > {missed}; exit 1; }}",
         "recovery_target_action": "pause",

@@ -1,4 +1,4 @@
-"""The long actions of a restore, apart from its commit. Each leaves its result in the memory, for the rules."""
+"""The long actions of a restore, apart from its commit. `steps` describes each, and the rules read their results."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _CRASHED_PRIMARY = ("in production", "shutting down", "in crash recovery")
 _UNARCHIVED = "it has WAL from before the restore that may be missing from the archive"
 _CANCELLED = "The preparation was cancelled"
 _OUTDATED = "it has the data from before the restore"
-_DATA_REPLACED = (
+_FORGET_OLD_DATA = (
     rewind_memory.RESET
     | recovery_memory.START_SUCCEEDED
     | election_memory.noted(ElectionNote())
@@ -73,8 +73,8 @@ class Procedures:
                 return True
             if why:
                 return _publish_failure(state, key, why)
-            state.apply(restore_memory.data_changed(RestoredData(key.id)) | _DATA_REPLACED)
-            return _record(
+            state.apply(restore_memory.data_changed(RestoredData(key.id)) | _FORGET_OLD_DATA)
+            return _run_and_remember(
                 state, task, key.id, lambda: RestoredData(key.id, Stage.PAUSED, self._port.prepare(key.id, key.plan))
             )
         finally:
@@ -89,7 +89,7 @@ class Procedures:
             return RestoredData(key.id, Stage.FINISHED, key.reached, *self._port.finish(procedure.timeline))
 
         try:
-            return _record(state, task, key.id, work)
+            return _run_and_remember(state, task, key.id, work)
         except DcsError as error:
             logger.warning("Could not write the restored configuration, so the next cycle will retry: %s", error)
             return False
@@ -108,7 +108,7 @@ class Procedures:
         except RestoreError as error:
             logger.error("The restored data cannot be used yet: %s", error)
             return False
-        state.apply(restore_memory.data_changed(None) | _DATA_REPLACED | recovery_memory.START_AFTER_DEMOTION_BEGUN)
+        state.apply(restore_memory.data_changed(None) | _FORGET_OLD_DATA | recovery_memory.START_AFTER_DEMOTION_BEGUN)
         following.forget_sync_names(state)
         state.parts.server.follow(None, Role.REPLICA, task=task)
         return True
@@ -119,7 +119,7 @@ class Procedures:
         except RestoreError as error:
             logger.error("The data of the cancelled restore could not be removed: %s", error)
             return False
-        state.apply(restore_memory.data_changed(None) | _DATA_REPLACED)
+        state.apply(restore_memory.data_changed(None) | _FORGET_OLD_DATA)
         return True
 
     # ------------------------------------------------------------------------------------ the other members
@@ -149,7 +149,7 @@ class Procedures:
     def _rewind(self, state: LoopState, leader: Upstream, *, archived: bool) -> _RewindOutcome:
         """Rewind the stopped server, but only if the archive has all the WAL that this discards."""
         server = state.parts.server
-        if archived:
+        if archived:  # Otherwise the last segment is incomplete, and cannot be archived.
             archived = self._archive_remaining_wal(state)
         if not archived:
             return _RewindOutcome(needs_clone=True, reason=_UNARCHIVED)
@@ -158,7 +158,7 @@ class Procedures:
             return _RewindOutcome(try_again=True)
         if not support.usable:
             return _RewindOutcome(needs_clone=True, reason=f"{_OUTDATED}, and cannot be rewound: {support.reason}")
-        if server.control_data().state not in _CLEAN:
+        if server.control_data().state not in _CLEAN:  # pg_rewind requires a clean shutdown.
             server.crash_recovery()
         result = server.rewind(leader, replicated=True)
         if result is RewindResult.FAILED:
@@ -194,7 +194,7 @@ def _publish_failure(state: LoopState, key: Restore, why: str) -> bool:
         return False
 
 
-def _record(state: LoopState, task: CriticalTask, restore_id: str, work: Callable[[], RestoredData]) -> bool:
+def _run_and_remember(state: LoopState, task: CriticalTask, restore_id: str, work: Callable[[], RestoredData]) -> bool:
     """Run `work`, and remember its result. Work that was cancelled begins again if the restore is still wanted."""
     try:
         data = work()
@@ -213,25 +213,25 @@ def _retire_standby(port: Restorer, state: LoopState, task: CriticalTask) -> str
     Return why the directory must stay as it is, or ''."""
     parts, server = state.parts, state.parts.server
     following.leave_sync(state, task)
-    before = state.last.server if state.last else None
+    before_stop = state.last.server if state.last else None
     if task.cancelled:
         return _CANCELLED
     stopped = server.stop(StopMode.IMMEDIATE, timeout=parts.config.timing.retry_timeout)
     if not stopped:
         return f"PostgreSQL of {parts.name} could not be stopped"
-    if before is not None and before.data_dir is DataDir.EMPTY:
+    if before_stop is not None and before_stop.data_dir is DataDir.EMPTY:
         return ""
     port.keep_own_files()
     leader = state.view.leader_member
     source = upstream_of(leader) if leader is not None and leader.conn_kwargs else None
-    keep = reason_to_keep_data(state, source, before)
-    if not keep:
+    why_keep = reason_to_keep_data(state, source, before_stop)
+    if not why_keep:
         return ""
     if task.cancelled:
         return _CANCELLED
-    cleared = server.clear_data_directory(keep)
+    cleared = server.clear_data_directory(why_keep)
     if not cleared:
-        return f"The data directory of {parts.name} must be kept because {keep}, but cannot be renamed. See its log"
+        return f"The data directory of {parts.name} must be kept because {why_keep}, but cannot be renamed. See its log"
     return ""
 
 
@@ -239,10 +239,10 @@ def _stop_discarded(_: s.StopDiscarded, state: LoopState, task: CriticalTask) ->
     return state.parts.server.stop(StopMode.FAST)
 
 
-def _clone(state: LoopState, leader: Upstream, keep: str) -> bool:
+def _clone(state: LoopState, leader: Upstream, why_keep: str) -> bool:
     """Rename the data directory, and take a base backup of the leader. The repository may have no usable one yet."""
     server = state.parts.server
-    cleared = server.clear_data_directory(keep, source=leader)
+    cleared = server.clear_data_directory(why_keep, source=leader)
     state.touch()
     if not cleared:
         return False

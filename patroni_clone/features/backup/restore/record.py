@@ -76,10 +76,10 @@ class RecordFile:
         return os.path.lexists(self._data_dir / name)
 
     def describes_data(self, record: Record | None) -> bool:
-        """Return False if the copy has not begun, or if the operator has put other data into the directory."""
+        """Return True unless the copy has not begun, or the operator has put other data into the directory."""
         if any(map(self._contains, (PRIVATE_DIRECTORY, "backup.manifest"))) or not self._contains("global/pg_control"):
-            return True
-        return record is not None and self._checkpoint() == record.data.position
+            return True  # The data are being copied or recovered, or there are none.
+        return record is not None and self._checkpoint() == record.data.position  # `finish` has recorded it.
 
     def _checkpoint(self) -> int | None:
         if not self._contains("global/pg_control"):

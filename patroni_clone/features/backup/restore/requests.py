@@ -67,12 +67,12 @@ class Requests:
             return refusal
         if obs.cluster.initialized and obs.cluster.initialize != plan.system_identifier:
             return Answer(412, f"The backup {plan.backup} has another system identifier than this cluster")
-        before = facts.known_key(obs)
-        if before is not None and before.member == obs.name and _repeats(before, plan):
-            return Answer(202, restore_document(before))
+        last_restore = facts.known_key(obs)
+        if last_restore is not None and last_restore.member == obs.name and _repeats(last_restore, plan):
+            return Answer(202, restore_document(last_restore))
         restore_id = f"{obs.name}-{self._state.parts.runtime.wall():%Y%m%dT%H%M%S.%fZ}"
         key = Restore(restore_id, obs.name, RestorePhase.PREPARING, plan)
-        key = replace(key, commits=before.commits, revision=before.revision) if before else key
+        key = replace(key, commits=last_restore.commits, revision=last_restore.revision) if last_restore else key
         return self._write(replace(key, plan=replace(plan, least_timeline=facts.newest_timeline(obs, key) + 1)))
 
     def _commit(self, request: CommitRestore) -> Answer:
@@ -116,8 +116,8 @@ class Requests:
 
 def _refusal(obs: Observation) -> Answer | None:
     key = facts.known_key(obs)
-    starts = key is not None and key.phase == RestorePhase.COMMITTED and obs.cluster.leader_name == key.member
-    if key is not None and (key.phase in _COMMITTING or starts):
+    promoting = key is not None and key.phase == RestorePhase.COMMITTED and obs.cluster.leader_name == key.member
+    if key is not None and (key.phase in _COMMITTING or promoting):
         return Answer(409, f"The restore to {key.plan.target} is being committed. Wait for its end, or cancel it")
     why = facts.cluster_obstacle(obs) or facts.member_obstacle(obs)
     return Answer(412, why) if why else None
@@ -126,10 +126,10 @@ def _refusal(obs: Observation) -> Answer | None:
 def _repeats(key: Restore, plan: RestorePlan) -> bool:
     """Return True if `plan` asks for what the key is already doing. `latest` may mean more WAL once it is reached."""
     same = (key.plan.target, key.plan.timeline, key.plan.with_config) == (plan.target, plan.timeline, plan.with_config)
-    usable = (plan.backup, *dict(plan.fallbacks))
+    usable_backups = (plan.backup, *dict(plan.fallbacks))
     return (
         same
-        and (key.reached.backup or key.plan.backup) in usable
+        and (key.reached.backup or key.plan.backup) in usable_backups
         and (key.phase == RestorePhase.PREPARING or (key.phase == RestorePhase.PREPARED and plan.target != "latest"))
     )
 

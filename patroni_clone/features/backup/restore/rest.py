@@ -167,14 +167,15 @@ class RestoreApi:
                 f"postgresql.default_version to {choice.version}. Then restart the daemons",
             )
         commits = cluster.restore.commits if cluster.restore and target.kind == "time" else ()
-        left = (choice.system_id, choice.timeline)
-        ends = [one.former_position for one in commits if (one.system_identifier, one.former_timeline) == left]
+        chosen = (choice.system_id, choice.timeline)
+        ends = [one.former_position for one in commits if (one.system_identifier, one.former_timeline) == chosen]
         return to_builtins(choice), RestorePlan(
             str(target),
             choice.backup,
             choice.timeline,
             choice.target_timeline,
             choice.system_id,
+            # To undo a restore, recovery must reach the end of the WAL that it abandoned.
             max([choice.wal_end, *ends]),
             choice.closed,
             fallbacks=choice.fallbacks,

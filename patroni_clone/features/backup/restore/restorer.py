@@ -1,4 +1,8 @@
-"""Implements `port.Restorer` with pgBackRest and a real server."""
+"""Implements `port.Restorer` with pgBackRest and a real server.
+
+The loop calls `prepare` (copy a backup, replay WAL to the target), `finish` (begin a new timeline) and, after the
+commit, `adopt`. `discard` ends a cancelled restore. `prepare` is repeated after an interruption or for a new target,
+and then reuses the data that the `Record` on disk describes if it can. A `PrivateServer` runs on the data."""
 
 from __future__ import annotations
 
@@ -54,11 +58,11 @@ _UNKNOWN_END = (
     "The restored data may lack the last commits, because repo{0} could not be read, and may have later WAL than the "
     "other repositories. Unless repo{0} is lost, repair it and repeat the restore."
 )
-_UNARCHIVED = re.compile(rf"{SEGMENT}\.ready")
+_UNARCHIVED_STATUS = re.compile(rf"{SEGMENT}\.ready")
 
 
 class PgBackRestRestorer:
-    """See `port.Restorer`."""
+    """The restore on one member. `port.Restorer` describes the public methods that have no docstring here."""
 
     def __init__(self, config: Config, server: Postgresql) -> None:
         self._config, self._server, self._runtime = config, server, server.runtime
@@ -66,8 +70,8 @@ class PgBackRestRestorer:
         self.damaged_backups: tuple[str, ...] = ()
         """The last backups and WAL segments that this daemon has found damaged."""
         note = self._note(note_names.BACKUP_SECTION)
-        self._section = _parse_object(note.read())
-        self._section_damaged = not self._section and note.exists()
+        self._saved_section = _parse_object(note.read())  # This is what `remember_section` has written.
+        self._section_damaged = not self._saved_section and note.exists()
 
     def _note(self, name: str) -> Note:
         return Note(self._server.settings.data_dir, name)
@@ -94,16 +98,16 @@ class PgBackRestRestorer:
         """Return the dynamic section `backup`, or the last one that this member has seen if the DCS has lost it."""
         if self._config.effective.get("citus"):
             return {}
-        return mapping_at(self._config.dynamic, "backup") if is_enabled(self._config.dynamic) else self._section
+        return mapping_at(self._config.dynamic, "backup") if is_enabled(self._config.dynamic) else self._saved_section
 
     def settings(self) -> Settings:
         return read_settings(self._server.settings.scope, self._config.local, {"backup": self.section()})
 
     def remember_section(self, section: Mapping[str, Any]) -> None:
         """Save the section beside the data directory, where it survives the loss of the data and of the DCS."""
-        if (section == self._section and not self._section_damaged) or self._runtime.disk_silent():
+        if (section == self._saved_section and not self._section_damaged) or self._runtime.disk_silent():
             return
-        self._section, self._section_damaged = section, False
+        self._saved_section, self._section_damaged = section, False
         note = self._note(note_names.BACKUP_SECTION)
         try:
             note.write(json.dumps(dict(section))) if section else note.remove()
@@ -111,14 +115,14 @@ class PgBackRestRestorer:
             logger.warning("Could not write %s: %s", note.path, error.strerror or error)
 
     def had_backups(self) -> bool:
-        return bool(self._section or self.settings().source_stanza) or self._section_damaged
+        return bool(self._saved_section or self.settings().source_stanza) or self._section_damaged
 
     def stanza_has_backups(self) -> bool:
         method = self._server.settings.bootstrap.get("method") or "initdb"
         if mapping_at(self._server.settings.bootstrap, str(method)).get("command"):
-            return False
+            return False  # A custom bootstrap method runs instead of initdb.
         if self.settings().source_stanza:
-            return True
+            return True  # This cluster is a copy, so it must be restored from its source.
         if not self.section():
             if self._section_damaged and (note := self._note(note_names.BACKUP_SECTION)).exists():
                 raise RestoreError(
@@ -126,11 +130,11 @@ class PgBackRestRestorer:
                     "that file to begin with an empty cluster"
                 )
             return False
-        with self._reporting():
+        with self._as_restore_error():
             reachable = self._reachable(self._tool())
-            if reachable.settings.further and reachable.info().backups:
+            if reachable.settings.further and reachable.info().backups:  # Any of several repositories suffices.
                 return True
-            return bool(self._tool().info().backups)
+            return bool(self._tool().info().backups)  # Only the first repository can show that there are none.
 
     def _tool(self, plan: RestorePlan | None = None) -> PgBackRest:
         """Return pgBackRest for the stanza and the repository of a plan, by default the cluster's first one."""
@@ -144,7 +148,7 @@ class PgBackRestRestorer:
         return PgBackRest(repositories.with_reachable_repository(tool.settings), self._runtime.commands)
 
     @contextmanager
-    def _reporting(self) -> Iterator[None]:
+    def _as_restore_error(self) -> Iterator[None]:
         try:
             yield
         except (BackupError, ConfigError, OSError, QueryError) as error:
@@ -157,18 +161,18 @@ class PgBackRestRestorer:
     def restored_data(self) -> RestoredData | None:
         record = self._record.read()
         if record is not None:
-            self._hide()
+            self._hide_from_loop()
         return record.data if record else None
 
-    def _hide(self) -> None:
-        """Keep the daemon from adopting a server in the data directory."""
+    def _hide_from_loop(self) -> None:
+        """Report the member as having no data, so that the loop neither starts nor adopts a server here."""
         runtime = self._runtime
         runtime.set_converting(True)
         runtime.abandon(None)
         runtime.set_role(Role.UNINITIALIZED)
         runtime.set_state(PgState.CREATING_REPLICA)
 
-    def _hand_back(self, role: Role) -> None:
+    def _return_to_loop(self, role: Role) -> None:
         self._record.remove()
         runtime = self._runtime
         runtime.set_converting(False)
@@ -188,36 +192,37 @@ class PgBackRestRestorer:
             self.damaged_backups = (*self.damaged_backups, label)[-_REPORTED_BACKUPS:]
 
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
-        private, before, settings = self._private_server(), self._record.read(), self._server.settings
-        self._hide()
-        with self._reporting(), self._stopping_on_failure():
+        private, earlier, settings = self._private_server(), self._record.read(), self._server.settings
+        self._hide_from_loop()
+        with self._as_restore_error(), self._stopping_on_failure():
             private.stop()
             if problem := orphans.stop_orphans(settings.data_dir, settings.limits):
                 raise RestoreError(problem)
-            if before is not None and self._record.data_were_replaced(before):
+            if earlier is not None and self._record.data_were_replaced(earlier):
                 raise RestoreError(
                     f"{settings.data_dir} holds other data than those of the restore, so it is not overwritten. Run "
                     "patronictl restore --cancel, which renames it"
                 )
-            again = before is not None and before.data.id == restore_id
-            if before and controldata.recovery_marker(settings.data_dir) and _continues(before, plan, again):
-                record = before
+            resuming = earlier is not None and earlier.data.id == restore_id  # This restore was interrupted.
+            if earlier and controldata.recovery_marker(settings.data_dir) and _can_reuse_data(earlier, plan, resuming):
+                record = earlier  # The data of the earlier call are still in recovery, and are replayed further.
             else:
-                record, again = self._copy(restore_id, plan, before), False
+                record, resuming = self._copy(restore_id, plan, earlier), False
             assert record.plan is not None
+            # The copied backup may be a fallback instead of the planned one.
             plan = replace(plan, backup=record.plan.backup, target_timeline=record.plan.target_timeline)
             self._record.write(replace(record, data=RestoredData(restore_id), plan=plan))
-            own_files.forget(settings.data_dir)
+            own_files.forget(settings.data_dir)  # They are back in place, and must not overwrite later edits.
             self._private = PrivateServer(self._server, self._recovery_parameters(plan) if plan.with_config else {})
-            return replace(self._recover(plan, again), backup=plan.backup, own_files=record.own_files)
+            return replace(self._recover(plan, resuming), backup=plan.backup, own_files=record.own_files)
 
-    def _recover(self, plan: RestorePlan, again: bool) -> Reached:
+    def _recover(self, plan: RestorePlan, resuming: bool) -> Reached:
         """Replay the WAL up to the target, and describe the data."""
         private, settings, tool = self._private_server(), self._server.settings, self._reachable(self._tool(plan))
         data_dir, to_end = os.path.abspath(settings.data_dir), ends_with_wal(plan, parse_target(plan.target))
         command = repositories.recovery_command(tool.settings, data_dir, MARKERS, to_end=to_end)
         with inspection.explaining_damage(tool, settings.data_dir, plan, self.report_damage):
-            reached = private.recover(plan, command, again=again)
+            reached = private.recover(plan, command, again=resuming)
         if private.has_locked_tables():
             # Recovery stops just before the commit of a DROP TABLE, and would keep its lock on the lost table.
             logger.info("Ending recovery now, because an unfinished transaction has locked a table")
@@ -230,12 +235,12 @@ class PgBackRestRestorer:
         )
         return _with_findings(replace(reached, conninfo=private.conninfo(), warnings=warnings), private.conn())
 
-    def _copy(self, restore_id: str, plan: RestorePlan, before: Record | None) -> Record:
+    def _copy(self, restore_id: str, plan: RestorePlan, earlier: Record | None) -> Record:
         """Restore a backup with the member's own configuration files, and return the record for these data."""
         settings = self._server.settings
-        if before is not None and before.own_files:
+        if earlier is not None and earlier.own_files:  # `keep_own_files` must not save the files of a backup.
             self.keep_own_files()
-        self._record.begin_copy(restore_id, before)
+        self._record.begin_copy(restore_id, earlier)
         copied = copy_intact_backup(self._server, self._tool(plan), plan, self.report_damage)
         if plan.source:
             remove_archiving(settings)
@@ -264,7 +269,7 @@ class PgBackRestRestorer:
         return {name: parameters.text(values[name]) for name in FOR_RECOVERY if name in values.keys() - altered}
 
     def configuration(self, current: Mapping[str, Any]) -> Mapping[str, Any]:
-        with self._reporting(), self._stopping_on_failure():
+        with self._as_restore_error(), self._stopping_on_failure():
             return self.inheritance(self._plan_to_finish()[1], current).configuration
 
     def _plan_to_finish(self) -> tuple[Record, RestorePlan]:
@@ -286,16 +291,16 @@ class PgBackRestRestorer:
 
     def finish(self, least_timeline: int) -> tuple[int, int]:
         settings = self._server.settings
-        with self._reporting(), self._stopping_on_failure():
+        with self._as_restore_error(), self._stopping_on_failure():
             self._runtime.set_progress(Progress("pgbackrest", "ending recovery"))
             record, plan = self._plan_to_finish()
-            wanted = self._begin_timeline(plan, least_timeline)
+            unused_timeline = self._begin_timeline(plan, least_timeline)
             self._private_server().shut_down()
             control = controldata.read_control_data(settings)
             timeline = control.number("Latest checkpoint's TimeLineID")
             if control.state != "shut down":
                 raise RestoreError(f"The restored server did not shut down cleanly (its state is {control.state!r})")
-            if timeline < wanted:
+            if timeline < unused_timeline:
                 raise RestoreError(f"Another server has also begun timeline {timeline} meanwhile. Repeat the restore")
             self._correct_history(timeline)
             position = parse_lsn(control.labels["Latest checkpoint location"])
@@ -303,15 +308,17 @@ class PgBackRestRestorer:
             self._record.write(replace(record, data=finished, plan=None))
             return timeline, position
 
-    def _begin_timeline(self, plan: RestorePlan, least: int) -> int:
+    def _begin_timeline(self, plan: RestorePlan, least_timeline: int) -> int:
         """End recovery, unless that has been done. Return the lowest timeline number that no other server has used."""
         settings, private = self._server.settings, self._private_server()
-        wanted = max(least, self._newest_archived_timeline(plan) + 1)
+        unused_timeline = max(least_timeline, self._newest_archived_timeline(plan) + 1)
         if not private.promoted:
-            taken = [HistoryLine(number, 1) for number in range(plan.timeline, wanted - 1)]
-            timelines.reserve(settings.wal_dir, settings.data_dir, plan.timeline, taken)
+            # PostgreSQL takes the number after its last history file, so `reserve` creates placeholders for the lower
+            # numbers. A line for timeline N reserves N + 1, and its LSN is a dummy.
+            used = [HistoryLine(number, 1) for number in range(plan.timeline, unused_timeline - 1)]
+            timelines.reserve(settings.wal_dir, settings.data_dir, plan.timeline, used)
             private.promote()
-        return wanted
+        return unused_timeline
 
     def _newest_archived_timeline(self, plan: RestorePlan) -> int:
         tool = self._reachable(self._tool(plan))
@@ -331,30 +338,30 @@ class PgBackRestRestorer:
             write_atomically(path, text, mode=file_mode(path, settings.data_dir))
 
     def adopt(self) -> None:
-        with self._reporting():
-            self._hand_back(Role.REPLICA)
+        with self._as_restore_error():
+            self._return_to_loop(Role.REPLICA)
 
     def discard(self) -> None:
-        with self._reporting():
+        with self._as_restore_error():
             self._private_server().stop()
             record = self._record.read()
             if record is not None and record.own_files:
                 self.keep_own_files()
-            restored = self._record.describes_data(record)
-            keep = "" if restored else "it does not contain the data of the cancelled restore"
-            self._record.write(Record(RestoredData("")))
+            holds_restore = self._record.describes_data(record)
+            reason_to_keep = "" if holds_restore else "it does not contain the data of the cancelled restore"
+            self._record.write(Record(RestoredData("")))  # Half-removed data belong to no restore.
             links = self._note(note_names.LINKS).read()  # The clone needs the member's links, not the backup's.
-            if not self._server.clear_data_directory(keep):
+            if not self._server.clear_data_directory(reason_to_keep):
                 raise RestoreError("The data directory cannot be emptied")
             if links:
                 self._note(note_names.LINKS).write(links)
-            self._hand_back(Role.UNINITIALIZED)
+            self._return_to_loop(Role.UNINITIALIZED)
 
     def archive_remaining_wal(self) -> bool:
         settings = self._server.settings
         remaining_wal.archive_ready_segments(settings, self._runtime.commands)
         try:
-            return not any(map(_UNARCHIVED.fullmatch, os.listdir(status_directory(settings.wal_dir))))
+            return not any(map(_UNARCHIVED_STATUS.fullmatch, os.listdir(status_directory(settings.wal_dir))))
         except OSError:
             return False
 
@@ -370,19 +377,19 @@ def _with_findings(reached: Reached, conn: Mapping[str, Any]) -> Reached:
     )
 
 
-def _continues(before: Record, plan: RestorePlan, again: bool) -> bool:
-    """Return True if the data of an earlier preparation have not passed the new target, so that a restart suffices."""
-    if before.plan is None or before.plan.timeline != plan.timeline:
+def _can_reuse_data(earlier: Record, plan: RestorePlan, resuming: bool) -> bool:
+    """Return True if the earlier data come from the same backup and timeline, and have not passed the new target."""
+    if earlier.plan is None or earlier.plan.timeline != plan.timeline:
         return False
-    fell_back = plan.backup in before.damaged and before.plan.backup in dict(plan.fallbacks)
-    if before.plan.backup != plan.backup and not fell_back:
+    fell_back = plan.backup in earlier.damaged and earlier.plan.backup in dict(plan.fallbacks)
+    if earlier.plan.backup != plan.backup and not fell_back:
         return False
-    old, new = parse_target(before.plan.target), parse_target(plan.target)
-    if again or new.kind == "latest":
+    old_target, new_target = parse_target(earlier.plan.target), parse_target(plan.target)
+    if resuming or new_target.kind == "latest":  # The same target, or the end of the WAL, cannot have been passed.
         return True
-    if old.kind == new.kind == "time":
-        return new.time >= old.time
-    return old.kind == new.kind == "lsn" and new.lsn >= old.lsn
+    if old_target.kind == new_target.kind == "time":
+        return new_target.time >= old_target.time
+    return old_target.kind == new_target.kind == "lsn" and new_target.lsn >= old_target.lsn
 
 
 def _parse_object(text: str | None) -> Mapping[str, Any]:

@@ -7,7 +7,8 @@ discarded commits, so their member never gets the leader lock.
 In the phase `ready`, the holder of the leader lock does nothing but commit or write another phase. Both are a
 compare-and-set of the same revision. A commit whose response was lost can therefore never take effect after the former
 data have served again.
-"""
+
+`RestorePhase` describes the phases of the key, and `Stage` those of the local data. `_ROWS` is the decision table."""
 
 from __future__ import annotations
 
@@ -66,7 +67,7 @@ def decide(obs: Observation) -> Decision | None:
     if key is None:
         return _without_data(obs, None) if memory.restored_data is None else _discard(obs)
     if key.commits and key is obs.cluster.restore and key != memory.restore_key:
-        return ask(restore_memory.key_seen(key))
+        return ask(restore_memory.key_seen(key))  # Remember the commits, in case the DCS loses the key.
     return next(filter(None, (row(obs, key) for row in _ROWS)), None)
 
 
@@ -106,8 +107,8 @@ def _commit(obs: Observation, key: Restore) -> Decision | None:
     """Commit a restore that is ready, or let it fail, before this lock holder does anything else."""
     if key.phase != RestorePhase.READY or not obs.owner:
         return None
-    if unrenewed := _renew(obs):
-        return unrenewed
+    if renewal := _renew(obs):
+        return renewal
     why = _commit_obstacle(obs, key)
     return _fail(key, why) if why else _begin("committing the restore", CommitData(key))
 
@@ -124,7 +125,7 @@ def _commit_obstacle(obs: Observation, key: Restore) -> str:
     member = obs.cluster.member(key.member)
     require_peers(obs, [member] if member else [])
     answer = obs.answers.peers.get(key.member)
-    return "" if answer is not None and answer.uninitialized else member_down(key)
+    return "" if answer is not None and answer.uninitialized else member_down(key)  # It must be restoring.
 
 
 def member_down(key: Restore) -> str:
@@ -144,10 +145,10 @@ def _leader_upkeep(obs: Observation, key: Restore) -> Decision | None:
     """Write a key that the DCS has lost, or fail a commit whose member is down.
 
     That commit would otherwise take effect unexpectedly when the member returns."""
-    if not obs.owner or obs.memory.restore.restore_key_written_at == obs.now:
+    if not obs.owner or obs.memory.restore.restore_key_written_at == obs.now:  # Write once per cycle.
         return None
     if key is not obs.cluster.restore:
-        wanted = key
+        wanted = key  # `known_key` has taken it from memory, because the DCS lacks the last commit.
     elif key.phase == RestorePhase.FINISHING and obs.cluster.member(key.member) is None:
         wanted = facts.failed(key, member_down(key))
     else:
@@ -165,8 +166,8 @@ def _restoring_member(obs: Observation, key: Restore) -> Decision | None:
     if data is None:
         return _begin_preparation(obs, key) if named and key.phase != RestorePhase.FAILED else None
     if data.stage is Stage.FINISHED and key.commits and key.commits[-1].id == data.id and not named:
-        return _begin("starting on the restored data", AdoptData())
-    if obs.owner or not named:
+        return _begin("starting on the restored data", AdoptData())  # The last commit is that of these data.
+    if obs.owner or not named:  # Uncommitted data must not lead, and those of an ended restore are removed.
         return _discard(obs)
     if key.phase == RestorePhase.FAILED:
         return done("the restore has failed; waiting for another target or for patronictl restore --cancel", idle=True)
@@ -176,7 +177,7 @@ def _restoring_member(obs: Observation, key: Restore) -> Decision | None:
 
 
 def _begin_preparation(obs: Observation, key: Restore) -> Decision:
-    if key.phase != RestorePhase.PREPARING:
+    if key.phase != RestorePhase.PREPARING:  # A later phase needs data, but this member has none.
         return _fail(key, _data_lost(key))
     why = facts.member_obstacle(obs)
     if not why:
@@ -192,12 +193,12 @@ def _advance(obs: Observation, key: Restore, data: RestoredData) -> Decision:
         return done(f"the restore has failed: {data.why}", WriteRestore(facts.failed(key, data.why, data.reached)))
     if key.phase == RestorePhase.FINISHING and data.stage is Stage.PAUSED:
         return _begin("finishing the restore", FinishData(key, facts.newest_timeline(obs, key) + 1))
-    if key.phase == RestorePhase.FINISHING:
+    if key.phase == RestorePhase.FINISHING:  # The stage is FINISHED.
         ready = replace(key, phase=RestorePhase.READY, timeline=data.timeline, position=data.position)
         return done("the restore is ready for its commit", WriteRestore(ready))
     if data.stage is Stage.FINISHED:  # The DCS has returned to an older state.
         return _fail(key, "Recovery has already ended, so the data cannot be inspected. Repeat the restore")
-    if key.phase != RestorePhase.PREPARED or key.reached != data.reached:
+    if key.phase != RestorePhase.PREPARED or key.reached != data.reached:  # The stage is PAUSED, but not yet published.
         prepared = replace(key, phase=RestorePhase.PREPARED, reached=data.reached)
         return done("the restore has reached its target", WriteRestore(prepared))
     return done("the restore is prepared; waiting for patronictl restore --commit or --cancel", idle=True)
@@ -213,14 +214,14 @@ def _await_commit(obs: Observation) -> Decision:
 
 def _possible_primary(obs: Observation) -> tuple[Reason, ...]:
     """Return why another server may accept writes although the lock is free. The operator accepts any loss of WAL."""
-    requested = replace(obs, cluster=replace(obs.cluster, failover=Failover(None, obs.name)))
-    if veto := failsafe.veto(requested):
+    as_if_named = replace(obs, cluster=replace(obs.cluster, failover=Failover(None, obs.name)))
+    if veto := failsafe.veto(as_if_named):
         return veto.reasons
     view = obs.memory.election.last_led_view
-    former = view.leader_member if view is not None else None
-    require_peers(obs, (*obs.cluster.members, *([former] if former is not None else [])))
-    running = [name for name, answer in obs.answers.peers.items() if not answer.error and not answer.in_recovery]
-    return tuple(Reason(Code.PRIMARY, f"Primary ({name}) is still alive", name) for name in running)
+    former_leader = view.leader_member if view is not None else None
+    require_peers(obs, (*obs.cluster.members, *([former_leader] if former_leader is not None else [])))
+    primaries = [name for name, answer in obs.answers.peers.items() if not answer.error and not answer.in_recovery]
+    return tuple(Reason(Code.PRIMARY, f"Primary ({name}) is still alive", name) for name in primaries)
 
 
 def _discard(obs: Observation) -> Decision:
@@ -234,21 +235,21 @@ def _first_primary(obs: Observation, key: Restore) -> Decision | None:
     """Let the restored member take the lock without an election, and reset the keys. The core then promotes it.
 
     An election would compare it with positions and synchronous standbys that belong to the former data."""
-    if not key.committed or not facts.first_timeline(obs):
+    if not key.committed or not facts.first_timeline(obs):  # It is 0 if no restore limits this member's data.
         return None
     server, election = obs.server, obs.memory.election
     unpromoted = facts.own_timeline(server) == key.timeline >= history.newest(obs.cluster)
-    first = key.member == obs.name and unpromoted and server.in_recovery is True
+    to_promote = key.member == obs.name and unpromoted and server.in_recovery is True
     if obs.owner and key.phase == RestorePhase.COMMITTED and server.in_recovery is not None:
-        step: Step = ResetKeysAfterRestore(key) if first else WriteRestore(replace(key, phase=RestorePhase.DONE))
-        request = (ClearFailover(),) if first and obs.cluster.failover else ()
-        return _renew(obs) or done("resetting the cluster's keys after the restore", *request, step)
+        step: Step = ResetKeysAfterRestore(key) if to_promote else WriteRestore(replace(key, phase=RestorePhase.DONE))
+        clear_failover = (ClearFailover(),) if to_promote and obs.cluster.failover else ()
+        return _renew(obs) or done("resetting the cluster's keys after the restore", *clear_failover, step)
     held_back = election.pre_promote_released_at is not None or election.yielded_at is not None
-    if not first or (key.phase == RestorePhase.DONE and (held_back or not obs.watchdog_healthy)):
+    if not to_promote or (key.phase == RestorePhase.DONE and (held_back or not obs.watchdog_healthy)):
         return None  # After a failed promotion, the election's delays apply.
     if obs.owner:  # A promotion that has begun is completed even if the cluster is paused.
-        begins = obs.pause and obs.memory.promotion.postponed_since is None
-        return ask(promotion_memory.postponed(obs.now)) if begins else None
+        postpone = obs.pause and obs.memory.promotion.postponed_since is None
+        return ask(promotion_memory.postponed(obs.now)) if postpone else None
     return _acquire(obs) if obs.cluster.unlocked else done("the restore is committed; waiting for the leader lock")
 
 
@@ -257,8 +258,8 @@ def _first_primary(obs: Observation, key: Restore) -> Decision | None:
 
 def _discarded_data(obs: Observation, key: Restore) -> Decision | None:
     """Keep data from before a committed restore away from the leader lock, whatever the other keys say."""
-    server, first = obs.server, facts.first_timeline(obs)
-    if not first or facts.own_timeline(server) >= first:
+    server, first_timeline = obs.server, facts.first_timeline(obs)
+    if not first_timeline or facts.own_timeline(server) >= first_timeline:  # No restore has discarded these data.
         return None
     if not facts.own_timeline(server):
         return _unknown_timeline(obs, key)
@@ -267,36 +268,36 @@ def _discarded_data(obs: Observation, key: Restore) -> Decision | None:
         return done(f"demoting self {why}", Demote(release=obs.owner, examine=True))
     if obs.owner:
         return done(f"released the leader lock {why}", ReleaseLock(voluntary=True))
-    return _rejoin(obs, key, first)
+    return _rejoin(obs, key, first_timeline)
 
 
 def _unknown_timeline(obs: Observation, key: Restore) -> Decision | None:
     """Decide for a server that does not report its timeline. The ordinary rules may start it, but not promote it."""
     text = "because it is unknown whether this member has the restored data"
     if obs.server.primary:
-        former = key.phase == RestorePhase.COMMITTED and key.member != obs.name
-        return done(f"demoting self {text}", Demote(release=obs.owner, examine=True)) if former else None
+        is_former_primary = key.phase == RestorePhase.COMMITTED and key.member != obs.name
+        return done(f"demoting self {text}", Demote(release=obs.owner, examine=True)) if is_former_primary else None
     if not obs.server.running or not (obs.owner or obs.cluster.unlocked):
         return None
     return done(f"not promoting self {text}", *((ReleaseLock(voluntary=True),) if obs.owner else ()))
 
 
-def _rejoin(obs: Observation, key: Restore, first: int) -> Decision | None:
+def _rejoin(obs: Observation, key: Restore, first_timeline: int) -> Decision | None:
     """Stop the server at once, and rewind or clone it when the restored cluster has a primary."""
     server, memory, rewind = obs.server, obs.memory, obs.memory.divergence.rewind
     waiting = done("waiting for a primary with the restored data")
-    if memory.restore.rejoined_for == first and rewind is not Rewind.FAILED:
+    if memory.restore.rejoined_for == first_timeline and rewind is not Rewind.FAILED:
         # The server is replaying its way to the new timeline.
         return waiting if obs.cluster.unlocked and server.postmaster_alive else None
     if rewind is Rewind.FOREIGN:
         return done(f"not started: {divergence.WAITS}")
-    if rewind is not Rewind.CHECK or 0 < memory.election.note.timeline < first:
+    if rewind is not Rewind.CHECK or 0 < memory.election.note.timeline < first_timeline:
         # The note protects commits that the operator has given up. With CHECK, the leader's checkpoint wakes the loop.
         forgotten = restore_memory.rejoined(0) | election_memory.noted(ElectionNote())
         return ask(forgotten | rewind_memory.CHECK_REQUIRED)
-    leader = facts.restored_primary(obs, first)
+    leader = facts.restored_primary(obs, first_timeline)
     if leader is not None and not obs.pause:
-        rejoin = RejoinAfterRestore(upstream_of(leader), first, facts.discarded_wal_archived(obs, key))
+        rejoin = RejoinAfterRestore(upstream_of(leader), first_timeline, facts.discarded_wal_archived(obs, key))
         return _begin(f"rejoining {leader.name} after the restore", rejoin)
     if server.postmaster_alive and not obs.pause:
         return _begin("stopping PostgreSQL, because a restore has discarded its data", StopDiscarded())
@@ -311,28 +312,28 @@ def _without_data(obs: Observation, key: Restore | None) -> Decision | None:
     unfinished = key is not None and (key.pending or key.phase == RestorePhase.COMMITTED)
     if not unfinished and not backups:
         return None
-    usual = bootstrap.missing_data(obs)
-    role = tuple(step for step in usual.steps if isinstance(step, SetRole))
-    creates = any(isinstance(step, WinInitialize) for step in usual.steps)
-    clones = any(isinstance(step, Begin) and isinstance(step.procedure, Clone) for step in usual.steps)
+    ordinary = bootstrap.missing_data(obs)
+    role_steps = tuple(step for step in ordinary.steps if isinstance(step, SetRole))
+    creates = any(isinstance(step, WinInitialize) for step in ordinary.steps)
+    clones = any(isinstance(step, Begin) and isinstance(step.procedure, Clone) for step in ordinary.steps)
     leader = obs.cluster.leader_member
-    serves = leader is not None and primary_role(leader.role or "")
-    waits = key is not None and unfinished and obs.cluster.leader_name in (None, key.member) and not serves
-    if key is not None and waits and (creates or clones):
-        return done(f"waiting for the restore on {key.member}", *role)
-    return _initdb_guard(obs, role) if creates and backups else None
+    has_primary = leader is not None and primary_role(leader.role or "")
+    must_wait = key is not None and unfinished and obs.cluster.leader_name in (None, key.member) and not has_primary
+    if key is not None and must_wait and (creates or clones):
+        return done(f"waiting for the restore on {key.member}", *role_steps)
+    return _initdb_guard(obs, role_steps) if creates and backups else None
 
 
-def _initdb_guard(obs: Observation, role: tuple[Step, ...]) -> Decision | None:
+def _initdb_guard(obs: Observation, role_steps: tuple[Step, ...]) -> Decision | None:
     """Wait unless a recent check has shown that the stanza has no backups."""
     memory = obs.memory.restore
     if memory.stanza_checked_at is None or obs.now > memory.stanza_checked_at + obs.dynamic.timing.ttl:
         name = "checking the repository for backups"
-        return done(name, *role, Begin(name, CheckStanza()))
+        return done(name, *role_steps, Begin(name, CheckStanza()))
     if not memory.initdb_obstacle:
         return None
     reason = Reason(Code.INITIALIZE_KEY, memory.initdb_obstacle, warning=True)
-    return done("waiting for patronictl restore instead of creating a new cluster", *role, reasons=(reason,))
+    return done("waiting for patronictl restore instead of creating a new cluster", *role_steps, reasons=(reason,))
 
 
 _ROWS: tuple[Callable[[Observation, Restore], Decision | None], ...] = (

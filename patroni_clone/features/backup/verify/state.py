@@ -96,6 +96,7 @@ def last_result(cluster: Cluster, *, incomplete: bool = False) -> tuple[str, Res
 
 
 def running_member(cluster: Cluster) -> Member | None:
+    """Return the member that is running a verification, if any."""
     return next((member for member in cluster.members if state_of(member).running_since), None)
 
 
@@ -128,13 +129,13 @@ def is_due(cluster: Cluster, name: str, own: State, every: int, now: float) -> b
     retry waits a day, because each failure may cause a backup."""
     report, chosen = leader_report(cluster), choose_standby(cluster)
     if report is None or report.last is None or report.running or running_member(cluster):
-        return False
+        return False  # There is no backup yet, or a backup or a verification is running.
     if chosen is None or chosen.name != name:
         return False
     if own.live_copy:
         return False
     if own.incomplete and own.incomplete.error != DISPLACED and now < own.incomplete.ended + min(every, _RETRY_SECONDS):
-        return False
+        return False  # This member's last attempt was refused or stopped a short time ago.
     published = last_result(cluster)
     results = [result for result in (own.last, published[1] if published else None) if result]
     last = max(results, key=lambda result: result.ended, default=None)

@@ -57,7 +57,7 @@ class Verification:
 
     `obstacle` returns why the member must stop verifying, or ''. `on_damage` receives what is found damaged."""
 
-    _AFTER_NEW_TABLESPACE = ". Run patronictl backup now first"
+    _AFTER_NEW_TABLESPACE = ". Run patronictl backup now first"  # This ends the message of `_check_tablespaces`.
 
     def __init__(
         self, context: Context, scratch: Scratch, obstacle: Callable[[], str], on_damage: Callable[[str], None]
@@ -100,7 +100,7 @@ class Verification:
     @contextmanager
     def _supervised(self) -> Iterator[None]:
         """Cancel the block's programs as soon as there is a reason to stop, and remove the copy afterwards."""
-        Thread(target=self._supervise, name="verification watch").start()
+        Thread(target=self._watch_for_stop, name="verification watch").start()
         try:
             yield
         finally:
@@ -120,23 +120,23 @@ class Verification:
             logger.error("%s could not be removed, so remove it manually: %s", self._scratch.path, error)
         self._scratch.runtime.close()
 
-    def _supervise(self) -> None:
+    def _watch_for_stop(self) -> None:
         while not self._ended.wait(_POLL_SECONDS):
             if why := self._reason_to_stop():
                 self.stopped_because = why
                 self._commands.cancel()
                 return
 
-    def _reserve(self) -> int:
+    def _bytes_to_leave_free(self) -> int:
         """Return the bytes that must stay free for the standby and for the data that it keeps. Raises OSError."""
         server, path = self._context.server, str(self._scratch.path)
         shares_disk = os.stat(path).st_dev in disks_of(server.settings.data_dir)
-        endangered = shares_disk and any(each.expendable for each in server.inventory.kept)
-        return disk_space(path).reserve_for_optional_work(beside_kept_data=endangered)
+        beside_kept_data = shares_disk and any(each.expendable for each in server.inventory.kept)
+        return disk_space(path).reserve_for_optional_work(beside_kept_data=beside_kept_data)
 
     def _reason_to_stop(self) -> str:
         with suppress(OSError):  # The directory may not exist yet.
-            if disk_space(self._scratch.data_dir).free < self._reserve():
+            if disk_space(self._scratch.data_dir).free < self._bytes_to_leave_free():
                 return f"Disk space in {self._scratch.path} has become short. {_OTHER_DIRECTORY}"
         return self.cancelled or self._obstacle()
 
@@ -158,9 +158,9 @@ class Verification:
             if 0 < newest < known.timeline:
                 raise Refused(f"No WAL of the cluster's timeline {known.timeline} has been archived yet")
         choice, archive = choose(archives, known, Target("latest"), label=label), archives[-1]
-        last, segments = choice.wal_end // archive.segment_size, archive.segments_to(choice.timeline)
-        if last < max(segments):
-            state = "damaged in" if last + 1 in segments else "missing from"
+        last_reachable, segments = choice.wal_end // archive.segment_size, archive.segments_to(choice.timeline)
+        if last_reachable < max(segments):  # Recovery would stop at a gap.
+            state = "damaged in" if last_reachable + 1 in segments else "missing from"
             end = _first_unread_segment(choice, archive)
             raise RestoreError(f"The WAL segment {end} after the backup {choice.backup} is {state} the archive")
         return choice, archive
@@ -170,7 +170,7 @@ class Verification:
         backup = next(backup for backup in archive.backups if backup.label == choice.backup)
         end = choice.wal_end + archive.segment_size
         self._await_standby(end)
-        self._create_directory(backup.size + min(end - backup.start_lsn, _GIGABYTE))
+        self._create_directory(backup.size + min(end - backup.start_lsn, _GIGABYTE))  # Allow some space for WAL.
         plan = RestorePlan(str(target), choice.backup, choice.timeline, choice.target_timeline, choice.system_id)
         return replace(plan, wal_end=choice.wal_end), backup, _first_unread_segment(choice, archive)
 
@@ -193,7 +193,7 @@ class Verification:
             if path.resolve().is_relative_to(os.path.realpath(self._context.server.settings.data_dir)):
                 raise OSError("it is inside the data directory")
             self._scratch.create()
-            free, reserve = disk_space(str(path)).free, self._reserve()
+            free, reserve = disk_space(str(path)).free, self._bytes_to_leave_free()
         except OSError as error:
             raise Refused(f"{path} cannot be used: {error.strerror or error}. {_OTHER_DIRECTORY}") from None
         if free < needed + reserve:
@@ -229,14 +229,14 @@ class Verification:
                 raise RestoreError(f"The backup {label} contains pages with checksum errors: {error}") from None
             if not shows_damage(self._tool, label, error):
                 raise
-            self._on_damage(label)
+            self._on_damage(label)  # The member publishes this, so that the leader replaces the backup.
             raise RestoreError(f"The backup {label} is damaged: {error}") from None
         scratch.configuration.files.restore_backups()
         scratch.configuration.files.complete_copy()
 
     @contextmanager
     def _recovered(self, plan: RestorePlan, end: str) -> Iterator[tuple[PrivateServer, Reached]]:
-        """Yield the copy's server when it has reached the target, and stop it afterwards."""
+        """Yield the copy's server at the target, and stop it afterwards. The replay ends before the segment `end`."""
         server = self._scratch.private_server()
         try:
             with explaining_damage(self._tool, self._scratch.data_dir, plan, self._on_damage):

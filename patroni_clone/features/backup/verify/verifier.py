@@ -56,7 +56,7 @@ class Verifier:
         """Read the previous daemon's results, and remove its copy if it was killed."""
         with suppress(DecodeError):
             self.state = json.decode(self._note().read() or "", type=State)
-        if started := self.state.running_since:
+        if started := self.state.running_since:  # The previous daemon did not record its end.
             self.state = replace(self.state, running_since=0.0, incomplete=Result(started=started, error=_KILLED))
         if copy := self.state.live_copy:
             self.state = replace(self.state, copy=_closed(copy, _KILLED))
@@ -75,7 +75,7 @@ class Verifier:
 
         thread = Thread(target=run, name="verification")
         thread.start()
-        if previous is None:
+        if previous is None:  # Register only once.
             atexit.register(self._stop_at_exit)
         self._thread = thread
 
@@ -94,7 +94,7 @@ class Verifier:
             return "A restore or a major upgrade is in progress"
         return ""
 
-    def _refusal(self) -> str:
+    def _reason_not_to_begin(self) -> str:
         """Return why this member cannot begin to restore a backup, or ''."""
         if self._context.citus or not self._context.settings().enabled:
             return "Backups are not enabled. Run patronictl backup enable"
@@ -109,7 +109,7 @@ class Verifier:
     def begin(self, label: str = "", retry: bool = False) -> str:
         """Begin a verification. Return why that is not possible, or ''. For `retry`, see `Result`."""
         with self._lock:
-            if why := self._refusal():
+            if why := self._reason_not_to_begin():
                 return why
             if self._thread is not None and self._thread.is_alive():
                 return "The previous verification has not ended yet"
@@ -133,7 +133,7 @@ class Verifier:
                     self.state = replace(self.state, copy=changed)
                     self._context.state.wake()
                 return ""
-            if why := self._refusal():
+            if why := self._reason_not_to_begin():
                 return why
             wanted = Copy(started=time.time(), target=target, timeline=timeline, backup=label)
             wanted = replace(wanted, seconds=seconds or OPEN_SECONDS, directory=self._directory())
@@ -176,7 +176,7 @@ class Verifier:
             outcome = {"last": result, "incomplete": None}
             if not result.error:
                 logger.info("Verified the backup %s, whose restore took %.0f seconds", result.backup, result.seconds)
-            elif verification.stopped_because:
+            elif verification.stopped_because:  # It was refused or stopped, which proves nothing about the backup.
                 outcome = {"incomplete": result}
                 logger.warning("No backup was verified: %s", result.error)
             else:
@@ -187,7 +187,7 @@ class Verifier:
     def _serve(self, open_copy: OpenCopy, wanted: Copy) -> None:
         def on_open(copy: Copy) -> None:
             logger.info("Opened a read-only copy in %s, restored to %s", copy.directory, copy.target)
-            self._change_copy(lambda now: replace(copy, seconds=now.seconds, until=time.time() + now.seconds))
+            self._change_copy(lambda latest: replace(copy, seconds=latest.seconds, until=time.time() + latest.seconds))
 
         self._publish()
         why, refused = _UNEXPECTED, False
@@ -195,7 +195,7 @@ class Verifier:
             why, refused = open_copy.serve(wanted, on_open, lambda: (self.state.copy or wanted).until)
             logger.info("The copy for inspection in %s is closed: %s", wanted.directory, why)
         finally:
-            self._change_copy(lambda now: replace(_closed(now, why), refused=refused))
+            self._change_copy(lambda latest: replace(_closed(latest, why), refused=refused))
 
     def _change_copy(self, change: Callable[[Copy], Copy]) -> None:
         self._publish(lambda state: replace(state, copy=state.copy and change(state.copy)))
