@@ -25,31 +25,31 @@ def finalize(state: LoopState) -> None:
         found = dcs.get_cluster().upgrade
         if found is None or not (found.unannounced or found.committed):
             return
-        if found.phase == Phase.ROLLBACK and not found.opened:
+        if found.phase == Phase.ROLLBACK and not found.opened:  # `opened` is the time at which writes resumed.
             found = dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1))) or found
             upgrader.remove_old_data()  # The data of the abandoned version would block the next upgrade.
             _resume_poolers(state, found)  # The upgrade may have got stuck before it resumed them.
         if found.phase != Phase.FOLLOW and not found.unannounced:
             _prepare_archive(state, found)
             return
-        serves = state.dynamic(state.view).standby_cluster is None  # a standby cluster has no outage or ANALYZE
-        if serves:
+        takes_writes = state.dynamic(state.view).standby_cluster is None  # a standby cluster has no outage or ANALYZE
+        if takes_writes:
             _resume_poolers(state, found)
-        if found.unannounced:
+        if found.unannounced:  # It was cancelled after writes had stopped, and only their resumption is left to record.
             dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1)))
             return
-        if serves and not found.opened:
+        if takes_writes and not found.opened:
             found = _record_outage(state, found)
         _prepare_archive(state, found, once=True)
         upgrader.remove_old_data()
-        if missing := upgrader.analyze() if serves else "":
+        if analyze_error := upgrader.analyze() if takes_writes else "":
             if state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
                 return  # the next primary repeats all of this
-            logger.warning("After the upgrade, %s", missing)
-        elif serves:
+            logger.warning("After the upgrade, %s", analyze_error)
+        elif takes_writes:
             logger.info("The planner statistics are complete")
         found = dcs.get_cluster().upgrade
-        done = found is not None and found.phase == Phase.FOLLOW and replace(found, phase=Phase.DONE, why=missing)
+        done = found is not None and found.phase == Phase.FOLLOW and replace(found, phase=Phase.DONE, why=analyze_error)
         if done and dcs.write_upgrade(done):
             logger.info("The upgrade to %s is complete on this member", done.to_version)
     except (UpgradeError, DcsError) as error:
@@ -73,12 +73,12 @@ def _resume_poolers(state: LoopState, found: Upgrade) -> None:
     """Run the user's script that resumes the connection poolers. If it fails, repeat it in the background, because
     clients wait for it but the statistics must not. Raises UpgradeError."""
 
-    def again() -> None:
+    def retry() -> None:
         done = False
         while not done:
             state.parts.runtime.sleep(_SCRIPT_SECONDS)
-            now = state.view.upgrade
-            if (now and now.id != found.id) or state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
+            current = state.view.upgrade
+            if (current and current.id != found.id) or state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
                 return  # the next upgrade pauses them again
             try:
                 done = upgrader_of(state.parts).announce(found, "after")
@@ -86,12 +86,12 @@ def _resume_poolers(state: LoopState, found: Upgrade) -> None:
                 logger.error("%s", error)
 
     if not upgrader_of(state.parts).announce(found, "after"):
-        state.parts.runtime.spawn("after", again)
+        state.parts.runtime.spawn("after", retry)
 
 
 def _prepare_archive(state: LoopState, found: Upgrade, *, once: bool = False) -> None:
     """Run the user's script that prepares the archive, for which the new WAL is waiting. Raises DcsError."""
-    if found.archive in ("", found.version):
+    if found.archive in ("", found.version):  # The archive already accepts the WAL of this version.
         return
     if upgrader_of(state.parts).announce(found, "archive"):
         state.parts.dcs.write_upgrade(replace(found, archive=found.version))

@@ -1,4 +1,7 @@
-"""The port through which the long actions upgrade the local server to a new major version."""
+"""The port through which the long actions upgrade the local server to a new major version.
+
+The leader calls `prepare`, stops its server, calls `convert`, commits in the DCS, and calls `switch_to_new_data`. A
+standby then calls `fetch`, stops its server, and calls `join`. `Upgrade` is the DCS key `/upgrade`."""
 
 from __future__ import annotations
 
@@ -34,18 +37,18 @@ class Upgrader(Protocol):
         """Run the checks, and create an empty cluster of the new version with the settings of the running one."""
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
-        """Run the user's script for `moment`, which is `before` or `after` the write outage, or `archive`.
+        """Run the user's script `postgresql.upgrade.MOMENT`, and return True on success.
 
-        Return True on success. If no script is configured, only `archive` counts as failed. After a cancelled upgrade,
-        the script's last argument is the old version.
-        """
+        `before` and `after` surround the write outage, and succeed without a script. `archive` prepares the WAL archive
+        for the new version, and fails without a script, so that archiving stays suspended. The script's last argument
+        is the new version, or the old one after a cancelled upgrade."""
 
     def convert(self, upgrade: Upgrade) -> str:
         """Run pg_upgrade on the stopped server, and return the new system identifier.
 
-        If this member is one of `holders`, the old data remain intact when the new server starts, which requires file
-        systems that can clone. The call fails unless a copy of the new data starts with its final configuration.
-        """
+        `upgrade.holders` names the members that keep the old data for a rollback. On such a member, the hard links of
+        pg_upgrade are replaced by file clones (reflinks), so that the new server does not change the old files. The
+        call fails unless a copy of the new data starts with its final configuration."""
 
     def undo(self) -> None:
         """Undo all steps so far, so that the old server can be started."""

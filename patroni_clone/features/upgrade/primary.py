@@ -45,10 +45,10 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
     parts = state.parts
     try:
         key = begin(procedure, state)
-        asked = request_checks(state, procedure, task)
-        examined = {parts.name: upgrader_of(parts).prepare(procedure.to, procedure.bin_dir), **asked()}
+        await_checks = request_checks(state, procedure, task)
+        examined = {parts.name: upgrader_of(parts).prepare(procedure.to, procedure.bin_dir), **await_checks()}
         expect_ready(examined)
-        clones = _keeps_clones(procedure, examined)
+        all_keep_clones = _keeps_clones(procedure, examined)
         expect_ready({"the cluster": Examination(tuple(differences(examined.values())))})
         key = replace(key, subscriptions=examined[parts.name].subscriptions)
         if problem := parts.server.checkpoint():  # a long checkpoint must not fall into the outage
@@ -58,10 +58,10 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         key = _write_phase(state, replace(key, phase=Phase.STOP, stopped=round(parts.runtime.wall().timestamp(), 1)))
         upgrader_of(parts).announce(key, "before")
         raise_if_cancelled(task)
-        mark = _stop(state, task, procedure.timeout)
-        key = replace(key, phase=Phase.CONVERT, mark=mark.checkpoint, timeline=mark.timeline)
-        if clones:
-            key = replace(key, holders=tuple(sorted(examined)))
+        shutdown = _stop(state, task, procedure.timeout)
+        key = replace(key, phase=Phase.CONVERT, mark=shutdown.checkpoint, timeline=shutdown.timeline)
+        if all_keep_clones:
+            key = replace(key, holders=tuple(sorted(examined)))  # All members keep the old data beside the new data.
         elif procedure.keep:
             key = _choose_rollback_member(state, procedure, key, examined)
         key = _write_phase(state, key)
@@ -70,7 +70,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         parts.dcs.get_cluster()  # if the DCS is down, fail now, while the old server can still be started
         with task as guarded:  # refused if the lease is not fresh
             raise_if_cancelled(guarded)
-            guarded.complete(None)
+            guarded.complete(None)  # From here on, the upgrade can no longer be cancelled.
     except (UpgradeError, DcsError, Refusal) as error:
         undo(state, CANCELLED if task.cancelled else str(error), task)  # A killed program's error would mislead.
         return True
@@ -107,10 +107,10 @@ def request_checks(
     asked = other_members(state)
     answers = state.parts.peers.examine(asked, procedure.to, procedure.bin_dir)
 
-    def enough() -> bool:
+    def stop_waiting() -> bool:
         return task.cancelled or any(state.view.member(member.name) is None for member in asked)
 
-    return lambda: answers(enough)
+    return lambda: answers(stop_waiting)
 
 
 def expect_ready(examined: Mapping[str, Examination]) -> None:
@@ -135,14 +135,14 @@ def _repeat_checks(state: LoopState, procedure: UpgradeServer) -> None:
 def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
     """Write and return the key of a new upgrade, in the phase `prepare`. Raises UpgradeError or DcsError."""
     cluster = state.parts.dcs.get_cluster()
-    before, obs = cluster.upgrade, state.last
-    if before is not None and (before.pending or before.phase == Phase.FOLLOW):
-        raise UpgradeError(f"the upgrade to {before.to_version} is in progress")
+    previous, obs = cluster.upgrade, state.last
+    if previous is not None and (previous.pending or previous.phase == Phase.FOLLOW):
+        raise UpgradeError(f"the upgrade to {previous.to_version} is in progress")
     assert obs is not None
     earlier: tuple[str, ...] = ()
-    if before is not None:
-        known = (*before.earlier, before.old, before.new)
-        earlier = tuple(dict.fromkeys(i for i in known if i and i != obs.server.system_identifier))
+    if previous is not None:
+        identifiers = (*previous.earlier, previous.old, previous.new)
+        earlier = tuple(dict.fromkeys(i for i in identifiers if i and i != obs.server.system_identifier))
     key = Upgrade(
         state.parts.runtime.wall().strftime("%Y%m%dT%H%M%SZ"),
         str(obs.server.server_version // 10000),
@@ -152,17 +152,17 @@ def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
         old=obs.server.system_identifier,
         earlier=earlier,
         bin_dir=procedure.bin_dir,
-        archive=_archived_version(before, obs.server),
-        revision=before.revision if before else 0,
+        archive=_archived_version(previous, obs.server),
+        revision=previous.revision if previous else 0,
         members=tuple(member.name for member in cluster.members),
     )
     return _write_phase(state, key)
 
 
-def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
+def _archived_version(previous: Upgrade | None, server: ServerSnapshot) -> str:
     """Return the version whose WAL the archive accepts. The WAL of an earlier upgrade may still be waiting."""
-    if before is not None and before.wal_waits(server.system_identifier):
-        return before.archive
+    if previous is not None and previous.wal_waits(server.system_identifier):
+        return previous.archive
     return str(server.server_version // 10000)
 
 
@@ -180,12 +180,12 @@ def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     if not hand_over.stop() or hand_over.lsns is None:
         raise UpgradeError("the server did not stop cleanly")
     raise_if_cancelled(task)
-    holders = catchup.wait_for_catchup(state, hand_over.lsns.checkpoint, seconds=seconds)
+    caught_up = catchup.wait_for_catchup(state, hand_over.lsns.checkpoint, seconds=seconds)
     obs = state.latest_observation()
-    if not holders and obs is not None and candidates.candidates(obs):
+    if not caught_up and obs is not None and candidates.candidates(obs):
         raise UpgradeError(f"no standby has received all WAL within {seconds} seconds")
     # pg_upgrade starts the old server again, and its WAL then ends beyond that of every standby.
-    state.lease.stopped_cleanly(state.stopped_at(hand_over.lsns, holders))
+    state.lease.stopped_cleanly(state.stopped_at(hand_over.lsns, caught_up))
     return hand_over.lsns
 
 
@@ -201,14 +201,14 @@ def _choose_rollback_member(
     state: LoopState, procedure: UpgradeServer, key: Upgrade, examined: Mapping[str, Examination]
 ) -> Upgrade:
     """Return the key with the standby that keeps the old data for a rollback."""
-    wanted = "replica" if procedure.last else procedure.way or "auto"
-    with_space = [name for name, found in examined.items() if found.size]
-    complete = _caught_up_standbys(state, key.mark)
-    method, name = choose_keeper(wanted, complete, with_space, strict=state.dynamic(state.view).strict)
+    wanted = "replica" if procedure.last else procedure.way or "auto"  # See `UpgradeServer`.
+    with_space = [name for name, found in examined.items() if found.size]  # `size` is 0 unless a copy fits.
+    caught_up = _caught_up_standbys(state, key.mark)
+    method, name = choose_keeper(wanted, caught_up, with_space, strict=state.dynamic(state.view).strict)
     if method == "copy":
-        return replace(key, holders=(name,))
+        return replace(key, holders=(name,))  # That standby copies its old data, and is then upgraded.
     if method == "replica":
-        return replace(key, reserve=name)
+        return replace(key, reserve=name)  # That standby stays down with its old data.
     logger.warning("No standby is available to keep the old data, so a rollback will be impossible")
     return key
 
@@ -216,8 +216,8 @@ def _choose_rollback_member(
 def _caught_up_standbys(state: LoopState, lsn: int) -> list[Member]:
     """Return the candidates that have received `lsn`, synchronous ones first, because commits wait for them."""
     view = state.view
-    complete = catchup.wait_for_all_standbys(state, lsn, _ALL_STANDBYS_SECONDS)
-    return sorted((m for m in view.members if m.name in complete), key=lambda m: (not view.sync.lists(m.name), m.name))
+    caught_up = catchup.wait_for_all_standbys(state, lsn, _ALL_STANDBYS_SECONDS)
+    return sorted((m for m in view.members if m.name in caught_up), key=lambda m: (not view.sync.lists(m.name), m.name))
 
 
 def commit(state: LoopState, key: Upgrade) -> Upgrade:
@@ -310,8 +310,8 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     # The lock is lost. pg_upgrade has written into the old data, so they may have to be rewound.
     parts.server.set_role(Role.DEMOTED)
     state.apply(rewind_memory.CHECK_REQUIRED)
-    alone = state.last is not None and state.last.dcs_error is not None
-    following.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
+    dcs_is_down = state.last is not None and state.last.dcs_error is not None
+    following.start_after_demotion(StartAfterDemotion(alone=dcs_is_down), state, CriticalTask())
 
 
 def settle_key(dcs: Dcs, name: str) -> Upgrade | None:

@@ -1,4 +1,6 @@
-"""An operator's requests to start, cancel, roll back or finish an upgrade. They run on the loop's thread."""
+"""An operator's requests to start, cancel, roll back or finish an upgrade. They run on the loop's thread.
+
+`back` is the key of a rollback. Its versions are exchanged, so that `new` and `to_version` describe the kept data."""
 
 from __future__ import annotations
 
@@ -80,8 +82,8 @@ class _Handlers:
         self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
 
     def start(self, request: StartUpgrade) -> Answer:
-        standby = self._state.dynamic(self._state.view).standby_cluster is not None
-        if not self._state.lease.fresh or not (standby or self._parts.server.observe().primary):
+        standby_cluster = self._state.dynamic(self._state.view).standby_cluster is not None
+        if not self._state.lease.fresh or not (standby_cluster or self._parts.server.observe().primary):
             return Answer(412, "only the leader can begin an upgrade")
         if self._state.dynamic(self._state.view).pause:
             return Answer(412, "the cluster is paused")
@@ -93,16 +95,16 @@ class _Handlers:
                 "patronictl upgrade --finish"
             )
             return Answer(412, text)
-        before = self._state.view.upgrade
-        if before is not None and before.keeps_old_data:
+        previous = self._state.view.upgrade
+        if previous is not None and previous.keeps_old_data:
             text = (
-                f"the data of PostgreSQL {before.from_version} are still kept for a rollback. Run patronictl upgrade "
+                f"the data of PostgreSQL {previous.from_version} are still kept for a rollback. Run patronictl upgrade "
                 "--finish first"
             )
             return Answer(412, text)
         state = self._state
         procedure: Procedure = FollowUpgrade(request.to, request.bin_dir)
-        if not standby:
+        if not standby_cluster:
             procedure = UpgradeServer(
                 request.to, request.bin_dir, request.keep, request.last, request.timeout, request.way
             )
@@ -121,7 +123,7 @@ class _Handlers:
             if cluster.upgrade is not None and cluster.upgrade.phase == Phase.ROLLBACK:
                 return self._cancel_rollback(cluster, cluster.upgrade)
             return Answer(404, "this member is not upgrading")
-        if self._action.cancel():
+        if self._action.cancel():  # This fails once the commit has begun.
             return Answer(202, "the upgrade is cancelled, and the old server continues to run")
         return Answer(409, "the cluster already has the new version")
 
@@ -129,10 +131,10 @@ class _Handlers:
         """Cancel a rollback whose first primary has failed, so that the cluster keeps the new version.
 
         This is done while holding the lock, so that the failed member cannot become the leader at the same time."""
-        if cluster.leader_name is not None or back.opened:
+        if cluster.leader_name is not None or back.opened:  # `opened` is set once it has accepted writes.
             return Answer(409, f"the cluster already has PostgreSQL {back.to_version}")
-        first = cluster.member(back.leader)
-        if self._action.busy or (first is not None and first.upgrade == IN_PROGRESS):
+        first_primary = cluster.member(back.leader)
+        if self._action.busy or (first_primary is not None and first_primary.upgrade == IN_PROGRESS):
             # That member is replacing its data of the version that is to stay, and may have had the most WAL.
             text = f"{back.leader} is about to become the primary with PostgreSQL {back.to_version}"
             return Answer(409, f"{text}. Afterwards the cluster can be upgraded again")
@@ -142,12 +144,13 @@ class _Handlers:
             return Answer(412, f"this member does not have the data of PostgreSQL {back.from_version}")
         if primary := self._primary_without_lock(cluster, back):
             return Answer(409, primary)
-        if further := self._member_ahead(cluster, back):
-            return Answer(412, f"{further} has received more WAL than this member, so send the request to it")
-        again = replace(
+        if ahead := self._member_ahead(cluster, back):
+            return Answer(412, f"{ahead} has received more WAL than this member, so send the request to it")
+        restored = replace(
             reverse(back),
             leader=self._parts.name,
             phase=Phase.DONE,
+            # The failed member stays down with its old data, unless it is one of the `holders`.
             reserve="" if back.leader in back.holders else back.leader,
             why="",
         )
@@ -158,14 +161,14 @@ class _Handlers:
             nonlocal written
             if cluster.initialize != back.old:  # the lost member held the lock briefly and left its positions there
                 dcs.reset_for_new_system(back.old, self._parts.server.observe().position)
-            written = dcs.write_upgrade(again)
+            written = dcs.write_upgrade(restored)
 
         if not self._state.lease.run_exclusively(write):  # afterwards the member with the most WAL is elected
             return Answer(409, "another member has just acquired the leader lock")
         self._wake()
         if written is None:
             return Answer(409, "/upgrade was changed by another client in the meantime")
-        text = f"the cluster stays on PostgreSQL {again.to_version}"
+        text = f"the cluster stays on PostgreSQL {restored.to_version}"
         if cluster.initialize == back.new:
             text += (
                 f". Anything that {back.leader} has written with PostgreSQL {back.to_version} in the meantime is not "
@@ -190,13 +193,13 @@ class _Handlers:
         the lock."""
         if primary := self._failsafe_primary():
             return primary
-        election, known = self._state.memory.election, self._parts.known_peers
-        if known is None or election.last_led_view is not None:
+        election, peers = self._state.memory.election, self._parts.known_peers
+        if peers is None or election.last_led_view is not None:
             return ""
-        members = unlisted_primary.unlisted_members(known.addresses, cluster.by_name)
-        answers = known.ask(members) if members else {}
+        members = unlisted_primary.unlisted_members(peers.addresses, cluster.by_name)
+        answers = peers.ask(members) if members else {}
         found = unlisted_primary.find_primary(election.unlisted_primary, cluster.by_name, answers, back.old)
-        return known.describe_conflict(found) if found else ""
+        return peers.describe_conflict(found) if found else ""
 
     def _member_ahead(self, cluster: Cluster, back: Upgrade) -> str:
         """Return a member that has more WAL of the version that is to stay, or an empty string.
@@ -204,31 +207,31 @@ class _Handlers:
         That member must handle the request, because this one becomes the leader if it fails to release the lock."""
         others = [m for m in cluster.members if m.name != self._parts.name and not m.tags.nofailover]
         answers = self._parts.peers.ask(others).values()
-        known = [a for a in answers if not a.error and a.system_identifier == back.old]
-        best = max(known, key=lambda answer: answer.position, default=None)
+        comparable = [a for a in answers if not a.error and a.system_identifier == back.old]
+        best = max(comparable, key=lambda answer: answer.position, default=None)
         return best.name if best is not None and best.position > self._parts.server.observe().position else ""
 
     def revert(self, _: RevertUpgrade) -> Answer:
         cluster = self._parts.dcs.get_cluster()
-        before = cluster.upgrade
-        if before is None or not before.committed:
+        current = cluster.upgrade
+        if current is None or not current.committed:
             return Answer(404, "there is no upgrade to roll back")
-        if before.phase == Phase.ROLLBACK and cluster.leader_name is not None:
+        if current.phase == Phase.ROLLBACK and cluster.leader_name is not None:
             text = (
                 f"{cluster.leader_name} is the leader, and the cluster is already rolling back to PostgreSQL "
-                f"{before.to_version}"
+                f"{current.to_version}"
             )
             return Answer(409, text)
         if self._state.dynamic(cluster).pause:
             return Answer(412, _PAUSED)
-        back = before  # the member that was asked first may have failed
-        if before.phase != Phase.ROLLBACK:
+        back = current  # the member that was asked first may have failed
+        if current.phase != Phase.ROLLBACK:
             now = round(self._parts.runtime.wall().timestamp(), 1)
-            led = tuple(dict.fromkeys(filter(None, (before.leader, *cluster.leaders, cluster.leader_name))))
+            led = tuple(dict.fromkeys(filter(None, (current.leader, *cluster.leaders, cluster.leader_name))))
             back = replace(
-                reverse(before), phase=Phase.ROLLBACK, reserve="", led=led, stopped=now, opened=0.0, why="requested"
+                reverse(current), phase=Phase.ROLLBACK, reserve="", led=led, stopped=now, opened=0.0, why="requested"
             )
-        if refusal := self._rollback_refusal(cluster, before, back):
+        if refusal := self._rollback_refusal(cluster, current, back):
             return refusal
         if primary := self._failsafe_primary():  # It cannot read `/upgrade`, so it would not step down.
             return Answer(409, primary)
@@ -242,20 +245,20 @@ class _Handlers:
         self._wake()
         return Answer(202, effect)
 
-    def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> Answer | None:
+    def _rollback_refusal(self, cluster: Cluster, current: Upgrade, back: Upgrade) -> Answer | None:
         """Return why this member cannot be the first primary of a rollback, or None."""
         server, upgrader, name = self._parts.server, upgrader_of(self._parts), self._parts.name
-        beside = name in before.holders and upgrader.has_kept_data(back.new)
-        if not beside and server.control_data().system_identifier != back.new:
+        kept_beside = name in current.holders and upgrader.has_kept_data(back.new)
+        if not kept_beside and server.control_data().system_identifier != back.new:
             return Answer(404, "this member no longer has the data from before the upgrade")
-        if not beside and before.reserve != name:  # its old data are intact until it gets the new version
+        if not kept_beside and current.reserve != name:  # its old data are intact until it gets the new version
             if cluster.leader_name is not None:
                 text = (
                     f"{cluster.leader_name} is the leader, and this member was not chosen to keep the data from "
                     "before the upgrade"
                 )
                 return Answer(412, text)
-            if name != before.leader and server.observe().position <= before.mark:
+            if name != current.leader and server.observe().position <= current.mark:
                 return Answer(412, "this member has not received all data from before the upgrade, or is down")
         if lacking := upgrader.missing_binaries(back.to_version):
             text = f"this member has the data of PostgreSQL {back.to_version}, but not its programs: {lacking}"
@@ -268,7 +271,7 @@ class _Handlers:
             return self._write(replace(found, slots=()), "the permanent logical slots will be created again")
         if found is None or not found.keeps_old_data:
             return Answer(404, "no member keeps data from before an upgrade")
-        finished = replace(found, reserve="", holders=())
+        finished = replace(found, reserve="", holders=())  # No member keeps the old data any more.
         if not found.reserve:
             return self._write(finished, f"the data of PostgreSQL {found.from_version} will be removed")
         return self._write(finished, f"{found.reserve} will now be upgraded to PostgreSQL {found.to_version}")

@@ -8,7 +8,9 @@ After the commit, only data with the new system identifier count. A member with 
 the new version from the leader. The standbys do that one at a time, so that clients can keep reading.
 
 A rollback works the same way in the other direction. The member that has kept the old data is its first leader.
-"""
+
+The old data are kept by the key's `holders` beside their new data, or by its `reserve`, a standby that stays down.
+`answers.upgrade_settled` is None until a step of this feature has run in the current cycle."""
 
 from __future__ import annotations
 
@@ -63,27 +65,27 @@ _START_SECONDS = 300
 
 def decide(obs: Observation) -> Decision | None:
     """Return the decision that an upgrade requires of this member, or None if none concerns it now."""
-    upgrade, mine = obs.cluster.upgrade, obs.server.system_identifier
+    upgrade, own_identifier = obs.cluster.upgrade, obs.server.system_identifier
     if upgrade is None:
         return _key_missing(obs)
-    if upgrade.outdated(mine):
+    if upgrade.outdated(own_identifier):  # This member's data are from before the upgrade.
         return _outdated_data(obs, upgrade)
-    if upgrade.kept_by == obs.name and obs.server.data_dir is DataDir.EMPTY:
+    if upgrade.kept_by == obs.name and obs.server.data_dir is DataDir.EMPTY:  # This member is the `reserve`.
         return _rollback_data_missing(obs, upgrade)
     if upgrade.pending:
         return _cancel_abandoned(obs, upgrade)
-    if not upgrade.committed:
+    if not upgrade.committed:  # It was cancelled. If writes had stopped, they must resume.
         return (_start_old_primary(obs, upgrade) or _finalize(obs)) if upgrade.unannounced else None
     other_version = 0 < obs.server.installed_version // 10000 != int(upgrade.to_version)
     if obs.server.data_dir is DataDir.EMPTY and other_version and not _superseded(obs, upgrade):
         return _upgrade_in_turn(obs, upgrade)
-    return _current_data(obs, upgrade) if mine == upgrade.new else None
+    return _current_data(obs, upgrade) if own_identifier == upgrade.new else None
 
 
 def _superseded(obs: Observation, upgrade: Upgrade) -> bool:
     """Return True if the data have been replaced since the upgrade, by hand or under Patroni."""
-    now = obs.cluster.initialize
-    return obs.cluster.initialized and now != upgrade.new and not upgrade.outdated(now or "")
+    identifier = obs.cluster.initialize
+    return obs.cluster.initialized and identifier != upgrade.new and not upgrade.outdated(identifier or "")
 
 
 def correct_view(obs: Observation) -> Observation:
@@ -100,8 +102,8 @@ def correct_view(obs: Observation) -> Observation:
 
 def _without_stale_keys(obs: Observation, upgrade: Upgrade) -> Observation:
     """Ignore the keys that describe the old data, because the leader failed between the commit and its other writes."""
-    counts = upgrade.phase in (Phase.FOLLOW, Phase.DONE) and obs.server.system_identifier == upgrade.new
-    if not counts or not upgrade.outdated(obs.cluster.initialize or ""):
+    has_new_data = upgrade.phase in (Phase.FOLLOW, Phase.DONE) and obs.server.system_identifier == upgrade.new
+    if not has_new_data or not upgrade.outdated(obs.cluster.initialize or ""):
         return obs
     return replace(obs, cluster=replace(obs.cluster, history=None, status=Status(), initialize=upgrade.new))
 
@@ -111,7 +113,7 @@ def _with_remembered_keys(obs: Observation) -> Observation:
     last, cluster, former = obs.memory.upgrade, obs.cluster, obs.memory.election.last_led_view
     if last is None or not _dcs_predates(obs, last) or obs.server.system_identifier != last.new:
         return obs
-    if former is None or former.initialize != last.new:
+    if former is None or former.initialize != last.new:  # The remembered view must describe the new data.
         former = Cluster()
     view = replace(cluster, history=former.history, sync=former.sync, status=former.status)
     return replace(obs, cluster=replace(view, upgrade=last, initialize=last.new))
@@ -123,11 +125,11 @@ def _dcs_predates(obs: Observation, last: Upgrade) -> bool:
 
 
 def _key_missing(obs: Observation) -> Decision | None:
-    """Decide if the DCS has no `/upgrade`, although this member may know of one."""
-    last, mine = obs.memory.upgrade, obs.server.system_identifier
-    if last is None or not (last.outdated(mine) or mine == last.new):
+    """Decide if the DCS has no `/upgrade`. `last` is the key that this member remembers, if any."""
+    last, own_identifier = obs.memory.upgrade, obs.server.system_identifier
+    if last is None or not (last.outdated(own_identifier) or own_identifier == last.new):
         return None
-    if last.outdated(mine):
+    if last.outdated(own_identifier):
         return _outdated_without_key(obs, last)
     if obs.owner and obs.answers.upgrade_settled is None:
         return ask(RestoreUpgrade(last), ReloadView())
@@ -174,12 +176,12 @@ def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
     The usual start as a standby would empty its unlogged tables. No other member can have been promoted, because a
     member whose server is down never acquires the lock, so this one has held it since the clean stop."""
     server, answers = obs.server, obs.answers
-    mine = upgrade.leader == obs.name and upgrade.why == DAEMON_RESTARTED and obs.owner
+    was_interrupted = upgrade.leader == obs.name and upgrade.why == DAEMON_RESTARTED and obs.owner
     clean = server.control is not None and server.control.state == "shut down"
     untried = server.state is PgState.STOPPED and not (
         obs.memory.recovery.recovering or obs.memory.recovery.failed_starts
     )
-    if not (mine and clean and untried) or server.postmaster_alive or obs.pause or remote.configured(obs):
+    if not (was_interrupted and clean and untried) or server.postmaster_alive or obs.pause or remote.configured(obs):
         return None
     if answers.renewed is None:
         return ask(renewal(obs))
@@ -223,9 +225,9 @@ def _rollback_data_missing(obs: Observation, upgrade: Upgrade) -> Decision:
 
 def _begin_rollback(obs: Observation, to: str) -> Decision:
     """Begin the rollback on the member that was chosen to lead with the old data it has kept."""
-    since = obs.memory.outdated_since
-    if since is not None and obs.now < since:
-        return done(f"retrying the rollback to {to} in {since - obs.now:.0f} seconds")
+    retry_at = obs.memory.outdated_since
+    if retry_at is not None and obs.now < retry_at:
+        return done(f"retrying the rollback to {to} in {retry_at - obs.now:.0f} seconds")
     return done(f"rolling back to {to}", Begin(f"rollback to {to}", Rollback()))
 
 
@@ -244,11 +246,11 @@ def _retention_expired(obs: Observation, upgrade: Upgrade) -> bool:
 
 def _without_leader(obs: Observation, to: str) -> Decision:
     """Let the old server serve readers until there is a leader. If none returns, the operator can roll back."""
-    since, control = obs.memory.outdated_since, obs.server.control
-    if obs.server.postmaster_alive and since is not None and obs.now < since:
+    retry_at, control = obs.memory.outdated_since, obs.server.control
+    if obs.server.postmaster_alive and retry_at is not None and obs.now < retry_at:
         return ask(memory.WAIT_ENDED)
     down = not obs.server.postmaster_alive and control is not None and control.of_standby
-    if not down or obs.pause or (since is not None and obs.now < since):
+    if not down or obs.pause or (retry_at is not None and obs.now < retry_at):
         return done(f"waiting for a leader with {to}")
     name = f"starting as a secondary until there is a leader with {to}"
     return done(name, memory.retry_at(obs.now + RETRY_SECONDS), Begin(name, StartStandby(None, Role.REPLICA, None)))
@@ -262,21 +264,21 @@ def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
     since = obs.memory.outdated_since
     if since is None:
         return ask(memory.wait_begun(obs.now))
-    if obs.now < since:
+    if obs.now < since:  # After a failure, `outdated_since` is the time of the next attempt.
         return done(f"retrying the upgrade to {to} in {since - obs.now:.0f} seconds")
     if obs.now == since and any(_ranks_before(obs, upgrade, m) for m in _other_standbys(obs)):
         return done(f"waiting to see which other members need {to}")  # Members publish that at the end of this cycle.
     if busy := _being_upgraded(obs):
-        seen = tuple(f"{m.name} {m.data.get('progress')}" for m in busy)
+        progress = tuple(f"{m.name} {m.data.get('progress')}" for m in busy)
         last_progress, changed_at = obs.memory.at_work or ((), obs.now)
-        changed_at = changed_at if last_progress == seen else obs.now
+        changed_at = changed_at if last_progress == progress else obs.now
         if obs.now < changed_at + STUCK_SECONDS:
             names = ", ".join(m.name for m in busy)
             # The turns of the waiting members begin only after that.
-            return done(f"waiting until {names} has {to}", memory.progress_seen(seen, changed_at, obs.now))
-    before = [m.name for m in _other_standbys(obs) if _is_awaited(obs, upgrade, m)]
-    if before and obs.now < since + TURN_SECONDS * len(before):
-        return done(f"waiting for {', '.join(before)} to upgrade to {to} first")
+            return done(f"waiting until {names} has {to}", memory.progress_seen(progress, changed_at, obs.now))
+    ahead = [m.name for m in _other_standbys(obs) if _is_awaited(obs, upgrade, m)]
+    if ahead and obs.now < since + TURN_SECONDS * len(ahead):
+        return done(f"waiting for {', '.join(ahead)} to upgrade to {to} first")
     return done(f"upgrading to {to} from {leader.name}", Begin(f"upgrade to {to}", UpgradeReplica(upstream_of(leader))))
 
 
@@ -309,9 +311,9 @@ def _ranks_before(obs: Observation, upgrade: Upgrade, member: Member) -> bool:
 
     Members that may be promoted go first, because no failover is possible until one of them is ready. A member that
     copies its data goes last."""
-    copies = upgrade.holders if len(upgrade.holders) == 1 else ()
-    mine = (obs.name in copies, obs.tags.nofailover, obs.name)
-    return (member.name in copies, member.tags.nofailover, member.name) < mine
+    copiers = upgrade.holders if len(upgrade.holders) == 1 else ()  # A sole holder copies; several use file clones.
+    own_rank = (obs.name in copiers, obs.tags.nofailover, obs.name)
+    return (member.name in copiers, member.tags.nofailover, member.name) < own_rank
 
 
 def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
@@ -332,7 +334,7 @@ def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
         # It was reinitialized, and the leader keeps no slot for a rollback member.
         return ask(Log(text), GiveUpRollback(), ReloadView())
     held = obs.owner and upgrade.phase == Phase.DONE and bool(upgrade.holders) and obs.answers.upgrade_settled is None
-    if held and _retention_expired(obs, upgrade):
+    if held and _retention_expired(obs, upgrade):  # The leader ends the retention for all `holders`.
         return _give_up_rollback(obs, upgrade)
     archive_waits = obs.options.prepares_archive and upgrade.archive not in ("", upgrade.version)
     unopened = upgrade.phase == Phase.ROLLBACK and not upgrade.opened  # From now on the rollback cannot be cancelled.

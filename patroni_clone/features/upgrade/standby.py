@@ -1,4 +1,6 @@
-"""The upgrade of a standby after the leader has committed it, and the rollback of a member."""
+"""The upgrade of a standby after the leader has committed it, and the rollback of a member.
+
+`key` is `/upgrade`, and `key.mark` is the position of the old primary's shutdown checkpoint."""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
     parts, leader, key = state.parts, procedure.leader, state.view.upgrade
     if key is None or not key.outdated(parts.server.observe().system_identifier or key.old):
         return False
-    if key.committed and key.reserve == parts.name:
+    if key.committed and key.reserve == parts.name:  # This member stays down with the old data.
         return _stop_for_rollback(state, key)
     if not _await_primary(state, leader, key, task):
         return False
@@ -44,23 +46,23 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
         following.start_after_demotion(StartAfterDemotion(), state, task)
         return _remove_old_data(state)
     try:
-        reason = replay_old_wal(state, key, leader, task)
+        why_clone = replay_old_wal(state, key, leader, task)
         upgrader_of(parts).save_local_settings()
-        reason = reason or upgrader_of(parts).fetch(key, leader)
-        if not reason:
+        why_clone = why_clone or upgrader_of(parts).fetch(key, leader)
+        if not why_clone:
             if error := parts.server.checkpoint():
                 logger.info("The checkpoint before the upgrade of this member failed: %s", error)
             if not parts.server.stop(StopMode.FAST) or task.cancelled:
                 upgrader_of(parts).undo()
                 return False
-            reason = upgrader_of(parts).join(key)
-        if reason and (task.cancelled or not _take_base_backup(state, key, leader, reason)):
+            why_clone = upgrader_of(parts).join(key)
+        if why_clone and (task.cancelled or not _take_base_backup(state, key, leader, why_clone)):
             return False
     except UpgradeError as error:
         logger.error("This member cannot switch to PostgreSQL %s yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         if parts.server.control_data().of_standby and not parts.server.observe().postmaster_alive:
-            parts.server.follow(None, Role.REPLICA, task=task)
+            parts.server.follow(None, Role.REPLICA, task=task)  # The old server serves readers until the retry.
         return False
     state.apply(rewind_memory.RESET | memory.WAIT_ENDED)
     following.follow_current_leader(state, task)
@@ -79,7 +81,7 @@ def roll_back(_: Rollback, state: LoopState, task: CriticalTask) -> bool:
     parts, key = state.parts, state.view.upgrade
     if key is None or key.phase != Phase.ROLLBACK:
         return False
-    if parts.server.control_data().system_identifier != key.new:
+    if parts.server.control_data().system_identifier != key.new:  # In a rollback, `new` identifies the kept data.
         return _restore_old_data(state, key)
     try:
         if not parts.server.stop(StopMode.FAST):
@@ -108,9 +110,9 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
     parts = state.parts
     if not parts.server.stop(StopMode.FAST):
         return False
-    written = _has_led(state, key) or not parts.server.control_data().of_standby
+    was_primary = _has_led(state, key) or not parts.server.control_data().of_standby
     try:
-        upgrader_of(parts).restore_old_data(key, aside=written)
+        upgrader_of(parts).restore_old_data(key, aside=was_primary)
     except UpgradeError as error:
         logger.error("This member cannot roll back to PostgreSQL %s yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
@@ -123,8 +125,8 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
 
 def _has_led(state: LoopState, key: Upgrade) -> bool:
     """Return True if this member has accepted writes with the data that it must give up, under any daemon."""
-    asked = key.phase == Phase.ROLLBACK and state.parts.name in key.led
-    return state.memory.led or (asked and state.parts.server.control_data().system_identifier == key.old)
+    listed_as_primary = key.phase == Phase.ROLLBACK and state.parts.name in key.led
+    return state.memory.led or (listed_as_primary and state.parts.server.control_data().system_identifier == key.old)
 
 
 def _await_primary(state: LoopState, leader: Upstream, key: Upgrade, task: CriticalTask) -> bool:
@@ -168,10 +170,10 @@ def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: Criti
     if not server.control_data().of_standby:
         return "it was not a standby when the old leader stopped"
     logger.info("This member has not replayed all WAL of PostgreSQL %s yet", key.from_version)
-    missing = upgrader_of(state.parts).catch_up(leader)
+    fetch_error = upgrader_of(state.parts).catch_up(leader)
     if _wait_for_replay(state, key, task):
         return ""
-    return missing or "the WAL that it lacks is no longer available"
+    return fetch_error or "the WAL that it lacks is no longer available"
 
 
 def _wait_for_replay(state: LoopState, key: Upgrade, task: CriticalTask) -> bool:
@@ -202,16 +204,16 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
         return False
     # The WAL of a standby is a prefix of the primary's only if both are on one timeline. A former primary may have
     # more, also after its demotion.
-    keep = "it was a primary of another major version" if _has_led(state, key) or not standby else ""
+    why_keep = "it was a primary of another major version" if _has_led(state, key) or not standby else ""
     timeline = server.control_data().labels.get("Latest checkpoint's TimeLineID")
     if key.phase != Phase.ROLLBACK and timeline != str(key.timeline):
-        keep = keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
+        why_keep = why_keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
     if server.control_data().system_identifier != key.old:  # Each upgrade starts again on timeline 1.
-        keep = keep or "it is from before an earlier upgrade, so its WAL may have diverged"
-    if state.parts.name in key.holders:
-        keep = f"it is needed for a rollback to PostgreSQL {key.from_version}"
+        why_keep = why_keep or "it is from before an earlier upgrade, so its WAL may have diverged"
+    if state.parts.name in key.holders:  # These members keep the old data for a rollback.
+        why_keep = f"it is needed for a rollback to PostgreSQL {key.from_version}"
     upgrader_of(state.parts).remove_old_data()  # Replaced data may still occupy the directories that the clone needs.
-    if not server.clear_data_directory(keep, source=leader):
+    if not server.clear_data_directory(why_keep, source=leader):
         return False
     state.apply(memory.OUTDATED_DATA_REPLACED)
     upgrader_of(state.parts).switch_binaries(key)

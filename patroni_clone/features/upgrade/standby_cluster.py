@@ -33,17 +33,17 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
     parts = state.parts
     try:
         key = primary.begin(procedure, state)
-        others = primary.request_checks(state, procedure, task)
-        own = examine(state, procedure.to, procedure.bin_dir)
-        members = {parts.name: own, **others()}
+        await_checks = primary.request_checks(state, procedure, task)
+        own_checks = examine(state, procedure.to, procedure.bin_dir)
+        members = {parts.name: own_checks, **await_checks()}
         primary.expect_ready({**members, "the cluster": Examination(tuple(differences(members.values())))})
         source = _source(state)
-        made = upgrader_of(parts).read_upgrade_of(source)
-        if (made.old, made.to_version) != (key.old, key.to_version):
+        theirs = upgrader_of(parts).read_upgrade_of(source)
+        if (theirs.old, theirs.to_version) != (key.old, key.to_version):
             raise UpgradeError(
-                f"the primary cluster was upgraded from {made.from_version} to {made.to_version}. {_RECREATE}"
+                f"the primary cluster was upgraded from {theirs.from_version} to {theirs.to_version}. {_RECREATE}"
             )
-        key = replace(key, phase=Phase.FOLLOW, new=made.new, mark=made.mark, timeline=made.timeline)
+        key = replace(key, phase=Phase.FOLLOW, new=theirs.new, mark=theirs.mark, timeline=theirs.timeline)
         reason = replay_old_wal(state, key, source, task)
         primary.raise_if_cancelled(task)
         upgrader_of(parts).save_local_settings()

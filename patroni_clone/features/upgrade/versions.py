@@ -28,7 +28,7 @@ _RETRY_SECONDS = 5.0
 def choose_version(config: Config, view: Cluster, read_view: Callable[[], Cluster]) -> None:
     """On a member without data, resolve `{version}` to the cluster's version. Wait until another member reports it."""
     while config.version and not config.version_proved and view.initialize is not None:
-        if late := config.late_version():
+        if late := config.late_version():  # A data directory has appeared meanwhile.
             config.use_version(late)
             break
         upgrade = view.upgrade

@@ -149,16 +149,16 @@ def combine_findings(view: View, examined: Sequence[Examination], options: Upgra
     ]
     merged: dict[tuple[str, str, str], UpgradeFinding] = {}
     for finding in found:
-        known = merged.get((finding.check, finding.level, finding.text))
-        member = ", ".join(filter(None, (known.member if known else "", finding.member)))
+        duplicate = merged.get((finding.check, finding.level, finding.text))
+        member = ", ".join(filter(None, (duplicate.member if duplicate else "", finding.member)))
         merged[finding.check, finding.level, finding.text] = replace(finding, member=member)
     order = list(_LABELS)
     largest = max(examined, key=lambda one: one.relations, default=Examination())
     leader = view.server(view.leader)
-    before = leader.running if leader else max((s.running for s in view.servers), default=0)
+    running = leader.running if leader else max((s.running for s in view.servers), default=0)
     findings = tuple(sorted(merged.values(), key=lambda f: order.index(f.level)))
     installed = max((one.installed for one in examined), default=0) // 10000 * 10000
-    return Report(before, findings, largest.relations, largest.databases, installed, method)
+    return Report(running, findings, largest.relations, largest.databases, installed, method)
 
 
 def _cluster_findings(view: View) -> Iterator[UpgradeFinding]:
@@ -241,14 +241,14 @@ def _rollback_findings(
         return
     eligible = [s.name for s in view.replicas if not s.tags.nofailover]
     strict = view.settings.strict
-    risk = ". In that time, writes stop if another member fails" if strict and len(eligible) == 2 else ""
+    strict_risk = ". In that time, writes stop if another member fails" if strict and len(eligible) == 2 else ""
     if method == "copy":
         size = max(found.size for found in examined) >> 20
-        text = f"a standby copies its {size} MB of data for a rollback, and is down during the copy{risk}"
+        text = f"a standby copies its {size} MB of data for a rollback, and is down during the copy{strict_risk}"
         yield UpgradeFinding(
             "keep", "warning", text, "To skip the copy, use --keep none. A rollback is then impossible"
         )
-    elif options.keep == "copy":
+    elif options.keep == "copy":  # A copy was requested, but is impossible.
         text = (
             "no standby can copy the old data for a rollback. The standby needs enough free disk space and no "
             "tablespaces, and commits must not depend on it"
@@ -258,7 +258,7 @@ def _rollback_findings(
     elif len(eligible) == 1 and options.keep == "replica":
         text = f"{eligible[0]} stays down with the old data until `--finish`, and no other member can be promoted"
         yield UpgradeFinding("keep", "error" if strict else "warning", text + (" or confirm commits" if strict else ""))
-    elif len(eligible) == 1 and not strict:
+    elif len(eligible) == 1 and not strict:  # The only standby is not kept down unless that is requested.
         text = (
             f"no rollback is possible after the upgrade, because {eligible[0]} cannot copy the old data. "
             "A copy needs enough free disk space and no tablespaces"
@@ -268,15 +268,15 @@ def _rollback_findings(
     elif len(eligible) < 2:
         text = "there are too few standbys to keep the old data on one, so no rollback is possible after the upgrade"
         yield UpgradeFinding("keep", "accept", text, "Take a backup first")
-    elif options.keep == "auto":
-        text = f"no standby can copy the old data, so one stays down with them until `--finish`{risk}"
+    elif options.keep == "auto":  # From here on, the method is `replica`.
+        text = f"no standby can copy the old data, so one stays down with them until `--finish`{strict_risk}"
         fix = (
             f"Run patronictl upgrade {shlex.quote(view.name)} --finish soon after the upgrade, or use --keep none. "
             "Both give up the rollback. A copy needs disk space for the data twice, no tablespaces, and a standby on "
             "which commits do not depend"
         )
         yield UpgradeFinding("keep", "warning", text, fix)
-    elif risk:
+    elif strict_risk:
         text = "a standby stays down with the old data until `--finish`, so writes stop if another member fails"
         yield UpgradeFinding("keep", "warning", text, "Finish the upgrade soon, or use --keep copy")
 

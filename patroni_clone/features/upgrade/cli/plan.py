@@ -53,19 +53,19 @@ def just_after_last_start(view: View) -> datetime | None:
 
 def refusal(view: View, to: int | None) -> str:
     """Return why the installed versions forbid the restart, or an empty string. `to` is the requested version."""
-    known = [s for s in view.servers if s.installed]
+    reporting = [s for s in view.servers if s.installed]
     shown = ", ".join(f"{s.name} {format_version(s.installed) if s.installed else '?'}" for s in view.servers)
-    other = [s for s in known if s.running and pg.major_of(s.running) != pg.major_of(s.installed)]
-    if other:
+    mismatched = [s for s in reporting if s.running and pg.major_of(s.running) != pg.major_of(s.installed)]
+    if mismatched:
         return (
-            f"{names(other)}: the programs in postgresql.bin_dir have a different major version than the data "
+            f"{names(mismatched)}: the programs in postgresql.bin_dir have a different major version than the data "
             f"(installed: {shown}). Correct bin_dir, then reload the member"
         )
     if to is not None and any(s.installed != to for s in view.servers):
         return f"PostgreSQL {format_version(to)} is not installed on all members: {shown}"
-    if len({s.installed for s in known}) > 1:
+    if len({s.installed for s in reporting}) > 1:
         return f"The members have different versions installed: {shown}. Install the same one on all of them"
-    older = [s for s in known if s.installed < s.running]
+    older = [s for s in reporting if s.installed < s.running]
     if older and to is None:
         version = format_version(older[0].installed)
         return (
@@ -139,7 +139,7 @@ def upstreams(view: View, server: Server) -> list[str]:
     while server.name != view.leader:
         source = view.server(server.tags.replicatefrom)
         if source is None or source.name in (*found, server.name) or len(found) > len(view.servers):
-            source = view.server(view.leader)
+            source = view.server(view.leader)  # `replicatefrom` is unset, names no member, or forms a cycle.
         if source is None or source.name in found:
             break
         found.append(source.name)
@@ -156,10 +156,10 @@ def order(view: View) -> list[Server]:
 
     def key(server: Server) -> tuple[bool, bool, int, bool, bool, str]:
         followers = [upstreams(view, other) for other in view.replicas]
-        depth = max((chain.index(server.name) + 1 for chain in followers if server.name in chain), default=0)
+        cascade = max((chain.index(server.name) + 1 for chain in followers if server.name in chain), default=0)
         urgent, eligible = server.streams_after_restart, not server.tags.nofailover
         leads = server.name == view.leader
-        return leads, not urgent, -depth if urgent else depth, eligible, view.is_synchronous(server), server.name
+        return leads, not urgent, -cascade if urgent else cascade, eligible, view.is_synchronous(server), server.name
 
     return sorted(view.servers, key=key)
 
@@ -173,13 +173,13 @@ def may_begin(view: View, server: Server, busy: Collection[str], synchronous: in
     if server.streams_after_restart:
         return True  # No commit depends on it now.
     if view.is_synchronous(server):
-        if len(view.synchronous) < synchronous:
+        if len(view.synchronous) < synchronous:  # An earlier restart has not been made up for in `/sync` yet.
             return False
         if any(view.is_synchronous(other) for other in view.servers if other.name in busy):
             return False
     eligible = [s for s in view.replicas if not s.tags.nofailover]
-    left = [s for s in eligible if s.name != server.name and s.name not in busy and s.streaming]
-    return bool(left) or len(eligible) < 2
+    remaining = [s for s in eligible if s.name != server.name and s.name not in busy and s.streaming]
+    return bool(remaining) or len(eligible) < 2  # Keep one failover candidate streaming, if there are several.
 
 
 def successors(view: View) -> list[Server]:
@@ -207,8 +207,8 @@ def limits_to_lower(view: View, wanted: Wanted) -> str:
 def _steps_that_lower_limits(view: View, wanted: Wanted) -> list[Step]:
     """Return the plan in which the standbys follow the primary. Those with other changes also restart before it."""
     *standbys, primary = order(view)
-    before = [s for s in standbys if wanted.needs(s) and not s.only_lowers_limits]
-    restarts = [*before, primary, *(s for s in standbys if s.lowered)]
+    before_primary = [s for s in standbys if wanted.needs(s) and not s.only_lowers_limits]
+    restarts = [*before_primary, primary, *(s for s in standbys if s.lowered)]
     unchanged = [Step(s) for s in standbys if s not in restarts]
     return unchanged + [Step(server, "restart", number) for number, server in enumerate(restarts, 1)]
 

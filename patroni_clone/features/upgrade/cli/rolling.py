@@ -1,7 +1,6 @@
-"""Performs a rolling restart.
+"""Performs a rolling restart. `plan` makes the decisions from a `View`, which is a snapshot of the cluster.
 
-The remaining work is recomputed every second, so the command can be repeated at any point.
-"""
+The remaining work is recomputed every second, so the command can be repeated at any point."""
 
 from __future__ import annotations
 
@@ -97,17 +96,17 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     for warning in plan.warnings(view, steps):
         report.print_line(warning)
     if options.dry_run:
-        if missing := plan.unready(view):
-            raise NotDone(f"The restarts could not begin now: {'; '.join(missing)}")
+        if reasons := plan.unready(view):
+            raise NotDone(f"The restarts could not begin now: {'; '.join(reasons)}")
         return
-    left = [s for s in view.servers if options.wanted.needs(s)]
-    if left and options.leader != "skip" and not any(step.number for step in steps):
-        raise NotDone(no_successor(left[0]))
+    remaining = [s for s in view.servers if options.wanted.needs(s)]
+    if remaining and options.leader != "skip" and not any(step.number for step in steps):
+        raise NotDone(no_successor(remaining[0]))
     if any(step.number for step in steps):
         if not options.force and not click.confirm("Continue?", err=report.as_document):
             raise NotDone("Nothing was done")
         with _interruptible() as interrupted:
-            view, left = Rolling(dcs, options, report, len(view.synchronous), interrupted).carry_out()
+            view, remaining = Rolling(dcs, options, report, len(view.synchronous), interrupted).carry_out()
     skipped = view.leader if options.leader == "skip" else None
     pending = [s for s in view.servers if s.pending and s.name != skipped]
     if pending and options.wanted.pending:
@@ -116,7 +115,7 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
         report.print_line(
             f"A restart is still pending on {names(pending)}. Run patronictl upgrade {shlex.quote(view.name)} --pending"
         )
-    report.print_line(summary(view, left))
+    report.print_line(summary(view, remaining))
 
 
 def _still_pending(view: View, servers: Sequence[Server]) -> str:
@@ -154,14 +153,14 @@ def _wait_until_ready(dcs: ClusterConnection, options: Options) -> View:
         view = take_snapshot(dcs)
         if obstacle := plan.permanent_obstacle(view):
             raise NotDone(obstacle)
-        missing = plan.unready(view)
-        if not missing or options.dry_run:
+        reasons = plan.unready(view)
+        if not reasons or options.dry_run:
             return view
         if not announced and not deadline.passed:
             announced = True
-            click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(missing)}", err=True)
+            click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(reasons)}", err=True)
     raise NotDone(
-        f"Nothing was done, because {'; '.join(missing)}. For details, run patronictl explain {shlex.quote(view.name)}"
+        f"Nothing was done, because {'; '.join(reasons)}. For details, run patronictl explain {shlex.quote(view.name)}"
     )
 
 
@@ -175,8 +174,8 @@ class _Restart:
         self.name, self.before, self.successor = server.name, server, successor
         self.began = time.monotonic()
         self.healthy_since: float | None = None
-        self.answer: tuple[int, str] | None = None
-        self._ask, self._retry_at = ask, float("inf")
+        self.answer: tuple[int, str] | None = None  # It is the HTTP status (0 if there was no response) and the text.
+        self._ask, self._retry_at = ask, float("inf")  # Infinity means that no retry is scheduled.
         self._send()
 
     def _send(self) -> None:
@@ -196,11 +195,11 @@ class _Restart:
         status, text = self.answer
         if status == 200 or text in (_DONE_ALREADY, _STILL_STARTING):
             return ""
-        if status and not any(known in text for known in _IN_PROGRESS):
+        if status and not any(phrase in text for phrase in _IN_PROGRESS):
             return f"{text} (status {status})"
         restarted = server is not None and server.started not in (None, self.before.started)
         if self._retry_at == float("inf") and not restarted and not self.successor:
-            self._retry_at = time.monotonic() + RETRY_SECONDS
+            self._retry_at = time.monotonic() + RETRY_SECONDS  # A switchover is never repeated.
         elif time.monotonic() > self._retry_at and not restarted:
             self._send()
         return ""
@@ -213,10 +212,10 @@ class Rolling:
         self, dcs: ClusterConnection, options: Options, report: Report, synchronous: int, interrupted: threading.Event
     ) -> None:
         self._dcs, self._options, self._report, self._interrupted = dcs, options, report, interrupted
-        self._synchronous = synchronous
-        self._busy: dict[str, _Restart] = {}
+        self._sync_count = synchronous  # This many standbys were in `/sync` at the beginning.
+        self._busy: dict[str, _Restart] = {}  # These are the restarts in progress, by member name.
         self._done: set[str] = set()
-        self._handed_over = False
+        self._handed_over = False  # This becomes True when the switchover is requested.
         self._lowered_at = 0  # A standby that has replayed this position knows the primary's lowered limits.
         self._failure = ""
         self._waiting_since = time.monotonic()
@@ -308,16 +307,16 @@ class Rolling:
         elif server.name == view.leader:
             text = f"{version}, the leader ({self._waiting_since - restart.began:.0f} s)"
         else:
-            way = "streaming" if server.streaming else "running"
+            activity = "streaming" if server.streaming else "running"
             behind = view.lag(server) >> 20
-            text = f"{version}, {way}, {behind} MB behind ({self._waiting_since - restart.began:.0f} s)"
+            text = f"{version}, {activity}, {behind} MB behind ({self._waiting_since - restart.began:.0f} s)"
         self._report.print_line(f"{_time_of_day()} {server.name}: {text}")
 
     def _note_lowered_limits(self, view: View, server: Server, before: Server) -> None:
         """Let the standbys follow a primary that has lowered its limits, or stop if that is up to another cluster."""
         if server.primary and not server.lowered:
             self._lowered_at = server.position
-            self._done -= {s.name for s in view.replicas if s.lowered}
+            self._done -= {s.name for s in view.replicas if s.lowered}  # They need another restart.
         elif view.settings.standby_cluster is not None and before.only_lowers_limits and server.lowered:
             self._failure = _still_pending(view, [server])
 
@@ -330,34 +329,34 @@ class Rolling:
             left = [s for s in left if s.name != view.leader]
         if plan.limits_to_lower(view, self._options.wanted):
             left = [s for s in left if s.name == view.leader or not s.only_lowers_limits]
-        if not left:
+        if not left:  # Every remaining restart has begun.
             return bool(self._busy)
-        missing = plan.unready(view, self._busy)
-        if missing:
-            self._wait_for(missing)
+        reasons = plan.unready(view, self._busy)
+        if reasons:
+            self._wait_for(reasons)
             return True
         replicas = [s for s in left if s.name != view.leader]
         behind = [s for s in replicas if s.position < self._lowered_at]
         for server in replicas:
             if len(self._busy) >= self._options.parallel:
                 return True
-            if server not in behind and plan.may_begin(view, server, self._busy, self._synchronous):
+            if server not in behind and plan.may_begin(view, server, self._busy, self._sync_count):
                 self._busy[server.name] = _Restart(server, self._restart_request(server))
         if not self._busy:
-            if len(view.synchronous) < self._synchronous:
+            if len(view.synchronous) < self._sync_count:
                 self._wait_for(
-                    [f"there are {len(view.synchronous)} synchronous standbys instead of {self._synchronous}"]
+                    [f"there are {len(view.synchronous)} synchronous standbys instead of {self._sync_count}"]
                 )
             elif behind:
                 self._wait_for([f"{s.name} has not replayed the restart of the primary" for s in behind])
-            elif not replicas:
+            elif not replicas:  # Only the leader is left.
                 self._begin_leader(view, left[0])
         return True
 
-    def _wait_for(self, missing: Sequence[str]) -> None:
+    def _wait_for(self, reasons: Sequence[str]) -> None:
         """Note that no restart can begin now, and give up if that has lasted too long."""
         if not self._busy and time.monotonic() - self._waiting_since > self._options.timeout:
-            self._failure = f"The next restart could not begin, because {'; '.join(missing)}"
+            self._failure = f"The next restart could not begin, because {'; '.join(reasons)}"
 
     def _begin_leader(self, view: View, leader: Server) -> None:
         if self._options.leader == "restart" or plan.limits_to_lower(view, self._options.wanted):
@@ -453,8 +452,8 @@ def _interruptible() -> Iterator[threading.Event]:
             raise KeyboardInterrupt
         interrupted.set()
 
-    before = signal.signal(signal.SIGINT, handle)
+    previous_handler = signal.signal(signal.SIGINT, handle)
     try:
         yield interrupted
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)

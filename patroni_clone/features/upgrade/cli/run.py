@@ -54,7 +54,7 @@ def upgrade(session: Session, name: str | None, group: int | None, options: Upgr
     if major.already_upgraded(take_snapshot(dcs), options):
         return 0
     view, report = major.check(dcs, options)
-    if not options.major and report.installed:
+    if not options.major and report.installed:  # With only --bin-dir, the checks have found the version.
         options = replace(options, major=report.installed)
         if present is not None and _is_requested(present, options):
             return _watch(dcs, present.id, options)
@@ -100,16 +100,16 @@ def cancel(session: Session, name: str | None, group: int | None) -> int:
     """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
     dcs = session.connect_to_own_group(name, group)
     present, view = dcs.read().upgrade, take_snapshot(dcs)
-    lost = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
-    if present is None or not (present.pending or lost):
+    leaderless = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
+    if present is None or not (present.pending or leaderless):
         raise click.ClickException(
             "No upgrade that can be cancelled is in progress. To roll back a completed upgrade, use --back"
         )
-    if lost:
+    if leaderless:
         _expect_no_pause(view)
     # To cancel a failed rollback, prefer the member with the most WAL of the new version.
     reachable = sorted((s for s in view.servers if s.member.upgrade and not s.problem), key=lambda s: -s.position)
-    eligible = [s.name for s in reachable] if lost else [present.leader]
+    eligible = [s.name for s in reachable] if leaderless else [present.leader]
     click.echo(_send_to_any(dcs, view, eligible or [present.leader], {"action": "cancel"}))
     return 0
 
@@ -122,13 +122,13 @@ def back(session: Session, name: str | None, group: int | None, options: Upgrade
     """
     dcs = session.connect_to_own_group(name, group)
     present, view = dcs.read().upgrade, take_snapshot(dcs)
-    begun = present is not None and present.phase == Phase.ROLLBACK
-    if not begun or view.leader is None:
+    rolling_back = present is not None and present.phase == Phase.ROLLBACK
+    if not rolling_back or view.leader is None:
         _expect_no_pause(view)
-    if present is not None and begun and _rollback_in_progress(view, present):
+    if present is not None and rolling_back and _rollback_in_progress(view, present):
         return _watch(dcs, present.id, options)
-    eligible = _holders(view, present) if present is not None and present.committed else []
-    if present is not None and begun and view.leader is None and not eligible:
+    eligible = _candidates(view, present) if present is not None and present.committed else []
+    if present is not None and rolling_back and view.leader is None and not eligible:
         raise click.ClickException(
             f"{present.leader} does not respond, and no other member has the data of PostgreSQL {present.to_version}. "
             f"Start its daemon, or use --cancel to stay on PostgreSQL {present.from_version}"
@@ -136,9 +136,9 @@ def back(session: Session, name: str | None, group: int | None, options: Upgrade
     if present is None or not eligible:
         raise click.ClickException("No member has kept the data from before an upgrade, so a rollback is impossible")
     # A commit that waits for no standby can be much earlier than `opened`.
-    since = "the upgrade" if begun else _format_time(present.stopped)
+    since = "the upgrade" if rolling_back else _format_time(present.stopped)
     click.echo(f"Everything written since {since} will be lost", err=True)
-    if begun and present.opened:
+    if rolling_back and present.opened:
         text = f"So will everything that {present.leader} has written with PostgreSQL {present.to_version} since"
         click.echo(f"{text} {_format_time(present.stopped)}", err=True)
     wal_level = str(lookup(view.settings.data, "postgresql.parameters.wal_level")).lower()
@@ -148,7 +148,7 @@ def back(session: Session, name: str | None, group: int | None, options: Upgrade
         click.echo(
             f"The subscriptions {', '.join(present.subscriptions)} will not receive the lost changes again", err=True
         )
-    old = present.to_version if begun else present.from_version
+    old = present.to_version if rolling_back else present.from_version
     if not force and (typed := click.prompt(f"Type {view.name} to roll back to PostgreSQL {old}")) != view.name:
         raise click.ClickException(f"Nothing was done, because {typed!r} is not the name of the cluster, {view.name}")
     # A member may have been cloned again since, so several are tried.
@@ -171,13 +171,13 @@ def _format_time(seconds: float) -> str:
 
 def _rollback_in_progress(view: View, key: Upgrade) -> bool:
     """Return True if the rollback's first leader is up, or if the other members are about to follow a leader."""
-    first = view.server(key.leader)
+    first_primary = view.server(key.leader)
     if view.leader is None:
-        return first is not None and not first.problem
-    return any(s.member.upgrade for s in view.servers)
+        return first_primary is not None and not first_primary.problem
+    return any(s.member.upgrade for s in view.servers)  # A member publishes `upgrade` until it has the version.
 
 
-def _holders(view: View, key: Upgrade) -> list[str]:
+def _candidates(view: View, key: Upgrade) -> list[str]:
     """Return the members that have the data from before the upgrade, the best first.
 
     These are the members that keep the old data and, if the new leader is lost, those that are not upgraded yet. The
@@ -187,17 +187,17 @@ def _holders(view: View, key: Upgrade) -> list[str]:
         return []
     reachable = [s for s in view.servers if not s.problem]
     holders = sorted((s.name for s in reachable if s.name in key.holders), key=lambda name: name != key.leader)
-    if key.phase != Phase.ROLLBACK and not holders and key.reserve:
+    if key.phase != Phase.ROLLBACK and not holders and key.reserve:  # That standby is down with the old data.
         kept = view.server(key.reserve)
         if view.leader is not None or (kept is not None and not kept.problem):
             return [key.reserve]
     # In the phase `back`, the members with the new version count as outdated.
-    old = (
+    not_upgraded = (
         [s for s in reachable if bool(s.member.upgrade) != (key.phase == Phase.ROLLBACK)] if view.leader is None else []
     )
-    names = [*holders, *(s.name for s in sorted(old, key=lambda s: -s.position) if s.name not in holders)]
-    barred = {s.name for s in reachable if s.tags.nofailover}
-    return sorted(names, key=lambda name: name in barred)
+    names = [*holders, *(s.name for s in sorted(not_upgraded, key=lambda s: -s.position) if s.name not in holders)]
+    nofailover = {s.name for s in reachable if s.tags.nofailover}
+    return sorted(names, key=lambda name: name in nofailover)
 
 
 def finish(session: Session, name: str | None, group: int | None, *, force: bool) -> int:
@@ -220,14 +220,14 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
 def _await_removal(read: Callable[[], Sequence[Member]], holders: Sequence[str], deadline: Deadline) -> int:
     """Wait until no member lists data for a rollback, and name those that may still have them. Return the exit code."""
     for _ in polls(deadline.remaining(), POLL_SECONDS):
-        is_synchronous = {member.name: parse_kept(member.data.get("kept")) for member in read()}
+        kept_by_member = {member.name: parse_kept(member.data.get("kept")) for member in read()}
         left = {
-            name: each.path for name, kept in is_synchronous.items() for each in kept if each.reason == FOR_ROLLBACK
+            name: each.path for name, kept in kept_by_member.items() for each in kept if each.reason == FOR_ROLLBACK
         }
         if not left:
             break
     for name in holders:
-        if name not in is_synchronous:
+        if name not in kept_by_member:
             click.echo(f"{name} is down. It removes its old data when its daemon runs again")
     for name, path in left.items():
         click.echo(f"{name} has not removed {path} yet. If patronictl status keeps listing it, remove it manually")
@@ -316,9 +316,9 @@ def _progress_lines(view: View, key: Upgrade) -> list[str]:
     standby = view.settings.standby_cluster is not None
     phase = _STANDBY_CLUSTER_PHASES.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
     lines = [f"{key.leader}: {phase.format(**words)}"]
-    first, leader = view.server(key.leader), view.server(view.leader)
-    if key.phase == Phase.FOLLOW and not standby and not _is_target_primary(first, key):
-        state = first.state if first else "down"
+    upgrader, leader = view.server(key.leader), view.server(view.leader)
+    if key.phase == Phase.FOLLOW and not standby and not _is_target_primary(upgrader, key):
+        state = upgrader.state if upgrader else "down"
         failed = f"PostgreSQL {key.to_version} is not running ({state}). See the log of this member"
         lines = [f"{key.leader}: {failed}"] if "failed" in state or state in ("crashed", "down") else []
     if key.phase == Phase.DONE and key.why:
@@ -364,25 +364,25 @@ def _unfinished(view: View, key: Upgrade) -> list[str]:
 
 def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Collection[str] = ()) -> int:
     """Print the summary, and return the exit code. `seen` names the members that were in the DCS during the command."""
-    changed = key.phase != Phase.CANCELLED
-    pause = round(key.opened - key.stopped, 1) if key.opened else None
+    succeeded = key.phase != Phase.CANCELLED
+    outage_seconds = round(key.opened - key.stopped, 1) if key.opened else None
     down = view.absent([*key.members, *seen])
     dropped = key.slots if key.phase == Phase.ROLLBACK else ()
     if options.as_document:
-        content = {"from": key.from_version, "to": key.to_version, "ok": changed, "why": key.why}
-        kept = {"seconds_without_writes": pause, "way_back": key.reserve or ", ".join(key.holders) or None}
+        content = {"from": key.from_version, "to": key.to_version, "ok": succeeded, "why": key.why}
+        kept = {"seconds_without_writes": outage_seconds, "way_back": key.reserve or ", ".join(key.holders) or None}
         options.print_document({**content, **kept, "down": down, "dropped_slots": dropped})
-    elif not changed:
+    elif not succeeded:
         click.echo(f"Error: {view.name} still runs PostgreSQL {key.from_version}: {key.why}", err=True)
     elif key.phase == Phase.ROLLBACK:
         running = ", ".join(server.name for server in view.servers)
         click.echo(f"{view.name} runs PostgreSQL {key.to_version} again, on {running}")
         _print_after_rollback(key)
     else:
-        served = view.settings.standby_cluster is None
-        outage = f". Writes stopped for {pause or '?'} s" if served else ""
+        takes_writes = view.settings.standby_cluster is None
+        outage = f". Writes stopped for {outage_seconds or '?'} s" if takes_writes else ""
         click.echo(f"{view.name} runs PostgreSQL {key.to_version}{outage}")
-        if served:
+        if takes_writes:
             click.echo(_describe_rollback(key))
         if slots := major.recreated_slots(view, float(key.from_version)):
             click.echo(
@@ -390,11 +390,11 @@ def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Colle
                 "Copy the consumers' data again, unless they had read everything and the writers are still stopped"
             )
         click.echo(f"Earlier backups can restore only PostgreSQL {key.from_version}. Take a new backup now")
-    for name in down if changed and not options.as_document else ():
+    for name in down if succeeded and not options.as_document else ():
         click.echo(
             f"{name} is down, and may still have PostgreSQL {key.from_version}. It will catch up when it is started"
         )
-    return 0 if changed else 1
+    return 0 if succeeded else 1
 
 
 def _describe_rollback(key: Upgrade) -> str:

@@ -58,6 +58,7 @@ class Server(Struct, frozen=True):
 
     @property
     def outdated(self) -> bool:
+        """True if the running and the installed version are both known, and differ."""
         return 0 < self.running != self.installed > 0
 
     @property

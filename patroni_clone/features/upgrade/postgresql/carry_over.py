@@ -40,7 +40,7 @@ _LOGS = (".log", ".csv", ".gz")
 _LIBRARIES = ("shared_preload_libraries", "session_preload_libraries")
 _CONNECTIONS = 100  # the default max_connections; the lock table has this many times max_locks_per_transaction
 _AUTO = "postgresql.auto.conf"
-_SMALL, _LARGE = 256 << 10, 16 << 20
+_SMALL, _LARGE = 256 << 10, 16 << 20  # These limit what `_copy_for_trial` and `_link_or_copy` copy, in bytes.
 _SHOWN = 500  # characters; one error may list every file of a directory
 _IN_FILES = """
 SELECT DISTINCT ON (pg_catalog.lower(name)) pg_catalog.lower(name), setting, sourcefile
@@ -71,12 +71,12 @@ def base_settings(query: Query, settings: PgSettings) -> dict[str, str]:
     """
     if settings.custom_conf:
         return {}
-    own = {settings.postgresql_conf, os.path.join(settings.data_dir, _AUTO)}
-    own |= {os.path.realpath(path) for path in own}
+    excluded_files = {settings.postgresql_conf, os.path.join(settings.data_dir, _AUTO)}
+    excluded_files |= {os.path.realpath(path) for path in excluded_files}
     return {
         str(name): str(value or "")
         for name, value, file in query(_IN_FILES)
-        if file not in own and name not in _LOCATION_PARAMETERS
+        if file not in excluded_files and name not in _LOCATION_PARAMETERS
     }
 
 
@@ -155,8 +155,8 @@ class Directories(Struct, frozen=True):
     def moved(self, text: str, new: Directories) -> str:
         """Return `text` with the new directories in place of the old ones, which will be removed."""
         directories = {self.data_dir: new.data_dir, self.configuration: new.configuration}
-        either = "|".join(re.escape(directory) for directory in sorted(directories, key=len, reverse=True))
-        return re.sub(rf"(?<![\w.-])(?:{either})(?![\w.-])", lambda found: directories[found[0]], text)
+        alternatives = "|".join(re.escape(directory) for directory in sorted(directories, key=len, reverse=True))
+        return re.sub(rf"(?<![\w.-])(?:{alternatives})(?![\w.-])", lambda found: directories[found[0]], text)
 
 
 def tls_files(query: Query) -> list[str]:
@@ -189,9 +189,8 @@ def carry_over(
 ) -> None:
     """Carry over access rules, certificates, the daemon's own files, and the settings that `postgres` accepts.
 
-    `made` is where the new data are now, and `data_dir` their final path. `scratch` marks a disposable copy, which gets
-    no hard links. Raises OSError.
-    """
+    `made` is where the new data are now, and `data_dir` their final path. `base` is the result of `base_settings`.
+    `scratch` marks a disposable copy, which gets no hard links. Raises OSError."""
     new = Directories(data_dir or made.data_dir, made.config_dir, old.base_name)
     copy = _copy_for_trial if scratch else partial(_link_or_copy, old.data_dir)
     _carry_files(old, old.data_dir, made.data_dir, new, copy)
@@ -218,14 +217,14 @@ def _carry_files(
     old: Directories, source: str, directory: str, new: Directories, copy: Callable[[str, str], object]
 ) -> None:
     """Carry over everything in a directory that belongs to the user, because the configuration may name any of it."""
-    own = ("postgresql.conf", f"{old.base_name}.conf", f"{old.base_name}.base.conf")
-    backups = tuple(f"{name}.backup" for name in (*own, f"{old.base_name}.custom.conf"))
+    confs = ("postgresql.conf", f"{old.base_name}.conf", f"{old.base_name}.base.conf")
+    backups = tuple(f"{name}.backup" for name in (*confs, f"{old.base_name}.custom.conf"))
     for entry in list(os.scandir(source)):
         destination = os.path.join(directory, entry.name)
         if entry.name in _ACCESS_FILES:
             shutil.copy2(entry.path, destination)  # this follows a link, and replaces initdb's trusting file
         elif not (
-            entry.name in own or entry.name.startswith((*_NOT_CARRIED_OVER, *backups)) or os.path.lexists(destination)
+            entry.name in confs or entry.name.startswith((*_NOT_CARRIED_OVER, *backups)) or os.path.lexists(destination)
         ):
             _carry(entry, destination, lambda path: old.moved(path, new), copy)
 
@@ -291,11 +290,11 @@ def _write_base(
         file.write(text)
 
 
-def _carry_settings(old: Directories, made: str, new: Directories, postgres: str) -> None:
+def _carry_settings(old: Directories, made_dir: str, new: Directories, postgres: str) -> None:
     """Carry over the settings of ALTER SYSTEM that the new version accepts."""
     lines, given = _altered_lines(old.data_dir), altered_settings(old.data_dir)
     accepted = GucCheck(postgres).accepted(given) if given else {}
     if refused := sorted(given.keys() - accepted.keys()):
         logger.warning("The new version does not accept these ALTER SYSTEM settings: %s", ", ".join(refused))
-    with open(os.path.join(made, _AUTO), "a", encoding="utf-8", errors="surrogateescape") as file:
+    with open(os.path.join(made_dir, _AUTO), "a", encoding="utf-8", errors="surrogateescape") as file:
         file.writelines(f"{old.moved(line.rstrip(), new)}\n" for line in lines if assigned_name(line) in accepted)

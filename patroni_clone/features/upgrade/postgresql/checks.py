@@ -75,7 +75,7 @@ class Checker:
         self._runtime, self._settings, self._target = runtime, runtime.settings, target
         self._commands = commands
         self._major = runtime.major
-        self._found: list[UpgradeFinding] = []
+        self._findings: list[UpgradeFinding] = []
         self._facts = Facts(primary=False)
         self._collation = ""
         self._collations: Mapping[str, str] = {}
@@ -84,24 +84,24 @@ class Checker:
     def examine(self) -> Examination:
         """Run all checks. A check that cannot be completed also yields a finding."""
         self._run(self._check_binaries, self._check_paths, self._check_server)
-        if not any(f.check in ("binaries", "server") for f in self._found):
+        if not any(f.check in ("binaries", "server") for f in self._findings):
             self._run(self._check_space, self._check_primary, self._check_archive, self._check_archiver)
             self._run(self._check_old_paths, self._check_empty_server)
         databases = self._facts.databases
         return Examination(
-            tuple(self._found),
+            tuple(self._findings),
             self._target.version,
             sum(d.relations for d in databases),
             len(databases),
             self._collation,
-            *self._space_to_keep(),
+            *self._rollback_options(),
             member=self._settings.name,
             layout=self._layout,
             collations=self._collations,
             subscriptions=tuple(str(row[0]) for row in self._facts.rows.get("subscriptions", ())),
         )
 
-    def _space_to_keep(self) -> tuple[bool, int]:
+    def _rollback_options(self) -> tuple[bool, int]:
         """Return whether the old data can be kept with reflinks, and their size if a copy fits (otherwise 0).
 
         They cannot be kept if there are tablespaces, because pg_rewind treats everything in one as its own, whatever
@@ -109,24 +109,24 @@ class Checker:
         """
         try:
             sizes = {str(directory): int(size) for directory, size in self._query(_SPACES)}
-            if len(sizes) > 1:
+            if len(sizes) > 1:  # pg_default and pg_global share the location ''.
                 return False, 0
             directory, (size,) = os.path.dirname(self._target.data_dir), sizes.values()
-            disk_space = can_copy(directory, size + _GIGABYTE)
+            copy_fits = can_copy(directory, size + _GIGABYTE)
         except (OSError, QueryError):
             return False, 0
-        return can_clone([directory]), size if disk_space else 0
+        return can_clone([directory]), size if copy_fits else 0
 
     def examine_again(self) -> Examination:
         """Repeat only the checks whose result can change by itself: disk space, prepared transactions and slots."""
         self._run(self._check_server, self._check_space, self._check_primary)
-        return Examination(tuple(self._found))
+        return Examination(tuple(self._findings))
 
     def _run(self, *checks: Callable[[], Iterator[UpgradeFinding]]) -> None:
         """Record each finding under this member's name at once, because a running check reads the earlier ones."""
         for check in checks:
             for finding in check():
-                self._found.append(replace(finding, member=self._settings.name))
+                self._findings.append(replace(finding, member=self._settings.name))
 
     # -- files
 
@@ -217,10 +217,10 @@ class Checker:
         elif new and not os.access(_nearest_directory(new), os.W_OK):
             text = f"{new} cannot be created by the daemon's OS user"
             yield _error("place", text, f"As root, run install -d -o OS_USER {new}")
-        later = Directories(self._target.data_dir, new)
+        new_directories = Directories(self._target.data_dir, new)
         given = {str(k): str(v) for k, v in mapping_at(self._section, "parameters").items()}
-        if lost := sorted(name for name, value in given.items() if old.moved(value, later) != value):
-            text = f"{listed(lost)} in postgresql.parameters refer to files of the old version, which will be removed"
+        if broken := sorted(name for name, value in given.items() if old.moved(value, new_directories) != value):
+            text = f"{listed(broken)} in postgresql.parameters refer to files of the old version, which will be removed"
             fix = "Use paths relative to the data directory, or move the files to a separate directory"
             yield _error("place", text, fix)
 
@@ -290,7 +290,7 @@ class Checker:
     def _check_primary(self) -> Iterator[UpgradeFinding]:
         if not self._facts.primary:
             return
-        rows = self._facts.rows
+        rows = self._facts.rows  # A row of `slots` is (name, type, has lost WAL, has unconsumed changes).
         if rows["prepared"]:
             text = f"there are {len(rows['prepared'])} prepared transactions"
             yield _error("prepared", text, "Commit or roll them back. The view pg_prepared_xacts lists them")
@@ -299,10 +299,10 @@ class Checker:
             text = f"the logical slots {listed(logical)} will be lost, so their subscribers must start over"
             fix = "Stop the writers and let the subscribers catch up, or copy the subscribers' data again afterwards"
             yield UpgradeFinding("slots", "accept", text, fix)
-        others = [str(name) for name, kind, *_ in rows["slots"] if kind == "physical" and not self._own_slot(name)]
-        if others:
+        external = [str(name) for name, kind, *_ in rows["slots"] if kind == "physical" and not self._own_slot(name)]
+        if external:
             text = (
-                f"external clients receive WAL through the slots {listed(others)}, which will be lost because the "
+                f"external clients receive WAL through the slots {listed(external)}, which will be lost because the "
                 "upgrade creates a new database cluster"
             )
             yield UpgradeFinding("slots", "accept", text, "Set up these clients again after the upgrade")
@@ -351,14 +351,16 @@ class Checker:
             yield _error("server", f"WAL archiving could not be tested: {error}", "See the server's log")
 
     def _check_archive(self) -> Iterator[UpgradeFinding]:
-        given, running = version_placeholder.wal_commands(self._settings.raw), self._facts.commands
-        old, new = {**running, **given}, {**running, **version_placeholder.wal_commands(self._section)}
+        """Find commands for WAL that are equal for both versions, and would therefore mix them in one archive."""
+        configured, running = version_placeholder.wal_commands(self._settings.raw), self._facts.commands
+        old, new = {**running, **configured}, {**running, **version_placeholder.wal_commands(self._section)}
         shared = [name for name, text in old.items() if text == new.get(name)]
-        foreign = [name for name in shared if running.get(name, old[name]) != given.get(name)]
-        prepared = version_placeholder.archive_hook(self._section)
+        # The server has these commands from another source than the daemon's configuration.
+        foreign = [name for name in shared if running.get(name, old[name]) != configured.get(name)]
+        hook = version_placeholder.archive_hook(self._section)
         if self._has_backups():  # pgBackRest keeps clusters apart, and the leader upgrades the stanza.
             return
-        if shared and not prepared and all("pgbackrest" in old[name] for name in shared):
+        if shared and not hook and all("pgbackrest" in old[name] for name in shared):
             text = (
                 "pgBackRest rejects the WAL of the new cluster until its stanza is upgraded, so WAL accumulates "
                 "until then"
@@ -375,7 +377,7 @@ class Checker:
             )
             fix = "Set these commands only in the daemon's configuration, and put {version} in them"
             yield _error("archive", text, fix)
-        elif shared and not prepared:
+        elif shared and not hook:
             text = (
                 f"{' and '.join(shared)} would mix both clusters in one archive, so the WAL of the new version is not "
                 "archived and eventually fills the disk"
@@ -399,7 +401,7 @@ class Checker:
                 self._collation = collation_versions(server.query, self._target.major)[1]
                 self._collations = compatibility.collations
                 # After such an error, the trial start would only report it again.
-                if not any(f.level == "error" and f.check == "trial" for f in self._found):
+                if not any(f.level == "error" and f.check == "trial" for f in self._findings):
                     yield from self._check_real_configuration(server)
         except (ScratchServerError, OSError) as error:
             fix = (
@@ -441,7 +443,7 @@ class Checker:
         settings = self._settings
         address = postmaster.read_pid_file(settings.data_dir)
         port = address.port if address and address.port else settings.port
-        user = self._facts.initdb[0].partition("=")[2]
+        user = self._facts.initdb[0].partition("=")[2]  # The first option is --username=NAME.
         if reason := self._socket_problem(port, user):
             text = f"pg_upgrade --check cannot connect to the running server: {reason}"
             fix = (
@@ -451,7 +453,7 @@ class Checker:
             yield UpgradeFinding("pg_upgrade", "accept", text, fix)
             return
         needed = slots(self._major, self._target.major) | plugins(settings, self._target, self._facts.base)
-        with tempfile.TemporaryDirectory(prefix="pg-") as where:
+        with tempfile.TemporaryDirectory(prefix="pg-") as work_dir:
             old = self._with_absolute_socket(os.path.join(server.data_dir, "old"))
             argv = [
                 *(self._target.program("pg_upgrade"), "--check", "--link"),
@@ -461,9 +463,9 @@ class Checker:
                 *("--new-options", shlex.join(scratch_options(needed))),
             ]
             with secret_environment({"password": settings.superuser.password}) as env:
-                done = self._commands.run(argv, env=env, timeout=PG_UPGRADE_SECONDS, cwd=where, c_locale=True)
+                done = self._commands.run(argv, env=env, timeout=PG_UPGRADE_SECONDS, cwd=work_dir, c_locale=True)
             if not done.ok:
-                yield _error("pg_upgrade", explain(done, cwd=where), "Fix the problem, and repeat the command")
+                yield _error("pg_upgrade", explain(done, cwd=work_dir), "Fix the problem, and repeat the command")
 
     def _socket_directory(self) -> str:
         """Return the first configured socket directory, or '' if there is none."""

@@ -94,13 +94,13 @@ class Compatibility:
         The trial start finds the errors for which the view has no message, and all errors before version 16."""
         if self._target.major < pg.HBA_INCLUDES:
             return
-        [(present,)] = query("SELECT pg_catalog.current_setting('hba_file')")
+        [(hba_file,)] = query("SELECT pg_catalog.current_setting('hba_file')")
         with open(os.path.join(self._server.data_dir, "pg_hba.conf"), "w", encoding="utf-8") as file:
-            file.write(f'include "{present}"\n')  # A copy would not find the files that it names by relative paths.
+            file.write(f'include "{hba_file}"\n')  # A copy would not find the files that it names by relative paths.
         sql = "SELECT line_number, error FROM pg_catalog.pg_hba_file_rules WHERE error !~ 'record cannot match'"
         if rules := self._server.query(sql):
             errors = "; ".join(f"line {line}: {error}" for line, error in rules[:_SHOWN])
-            text = f"the new version cannot read {present}, and would not start with it: {errors}"
+            text = f"the new version cannot read {hba_file}, and would not start with it: {errors}"
             yield UpgradeFinding(
                 "trial", "error", text, "Correct these lines, in postgresql.pg_hba if they come from there"
             )
@@ -124,8 +124,8 @@ class Compatibility:
                 fix = "Install another release of it, or update it to a version that both installations have"
                 yield UpgradeFinding("extensions", "error", text, fix)
         outdated = {name for name, version in installed if newest.get(name, version) != version}
-        if later := sorted(outdated - {"pg_buffercache"}):  # `setup` creates it, and `warm_cache` needs no update.
-            text = f"the new version comes with newer releases of {listed(later)}"
+        if to_update := sorted(outdated - {"pg_buffercache"}):  # `setup` creates it, and `warm_cache` needs no update.
+            text = f"the new version comes with newer releases of {listed(to_update)}"
             yield UpgradeFinding("extensions", "warning", text, "After the upgrade, run ALTER EXTENSION name UPDATE")
 
     def _check_stored_settings(self) -> Iterator[UpgradeFinding]:

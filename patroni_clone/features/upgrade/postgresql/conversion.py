@@ -4,7 +4,8 @@ Until the new server has started, the old data are intact, and `undo` restores t
 running, even on the old data, where they accept writes. Every process that it starts therefore carries a marker with
 its working directory, which a note beside the data also names. The next daemon stops those processes before it examines
 any server.
-"""
+
+The order is `initialize`, `run`, `completed` (flush the data) and, after the commit, `complete` (rename them)."""
 
 from __future__ import annotations
 
@@ -130,19 +131,19 @@ class Conversion(Struct, frozen=True):
         """Write the note, and clear the directories that the conversion uses. Raises ConversionError, OSError."""
         if taken := self.name_taken(self.data_dir, self.target_dir):
             raise ConversionError(f"{taken}. Rename it")
-        found = [path for path in self._directories() if os.path.lexists(path) and not _is_empty(path)]
-        if found and Conversion.noted(self.data_dir) is None:
+        leftovers = [path for path in self._directories() if os.path.lexists(path) and not _is_empty(path)]
+        if leftovers and Conversion.noted(self.data_dir) is None:
             raise ConversionError(
-                f"{found[0]} exists, but this daemon did not create it. Remove it if it is not needed"
+                f"{leftovers[0]} exists, but this daemon did not create it. Remove it if it is not needed"
             )
-        if not found and has_foreign_files(self.config_dir):
+        if not leftovers and has_foreign_files(self.config_dir):
             raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
-        former = self.replaced_dir  # left by an earlier upgrade
+        replaced = self.replaced_dir  # left by an earlier upgrade
         with replaced_version.lock:
-            if former != self.data_dir and os.path.lexists(former):
-                obsolete = replaced_version.is_obsolete(former)
-                if not (obsolete and removal.remove_data_directory(former, [self.data_dir])):
-                    raise ConversionError(f"{former} exists. Remove it if it is not needed")
+            if replaced != self.data_dir and os.path.lexists(replaced):
+                obsolete = replaced_version.is_obsolete(replaced)
+                if not (obsolete and removal.remove_data_directory(replaced, [self.data_dir])):
+                    raise ConversionError(f"{replaced} exists. Remove it if it is not needed")
         self.write_note()
         self._clean()
         os.makedirs(os.path.dirname(self.new_dir), exist_ok=True)
@@ -170,8 +171,9 @@ class Conversion(Struct, frozen=True):
         hba, conf = os.path.join(self.work_dir, "pg_hba.conf"), os.path.join(self.work_dir, "postgresql.conf")
         Path(hba).write_text(_TRUST, "utf-8")
         Path(conf).write_text(format_settings({**settings, **_quiet(target.major)}.items()), "utf-8")
-        locks = 100 * int(settings.get("max_locks_per_transaction", 64)) // int(old.get("locks") or 64)
-        others = _for_old_server(major_version(self.data_dir), locks)
+        # This many connections make the old server's lock table as large as the new one's, which has 100.
+        connections = 100 * int(settings.get("max_locks_per_transaction", 64)) // int(old.get("locks") or 64)
+        others = _for_old_server(major_version(self.data_dir), connections)
         old_options = scratch_options({"config_file": old["config_file"], "hba_file": hba, **others})
         with tempfile.TemporaryDirectory(prefix="pg-") as sockets:  # the path of a socket must be short
             argv = [
@@ -216,17 +218,17 @@ class Conversion(Struct, frozen=True):
         """Abandon the conversion, so that only the old data remain and can be started. Raises OSError."""
         self.end_processes()
         if not os.path.lexists(self.data_dir) and os.path.isdir(self.replaced_dir):
-            removal.rename(self.replaced_dir, self.data_dir)
+            removal.rename(self.replaced_dir, self.data_dir)  # `move_into_place` was interrupted.
         try:
             self._clean()
         except ProtectedError as error:  # That must not keep the old server from starting.
             logger.warning("The files of the abandoned upgrade are not removed: %s", error)
-        directory = noted_place(self.data_dir, KEPT)
-        if self.back and directory and os.path.isdir(self.new_dir) and not os.path.lexists(directory):
+        kept_dir = noted_place(self.data_dir, KEPT)  # An undone rollback returns the kept data to this path.
+        if self.back and kept_dir and os.path.isdir(self.new_dir) and not os.path.lexists(kept_dir):
             Note(self.target_dir, FORMER).remove()  # It may name the path to which the kept data return.
             removal.disable(self.new_dir)
-            removal.rename(self.new_dir, directory)
-        removal.enable(self.data_dir)
+            removal.rename(self.new_dir, kept_dir)
+        removal.enable(self.data_dir)  # pg_upgrade and `move_into_place` rename pg_control, which this reverts.
         Note(self.data_dir, note_names.UPGRADE).remove()
 
     def end_processes(self) -> None:
@@ -249,7 +251,7 @@ class Conversion(Struct, frozen=True):
             pids = {process.pid for process in servers}
             for process in servers:
                 with contextlib.suppress(psutil.Error):
-                    if process.ppid() not in pids:
+                    if process.ppid() not in pids:  # Only a postmaster gets the signal for a fast shutdown.
                         process.send_signal(signal.SIGINT)
 
     def _directories(self) -> Iterator[str]:
@@ -317,11 +319,11 @@ class Conversion(Struct, frozen=True):
 
     def move_into_place(self) -> None:
         """Move the new data to their final path, and disable the old data. This may be repeated. Raises OSError."""
-        moves = self.replaced_dir != self.data_dir
-        if not moves or os.path.isdir(self.new_dir):
+        takes_old_path = self.replaced_dir != self.data_dir
+        if not takes_old_path or os.path.isdir(self.new_dir):  # Otherwise `data_dir` already holds the new data.
             removal.disable(self.data_dir)
         if os.path.isdir(self.new_dir):
-            if moves and os.path.isdir(self.data_dir):
+            if takes_old_path and os.path.isdir(self.data_dir):
                 removal.rename(self.data_dir, self.replaced_dir)
             elif os.path.isdir(self.target_dir):
                 self.free_name()  # the check has found it empty

@@ -143,7 +143,7 @@ def initdb_options(query: Query, major: int, to: int) -> list[str]:
         " WHERE name = 'wal_segment_size'), pg_catalog.current_setting('data_directory_mode', true), "
         "pg_catalog.current_setting('data_checksums')"
     )
-    provider = "datlocprovider" if major >= pg.LOCALE_PROVIDERS else "'c'"
+    provider = "datlocprovider" if major >= pg.LOCALE_PROVIDERS else "'c'"  # `c` stands for libc.
     locale = "datlocale" if major >= pg.LOCALE_COLUMNS else "daticulocale" if major >= pg.LOCALE_PROVIDERS else "NULL"
     rules = "daticurules" if major >= pg.ICU_RULES else "NULL"
     [(encoding, collate, ctype, kind, name, icu_rules)] = query(

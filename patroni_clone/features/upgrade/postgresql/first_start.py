@@ -63,7 +63,7 @@ class TrialServer(ScratchServer):
             self._link_surroundings()
             seed.copy_catalogs(source, self.data_dir, format_major(self._target.major), linked)
             carry_over(Directories.of(self._old), self._scratch, self._target.program("postgres"), base, scratch=True)
-            argv = [self._target.program("postgres"), *self._files(), *self._write_configuration()]
+            argv = [self._target.program("postgres"), *self._file_options(), *self._write_configuration()]
             self._check_log_directory()
             with _reserved_port(self._settings.local_host if converted else "") as port:
                 options = {**_ISOLATED, **self._addresses(port, tcp=converted), **({} if converted else SMALL)}
@@ -96,16 +96,16 @@ class TrialServer(ScratchServer):
         )
 
     def _link_surroundings(self) -> None:
-        own = [Path(directory) for directory in (self._target.data_dir, self._target.config_dir) if directory]
-        for directory in own:
+        replaced = [Path(directory) for directory in (self._target.data_dir, self._target.config_dir) if directory]
+        for directory in replaced:
             os.makedirs(f"{self._root}{directory}", 0o700, exist_ok=True)
-        for parent in {parent for directory in own for parent in directory.parents} - set(own):
+        for parent in {parent for directory in replaced for parent in directory.parents} - set(replaced):
             with contextlib.suppress(FileNotFoundError, PermissionError):
                 for path in parent.iterdir():
                     if str(path) != self._directory and not os.path.lexists(f"{self._root}{path}"):
                         os.symlink(path, f"{self._root}{path}")
 
-    def _files(self) -> list[str]:
+    def _file_options(self) -> list[str]:
         conf = self._settings.postgresql_conf
         return ["-D", self.data_dir, f"--config-file={conf}", f"--data_directory={self.data_dir}"]
 
@@ -117,7 +117,7 @@ class TrialServer(ScratchServer):
 
     def _show(self, name: str) -> str:
         """Return a parameter's value in the files; '' if they have an error, which the start then reports."""
-        done = run_tool([self._target.program("postgres"), "-C", name, *self._files()])
+        done = run_tool([self._target.program("postgres"), "-C", name, *self._file_options()])
         return done.stdout.strip() if done.ok else ""
 
     def _check_log_directory(self) -> None:

@@ -89,7 +89,7 @@ def detach(directory: str, links: Sequence[str]) -> None:
 def identifier(data_dir: str) -> str:
     """Return the system identifier of the data that are kept beside these, or '' if none are usable."""
     directory = location(data_dir)
-    control = "pg_control.old" if replaced(directory) else "pg_control"
+    control = "pg_control.old" if replaced(directory) else "pg_control"  # The renaming keeps servers out.
     usable = directory and not reused_links(directory, data_dir)
     return read_head(directory, control).system_identifier if usable else ""
 
@@ -146,19 +146,19 @@ def complete_rollback(conversion: Conversion) -> None:
     Note(conversion.target_dir if conversion.aside else conversion.data_dir, note_names.UPGRADE).remove()
 
 
-def _move_aside(data_dir: str, former: str) -> None:
+def _move_aside(data_dir: str, replaced_dir: str) -> None:
     """Keep the data that were written since the upgrade, as `postgresql.keep_data_directories` specifies."""
-    control, suffix = os.path.join(former, "global", "pg_control"), f".kept-{stamp()}"
+    control, suffix = os.path.join(replaced_dir, "global", "pg_control"), f".kept-{stamp()}"
     try:
-        if replaced(former):
-            enable(former)
-        if os.path.exists(control) and (problem := rename_aside(former, suffix)):
+        if replaced(replaced_dir):
+            enable(replaced_dir)
+        if os.path.exists(control) and (problem := rename_aside(replaced_dir, suffix)):
             # The next daemon must find only one usable data directory, and one with pg_control.old may be removed.
-            disable(former, ".kept")
+            disable(replaced_dir, ".kept")
             raise OSError(f"{problem}. To use them, move them elsewhere and rename pg_control.kept to pg_control")
-        if os.path.isdir(former + suffix):
-            write_label(former + suffix, "it has the commits between a major upgrade and its rollback")
+        if os.path.isdir(replaced_dir + suffix):
+            write_label(replaced_dir + suffix, "it has the commits between a major upgrade and its rollback")
     except OSError as error:  # the old data are in place, and the server must start with them
         text = "The data written since the upgrade stay in %s, because the directory cannot be renamed: %s"
-        logger.error(text, former, error)
-    move_kept_copies(former, data_dir)
+        logger.error(text, replaced_dir, error)
+    move_kept_copies(replaced_dir, data_dir)

@@ -8,7 +8,8 @@ streams from there. No table is copied.
 
 A standby that was down or far behind first replays the WAL that it has missed. That WAL is saved before pg_upgrade
 runs, because pg_upgrade appends to it.
-"""
+
+`DIRECTORY` has `seed` (the archive), `links` (the shared files), `wal` (saved WAL names) and `about` (the key)."""
 
 from __future__ import annotations
 
@@ -88,18 +89,18 @@ def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
     source, directory = os.path.join(old_dir, "pg_wal"), os.path.join(new_dir, WAL_DIRECTORY)
     os.mkdir(directory, 0o700)
     for name in os.listdir(source):
-        kept, destination = os.path.join(source, name), os.path.join(directory, name)
+        original, destination = os.path.join(source, name), os.path.join(directory, name)
         if name == last or (is_history(name) and name[:8] <= last[:8]):
-            shutil.copyfile(kept, destination)
+            shutil.copyfile(original, destination)
         elif is_segment(name) and without_timeline(name) <= without_timeline(last):
-            os.link(kept, destination)
+            os.link(original, destination)
 
 
 def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[int, int]:
     """Write the seed into the new data before they start. Return its size and the number of links. Raises OSError."""
     directory = os.path.join(new_dir, DIRECTORY)
     os.mkdir(directory, 0o700)
-    known = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
+    old_by_inode = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
     found_links: list[tuple[str, str]] = []
     with tarfile.open(os.path.join(directory, "seed"), "w") as archive:
         for name in _directories(new_dir, format_major(new_major)):
@@ -111,7 +112,7 @@ def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[in
         for name, found in [*_files(new_dir, format_major(new_major)), *_wal_behind_a_link(wal)]:
             if name.startswith(_PRIMARY_ONLY):
                 continue
-            old = known.get((found.st_dev, found.st_ino))
+            old = old_by_inode.get((found.st_dev, found.st_ino))
             if old is not None:
                 found_links.append((name, old))
                 continue
@@ -121,8 +122,8 @@ def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[in
                 archive.addfile(info, file)
     segments = [name for name in os.listdir(wal) if is_segment(name)]
     _write_json(directory, "links", {"wal": min(segments, default=""), "links": found_links})
-    kept = os.path.join(new_dir, WAL_DIRECTORY)
-    _write_json(directory, "wal", sorted(os.listdir(kept)) if os.path.isdir(kept) else [])
+    saved_wal = os.path.join(new_dir, WAL_DIRECTORY)
+    _write_json(directory, "wal", sorted(os.listdir(saved_wal)) if os.path.isdir(saved_wal) else [])
     os.chmod(os.path.join(directory, "seed"), 0o600)
     return os.path.getsize(os.path.join(directory, "seed")), len(found_links)
 
@@ -148,7 +149,7 @@ def write_upgrade(new_dir: str, upgrade: Upgrade) -> None:
 
 
 def _write_json(directory: str, name: str, content: object) -> None:
-    with open(os.path.join(directory, name), "w", encoding="utf-8", opener=_private) as file:
+    with open(os.path.join(directory, name), "w", encoding="utf-8", opener=_open_private) as file:
         json.dump(content, file)
 
 
@@ -158,7 +159,7 @@ def read_upgrade(query: Query) -> Upgrade:
 
 
 def _read_json(query: Query, name: str) -> Any:
-    _expect(query, f"{DIRECTORY}/{name}")
+    _require_file(query, f"{DIRECTORY}/{name}")
     return json.loads(b"".join(_read(query, f"{DIRECTORY}/{name}")))
 
 
@@ -200,7 +201,7 @@ def fetch(query: Query, directory: str) -> None:
 
     Raises SeedError if the primary no longer has the seed or the WAL since the upgrade.
     """
-    _expect(query, f"{DIRECTORY}/seed")
+    _require_file(query, f"{DIRECTORY}/seed")
     for name in ("links", "seed"):
         _fetch_file(query, f"{DIRECTORY}/{name}", os.path.join(directory, name))
     with open(os.path.join(directory, "links"), encoding="utf-8") as listed:
@@ -214,36 +215,36 @@ def fetch_wal(query: Query, wal_dir: str, first: str) -> None:
     """
     for name in _read_json(query, "wal"):
         if is_history(name) or (is_segment(name) and without_timeline(name) >= without_timeline(first)):
-            made = os.path.join(wal_dir, f"{name}.patroni")
+            partial = os.path.join(wal_dir, f"{name}.patroni")
             try:
-                _expect(query, f"{WAL_DIRECTORY}/{name}")
-                _fetch_file(query, f"{WAL_DIRECTORY}/{name}", made)
-                with open(made, "rb") as file:
+                _require_file(query, f"{WAL_DIRECTORY}/{name}")
+                _fetch_file(query, f"{WAL_DIRECTORY}/{name}", partial)
+                with open(partial, "rb") as file:
                     os.fsync(file.fileno())
-                os.rename(made, os.path.join(wal_dir, name))
+                os.rename(partial, os.path.join(wal_dir, name))
             finally:
                 with suppress(FileNotFoundError):
-                    os.unlink(made)
+                    os.unlink(partial)
     fsync_directory(wal_dir)
 
 
 def _fetch_file(query: Query, name: str, path: str) -> None:
-    with open(path, "wb", opener=_private) as file:
+    with open(path, "wb", opener=_open_private) as file:
         file.writelines(_read(query, name))
 
 
 def _read(query: Query, name: str) -> Iterator[bytes]:
     """Yield a file of the source's data directory in chunks."""
-    done, part = 0, b""
-    while not done or len(part) == _CHUNK:
-        part = bytes(query(f"SELECT pg_catalog.pg_read_binary_file('{name}', {done}, {_CHUNK}, false)")[0][0])
+    offset, part = 0, b""
+    while not offset or len(part) == _CHUNK:
+        part = bytes(query(f"SELECT pg_catalog.pg_read_binary_file('{name}', {offset}, {_CHUNK}, false)")[0][0])
         if not part:
             return
         yield part
-        done += len(part)
+        offset += len(part)
 
 
-def _expect(query: Query, name: str) -> None:
+def _require_file(query: Query, name: str) -> None:
     if not query(f"SELECT size FROM pg_catalog.pg_stat_file('{name}', true) WHERE size IS NOT NULL"):
         raise SeedError(f"the leader has removed {name} since its upgrade")
 
@@ -256,7 +257,7 @@ def _expect_wal(query: Query, first: str) -> None:
         raise SeedError(f"the leader has removed pg_wal/{first} since its upgrade")
 
 
-def _private(path: str, flags: int) -> int:
+def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
@@ -289,7 +290,7 @@ def create_standby_data(
         except FileNotFoundError:
             if not new.endswith(_DISPENSABLE) and not _unlogged(os.path.join(new_dir, new)):
                 missing.append(old)
-    if link is not os.link:
+    if link is not os.link:  # Unlike hard links, copies and reflinks are new files that must be flushed.
         flush_disks({os.path.dirname(os.path.join(new_dir, new)) for new, _ in links(fetched)})
     if missing:
         raise SeedError(f"this member lacks {len(missing)} files of the old cluster, such as {missing[0]}")

@@ -57,7 +57,9 @@ _PARTITIONED = "SELECT 'ANALYZE ' || oid::pg_catalog.regclass FROM pg_catalog.pg
 
 
 class Upgrader(port.Upgrader):
-    """Implements `port.Upgrader` for a real server. The loop's own thread must not call it."""
+    """Implements `port.Upgrader`, which describes the methods and their order. The loop's thread must not call it.
+
+    A `Conversion` changes the files. A note on disk records it, so that `undo` and the next daemon find it."""
 
     def __init__(
         self,
@@ -76,16 +78,16 @@ class Upgrader(port.Upgrader):
         """
         self._runtime, self._section_for, self._switch, self._own_slot = runtime, section_for, switch, own_slot
         self._hold_wal = hold_wal
-        self._no_space = False
+        self._no_space_to_keep = False
         """True if there is no disk space to keep the old data for a rollback."""
         self._one_at_a_time = threading.Lock()
         self._begun: tuple[Conversion, Target, Examination, Sequence[str]] | None = None
         """The conversion that has begun, with its target, the results of its checks and its initdb options."""
         self._base: Mapping[str, str] = {}
         """The old server's settings that are not in the daemon's configuration."""
-        self._files: Sequence[str] = ()
+        self._tls_files: Sequence[str] = ()
         """The files that the old server needs for TLS."""
-        self._archives = False
+        self._archiver_works = False
         """True if the old server's archiver has passed the check. Otherwise the operator has accepted a gap."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
@@ -128,8 +130,8 @@ class Upgrader(port.Upgrader):
         if not script:
             return moment != "archive"
         try:
-            now = upgrade.from_version if upgrade.unannounced else upgrade.to_version
-            argv = [*shlex.split(str(script)), self._runtime.settings.scope, upgrade.from_version, now]
+            version = upgrade.from_version if upgrade.unannounced else upgrade.to_version
+            argv = [*shlex.split(str(script)), self._runtime.settings.scope, upgrade.from_version, version]
         except ValueError as error:
             raise UpgradeError(f"postgresql.upgrade.{moment} is not a valid shell command: {error}") from None
         # Later hooks run after the action has ended or was cancelled.
@@ -154,7 +156,7 @@ class Upgrader(port.Upgrader):
             options = initdb_options(self._query, self._runtime.major, to)
             self._record_local_settings()
             failed = any(finding.check == archiving.UNARCHIVED for finding in examined.findings)
-            self._archives = archiving.is_on(self._query) and not failed
+            self._archiver_works = archiving.is_on(self._query) and not failed
             conversion = Conversion.planned(self._runtime.settings.data_dir, target)
             self._begun = (conversion, target, examined, options)
             conversion.initialize(target, options, self._runtime.commands)
@@ -162,7 +164,7 @@ class Upgrader(port.Upgrader):
 
     def convert(self, upgrade: Upgrade) -> str:
         assert self._begun
-        keep = self._runtime.settings.name in upgrade.holders
+        keep = self._runtime.settings.name in upgrade.holders  # These members keep the old data for a rollback.
         conversion, target, examined, options = self._begun
         conversion = replace(conversion, keep=keep)
         self._begun = (conversion, target, examined, options)
@@ -172,25 +174,26 @@ class Upgrader(port.Upgrader):
         self._runtime.set_converting(True)
         began = time.monotonic()
         try:
-            if self._archives:
+            if self._archiver_works:
                 archiving.expect_archived(settings.wal_dir)
-            extra = {
+            parameters = {
                 **carry_over.parameters(settings, target, examined.relations, self._base),
                 **carry_over.slots(major, target.major),
                 **carry_over.plugins(settings, target, self._base),
             }
             self._keep_wal(conversion)
-            conversion.run(old, target, options[0].partition("=")[2], extra, self._runtime.commands)
+            # The first option of initdb is --username=NAME.
+            conversion.run(old, target, options[0].partition("=")[2], parameters, self._runtime.commands)
             seconds = time.monotonic() - began
             size, links = seed.make(conversion.data_dir, conversion.new_dir, major, target.major)
             text = "pg_upgrade took %.1f s. %d files are hard links, and each standby needs another %d MB"
             logger.info(text, seconds, links, size >> 20)
-            new = controldata.read_head(conversion.new_dir).system_identifier
-            seed.write_upgrade(conversion.new_dir, replace(upgrade, new=new))
+            new_identifier = controldata.read_head(conversion.new_dir).system_identifier
+            seed.write_upgrade(conversion.new_dir, replace(upgrade, new=new_identifier))
             linked = [name for name, _ in seed.links(os.path.join(conversion.new_dir, seed.DIRECTORY))]
             self._try_start(conversion, target, linked)
             if keep:
-                kept.detach(conversion.new_dir, linked)
+                kept.detach(conversion.new_dir, linked)  # Otherwise the new server would write into the old files.
             self._carry_over(conversion, target)
             conversion.completed()
             conversion.free_name()
@@ -200,7 +203,7 @@ class Upgrader(port.Upgrader):
         finally:
             conversion.end_processes()
             self._runtime.set_converting(False)
-        return new
+        return new_identifier
 
     def _try_start(self, conversion: Conversion, target: Target, linked: Sequence[str]) -> None:
         """Start a copy of the new cluster with its final configuration. Raises ConversionError, OSError."""
@@ -227,7 +230,7 @@ class Upgrader(port.Upgrader):
     def _record_local_settings(self) -> None:
         """Record the running server's base settings and TLS files. Raises QueryError."""
         self._base = carry_over.base_settings(self._query, self._runtime.settings)
-        self._files = carry_over.tls_files(self._query)
+        self._tls_files = carry_over.tls_files(self._query)
 
     def _query(self, sql: str) -> Sequence[tuple[Any, ...]]:
         return run_once(self._runtime.long_conn_kwargs(), sql, timeout=QUERY_SECONDS)
@@ -236,7 +239,7 @@ class Upgrader(port.Upgrader):
         old = carry_over.Directories.of(self._runtime.settings)
         made = carry_over.Directories(conversion.new_dir, conversion.config_dir)
         carry_over.carry_over(old, made, target.program("postgres"), self._base, conversion.target_dir)
-        carry_over.expect(self._files, old, made)
+        carry_over.expect(self._tls_files, old, made)
 
     def undo(self) -> None:
         self._begun = None
@@ -295,13 +298,13 @@ class Upgrader(port.Upgrader):
         try:
             self._record_local_settings()
         except QueryError as error:
-            self._base, self._files = {}, ()
+            self._base, self._tls_files = {}, ()
             logger.warning("The settings in the old server's own configuration files could not be read: %s", error)
 
     def catch_up(self, leader: Upstream) -> str:
         settings = self._runtime.settings
-        first = controldata.read_control_data(settings).labels.get(_REDO_FILE, "")
-        return self._fetch_from(leader, lambda query: seed.fetch_wal(query, settings.wal_dir, first))
+        first_segment = controldata.read_control_data(settings).labels.get(_REDO_FILE, "")
+        return self._fetch_from(leader, lambda query: seed.fetch_wal(query, settings.wal_dir, first_segment))
 
     def awaits_wal(self) -> bool:
         if self._runtime.major < pg.BACKEND_TYPES:
@@ -360,13 +363,13 @@ class Upgrader(port.Upgrader):
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
         target = self._target(upgrade.to_version)
         conversion = Conversion.planned(self._runtime.settings.data_dir, target)
-        keep = self._runtime.settings.name in upgrade.holders and not self._no_space
+        keep = self._runtime.settings.name in upgrade.holders and not self._no_space_to_keep
         conversion = replace(conversion, keep=keep)
         labels = controldata.read_control_data(self._runtime.settings).labels
-        at = parse_lsn(labels.get("Latest checkpoint location", "0/0"))
+        checkpoint = parse_lsn(labels.get("Latest checkpoint location", "0/0"))
         try:
             timeline = parse_int(labels.get("Latest checkpoint's TimeLineID", ""))
-            if (at, timeline) != (upgrade.mark, upgrade.timeline):
+            if (checkpoint, timeline) != (upgrade.mark, upgrade.timeline):
                 raise seed.SeedError("its last checkpoint is not the one with which the old leader stopped")
             link = kept.separate if keep else os.link
             seed.create_standby_data(
@@ -379,9 +382,9 @@ class Upgrader(port.Upgrader):
             self._carry_over(conversion, target)
             conversion.completed()
             if first:
-                self._begun = (conversion, target, Examination(), ())
+                self._begun = (conversion, target, Examination(), ())  # `switch_to_new_data` completes it.
                 return ""
-            conversion.finish(Conversion.complete, self._report)
+            conversion.finish(Conversion.complete, self._show_error)
         except seed.SeedError as error:
             self.undo()
             return str(error)
@@ -395,13 +398,13 @@ class Upgrader(port.Upgrader):
                     "This member cannot keep the data of PostgreSQL %s, because it has too little disk space",
                     upgrade.from_version,
                 )
-                self._no_space = True
+                self._no_space_to_keep = True  # The next attempt uses hard links instead.
             raise UpgradeError(_error_message(error)) from None
-        self._no_space = False
+        self._no_space_to_keep = False
         self._switch(upgrade.to_version, upgrade.wal_waits(upgrade.new))
         return ""
 
-    def _report(self, text: str) -> None:
+    def _show_error(self, text: str) -> None:
         self._runtime.remarks.put("upgrade", text)
 
     def _expect_same_format(self, conversion: Conversion, target: Target) -> None:
@@ -437,7 +440,7 @@ class Upgrader(port.Upgrader):
         with _as_upgrade_error(ConversionError, OSError):
             if directory := kept.location(self._runtime.settings.data_dir):
                 rollback_slots.drop(directory)
-            kept.restore_old_data(self._runtime.settings.data_dir, upgrade.version, keep=aside, report=self._report)
+            kept.restore_old_data(self._runtime.settings.data_dir, upgrade.version, keep=aside, report=self._show_error)
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
 
     def logical_slots(self, system_identifier: str) -> list[str]:
@@ -496,14 +499,14 @@ def complete_or_undo(data_dir: str, upgrade: Upgrade | None) -> str:
     if conversion is None:
         return ""
     # If the path contains no version, the old data may still have this name.
-    named = format_major(controldata.major_version(conversion.target_dir)) == conversion.version
-    directories = [conversion.new_dir, *([conversion.target_dir] if named else [])] if conversion.whole else []
+    target_is_new = format_major(controldata.major_version(conversion.target_dir)) == conversion.version
+    directories = [conversion.new_dir, *([conversion.target_dir] if target_is_new else [])] if conversion.whole else []
     identifiers = {controldata.read_head(directory).system_identifier for directory in directories}
-    own = {upgrade.new, upgrade.old, *upgrade.earlier} - {""} if upgrade is not None else set()
+    in_key = {upgrade.new, upgrade.old, *upgrade.earlier} - {""} if upgrade is not None else set()
     # After the commit the new data have their final name, and the old ones can no longer be started.
     # If the DCS has lost the key, only the notes distinguish them from an unrelated cluster at that path.
-    noted = conversion.back or any(noted_place(conversion.target_dir, note) for note in (KEPT, FORMER))
-    in_place = any(identifiers) and not os.path.isdir(conversion.new_dir) and (noted or bool(own & identifiers))
+    has_note = conversion.back or any(noted_place(conversion.target_dir, note) for note in (KEPT, FORMER))
+    in_place = any(identifiers) and not os.path.isdir(conversion.new_dir) and (has_note or bool(in_key & identifiers))
     if in_place or (upgrade is not None and upgrade.committed and upgrade.new in identifiers):
         logger.warning("Completing the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
         if conversion.back:

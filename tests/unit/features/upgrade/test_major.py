@@ -12,7 +12,7 @@ from patroni_clone.ctl import ctl
 from patroni_clone.domain.upgrading import Examination, Upgrade, UpgradeFinding, read_examination, unexamined
 from patroni_clone.features.upgrade.cli import plan, rolling
 from patroni_clone.features.upgrade.cli.major import UpgradeOptions, already_upgraded, combine_findings
-from patroni_clone.features.upgrade.cli.run import _expect_no_pause, _holders, _print_result, _progress_lines
+from patroni_clone.features.upgrade.cli.run import _candidates, _expect_no_pause, _print_result, _progress_lines
 from patroni_clone.features.upgrade.cli.snapshot import View
 from patroni_clone.features.upgrade.postgresql.target import sibling
 from tests.support.rules import member
@@ -164,15 +164,15 @@ def test_the_members_that_can_restore_the_old_data() -> None:
     key = Upgrade("a", "15", "18", "b", "follow", reserve="c")
     old = replace(server("d"), member=member("d", upgrade="waiting"), position=9)
     there = view(server("c"), old)
-    assert _holders(there, key) == ["c"]
-    assert _holders(there, replace(key, reserve="")) == [], "the new version leads"
+    assert _candidates(there, key) == ["c"]
+    assert _candidates(there, replace(key, reserve="")) == [], "the new version leads"
     beside = replace(key, reserve="", holders=("a", "c", "d"))
-    assert (_holders(there, beside)[0], _holders(there, replace(beside, leader="c"))[0]) == ("a", "c")
+    assert (_candidates(there, beside)[0], _candidates(there, replace(beside, leader="c"))[0]) == ("a", "c")
     barred = replace(server("b"), member=member("b", tags={"nofailover": True}))
-    assert _holders(view(barred, server("c")), replace(beside, holders=("b", "c"))) == ["c", "b"], "b must not lead"
+    assert _candidates(view(barred, server("c")), replace(beside, holders=("b", "c"))) == ["c", "b"], "b must not lead"
     lost = replace(there, leader=None)
-    assert _holders(lost, key) == ["c"]
-    assert _holders(lost, replace(key, reserve="")) == ["d"], "all replicas still have them"
+    assert _candidates(lost, key) == ["c"]
+    assert _candidates(lost, replace(key, reserve="")) == ["d"], "all replicas still have them"
     assert _progress_lines(replace(lost, servers=(old,)), key)[0].endswith("If it is permanently lost, use --back")
 
 
@@ -182,9 +182,9 @@ def test_another_member_can_go_back_if_the_first_one_is_lost() -> None:
     new = replace(server("a"), member=member("a", upgrade="waiting"))
     lost = replace(view(server("b", problem="no answer"), server("c")), leader=None)
     lost = replace(lost, servers=(new, *lost.servers[1:]))
-    assert _holders(lost, key) == ["c"]
-    assert _holders(lost, replace(key, holders=("a", "b"))) == ["a", "c"]
-    assert _holders(replace(lost, leader="c"), replace(key, holders=("a", "b"))) == [], "that is over"
+    assert _candidates(lost, key) == ["c"]
+    assert _candidates(lost, replace(key, holders=("a", "b"))) == ["a", "c"]
+    assert _candidates(replace(lost, leader="c"), replace(key, holders=("a", "b"))) == [], "that is over"
     assert "--cancel" in _progress_lines(lost, key)[0]
     there = replace(lost, servers=(new, server("b"), server("c")))
     assert _progress_lines(there, key)[0] == "b: rolls back to PostgreSQL 15"
