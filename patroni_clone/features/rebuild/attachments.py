@@ -55,7 +55,7 @@ class Rebuilds:
         self._claim: _Claim | None = None
         self._rebuilding = False
         self._obstacle = ""
-        self._due = 0.0
+        self._next_work_at = 0.0
         self._log = LogOnce(logger, debug_repeats=False)
         self.hooks, self.rest = Hooks(prepare=lambda plan: False), RestFeature()
         self.loop = Feature(start=self._start, after_cycle=self._after_cycle, member_fields=self._member_fields)
@@ -90,7 +90,7 @@ class Rebuilds:
             self._begin(state, action, obs, claim)
         elif step is Step.WITHDRAW:
             self._claim = None
-        elif step is not Step.WAIT:
+        elif step is not Step.WAIT:  # The step is REST or RELEASE.
             self._claim, self._obstacle = None, ""
             if step is Step.RELEASE and self._keeps_old_data():
                 self._start_if_due(partial(self._release_old_data, state, upstream_of(leader)))
@@ -103,12 +103,12 @@ class Rebuilds:
                 work()
             now = time.monotonic()
             idle = (now - began) * _IDLE_FACTOR if self._obstacle else 0
-            self._due = now + min(max(_INTERVAL_SECONDS, idle), _LONGEST_INTERVAL_SECONDS)
+            self._next_work_at = now + min(max(_INTERVAL_SECONDS, idle), _LONGEST_INTERVAL_SECONDS)
 
-        if began >= self._due:
-            self._due = inf
+        if began >= self._next_work_at:
+            self._next_work_at = inf  # No further thread starts until this one has ended.
             if try_start_thread("rebuild", run) is None:
-                self._due = began
+                self._next_work_at = began
 
     def _examine(self, state: LoopState, obs: Observation, primary: Upstream) -> None:
         try:
@@ -116,8 +116,8 @@ class Rebuilds:
         except Postponed as reason:
             self._obstacle = str(reason)
             text = "The WAL that this standby needs has been removed, but the standby is not rebuilt, because %s"
-            words = "".join(filter(str.isalpha, self._obstacle))  # The free disk space keeps changing.
-            self._log.log(logging.WARNING, text, reason, key=words, again_after=3600)
+            log_key = "".join(filter(str.isalpha, self._obstacle))  # The free disk space keeps changing.
+            self._log.log(logging.WARNING, text, reason, key=log_key, again_after=3600)
             return
         if segment is not None:
             lifetime = _INTERVAL_SECONDS + _CLAIM_CYCLES * obs.dynamic.timing.loop_wait

@@ -18,8 +18,8 @@ def is_reached(data_dir: str) -> bool:
     try:
         began = 0 if text is None else parse_stamp(text.strip())
     except ValueError:
-        began = time.time()
-    note.write(stamp(began))
+        began = time.time()  # A damaged note counts as a rebuild that begins now.
+    note.write(stamp(began))  # This tests that the note can be written.
     return abs(time.time() - began) < _DAY  # The clock may have been wrong.
 
 

@@ -1,4 +1,6 @@
-"""Decides whether this standby is rebuilt, and what happens to its old data. The functions are pure."""
+"""Decides whether this standby is rebuilt, and what happens to its old data. The functions are pure.
+
+A rebuild reinitializes a standby whose WAL is gone. Members take turns by first publishing a claim (`CLAIM`)."""
 
 from __future__ import annotations
 
@@ -37,8 +39,8 @@ class Step(Enum):
     """No rebuild is wanted, so forget its obstacle too."""
     RELEASE = auto()
     """The server works, so also make the data that a rebuild has protected expendable."""
-    EXAMINE = auto()
-    WAIT = auto()
+    EXAMINE = auto()  # Collect the evidence, and claim the turn if it permits a rebuild.
+    WAIT = auto()  # Keep the claim until the DCS shows that it is the only one.
     BEGIN = auto()
 
 
@@ -148,7 +150,7 @@ def disposal(
     if primary is None:
         raise Postponed("the primary does not answer")
     if another_streams(answers, primary, segment_end):
-        return UNCOMPARED, Disposal(expendable=True)
+        return UNCOMPARED, Disposal(expendable=True)  # Another standby is intact, so a full disk may remove the data.
     return KEPT_REASON, Disposal(superseded_at=(primary.timeline, segment_end))
 
 
