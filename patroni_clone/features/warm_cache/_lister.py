@@ -56,7 +56,7 @@ def list_cache(request: ListRequest) -> ListResult:
     cache, cached = PageCache(), {}
     try:
         for segment, path in relation_files(request.data_dir):
-            if bits := cache.examine(path)[1] & ~(buffered or {}).get(segment, 0):
+            if bits := cache.examine(path)[1] & ~(buffered or {}).get(segment, 0):  # Leave out the buffered ones.
                 cached[segment] = bits
     except OSError as error:
         problem = f"the data directory could not be read ({error.strerror})"
@@ -66,7 +66,7 @@ def list_cache(request: ListRequest) -> ListResult:
 
 def _cpu_seconds(pid: int) -> float:
     with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-        user_and_system = file.read().rpartition(b")")[2].split()[11:13]
+        user_and_system = file.read().rpartition(b")")[2].split()[11:13]  # These are utime and stime.
         return sum(map(int, user_and_system)) / os.sysconf("SC_CLK_TCK")
     return 0.0
 

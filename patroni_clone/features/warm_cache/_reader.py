@@ -1,4 +1,6 @@
-"""The child process that reads the listed ranges on a standby. It has no relation file open between two requests."""
+"""The child process that reads the listed ranges on a standby. It has no relation file open between two requests.
+
+The leader lists the blocks that it has cached. `bits` is a set of blocks of one file, as `ranges` describes."""
 
 from __future__ import annotations
 
@@ -39,16 +41,16 @@ class Reader:
     """A round compares the list with the cache. The following steps read what is missing."""
 
     def __init__(self) -> None:
-        self._document, self._list = "", CacheList({}, {})
+        self._document, self._leader_list = "", CacheList({}, {})  # The document is a list not yet decoded.
         self._budget = Budget()
-        self._pending: deque[tuple[Segment, str, int]] = deque()
+        self._to_read: deque[tuple[Segment, str, int]] = deque()  # Each has a file, its path and its missing blocks.
         self._chosen: Blocks = {}
         """The blocks that this round has kept or read."""
         self._replay_lsn = 0
-        self._listed = self._cached = self._missing = self._cost = 0
+        self._listed = self._cached = self._missing = self._cost = 0  # These count blocks; for the last, see `_cost`.
         self._slowdown = 1.0
         """How much longer the reads take than the rate demands."""
-        self._next_round, self._problem, self._is_warm = 0.0, "", False
+        self._next_round, self._problem, self._is_nearly_cached = 0.0, "", False
         self._round_pause, self._skip_until = _ROUND_SECONDS, 0.0
         self._sample: dict[str, int] = {}
         """The files with the most chosen blocks, and these blocks."""
@@ -62,9 +64,9 @@ class Reader:
                 self._begin_round(request)
                 self._round_pause = max(_ROUND_SECONDS, (time.process_time() - begun) * IDLE_FACTOR)
             self._next_round = time.monotonic() + self._round_pause
-        elif self._pending and not request.paused:
+        elif self._to_read and not request.paused:
             self._read(request.rate)
-            if self._is_warm:
+            if self._is_nearly_cached:  # The remaining reads then count against the limit on CPU time.
                 self._next_round += (time.process_time() - begun) * IDLE_FACTOR
         if self._problem and not self._listed:
             return Progress(problem=self._problem)
@@ -82,17 +84,17 @@ class Reader:
         return not any(bits & ~pages.examine(path)[1] for path, bits in self._sample.items())
 
     def _begin_round(self, request: ReadRequest) -> None:
-        self._pending.clear()
+        self._to_read.clear()
         self._listed = self._cached = self._missing = self._cost = 0
         try:
             if self._document:
-                self._list, self._document = decode(self._document), ""
+                self._leader_list, self._document = decode(self._document), ""
             self._plan(request)
         except ValueError as error:
             self._problem = f"the leader's list was refused ({error})"
         except OSError as error:
             self._problem = f"the data directory could not be read ({error.strerror})"
-        self._is_warm = self._missing <= self._cached / 10
+        self._is_nearly_cached = self._missing <= self._cached / 10
         is_complete = self._cached == self._listed and not self._problem
         self._skip_until = time.monotonic() + _SKIP_SECONDS if is_complete else 0.0
 
@@ -102,10 +104,10 @@ class Reader:
         paths = dict(relation_files(request.data_dir))
         tiers, cached, lengths = self._examine(paths)
         chosen = {segment: below(self._chosen.get(segment, 0), length) for segment, length in lengths.items()}
-        remaining = sum((bits & cached[segment]).bit_count() for segment, bits in chosen.items())
+        still_cached = sum((bits & cached[segment]).bit_count() for segment, bits in chosen.items())
         wal, self._replay_lsn = max(0, request.replay_lsn - self._replay_lsn) // BLOCK_BYTES, request.replay_lsn
         limit = self._budget.limit(
-            chosen=count(chosen), remaining=remaining, foreign=count(cached) - remaining, wal=wal
+            chosen=count(chosen), remaining=still_cached, foreign=count(cached) - still_cached, wal=wal
         )
         self._chosen, missing = {}, []
         for segment, bits, is_cached in choose(tiers, cached, limit):
@@ -114,7 +116,7 @@ class Reader:
             else:
                 missing.append((segment, bits))
         for segment, bits in _joined(missing):
-            self._pending.append((segment, paths[segment], bits))
+            self._to_read.append((segment, paths[segment], bits))
             self._missing += bits.bit_count()
             self._cost += _cost(bits)
         largest = nlargest(_SAMPLE_FILES, self._chosen.items(), key=lambda item: item[1].bit_count())
@@ -123,12 +125,12 @@ class Reader:
 
     def _examine(self, paths: dict[Segment, str]) -> tuple[tuple[Blocks, Blocks], Blocks, dict[Segment, int]]:
         """Return the listed blocks that exist here in two tiers, the cached blocks, and the lengths of the files."""
-        buffered, others, step = self._list
+        buffered, others, step = self._leader_list
         is_scarce = (count(buffered) + count(others)) * step + self._budget.demand > self._budget.capacity
         tiers: tuple[Blocks, Blocks] = {}, {}
         pages, cached, lengths = PageCache(), {}, {}
         for segment, path in paths.items():
-            if is_scarce or segment in buffered or segment in others:
+            if is_scarce or segment in buffered or segment in others:  # Unlisted files count if memory is scarce.
                 lengths[segment], cached[segment] = pages.examine(path)
                 listed = 0
                 for tier, ranges in zip(tiers, (buffered, others), strict=True):
@@ -142,8 +144,8 @@ class Reader:
 
     def _read(self, rate: int) -> None:
         begun, cost = time.monotonic(), self._cost
-        while self._pending and time.monotonic() < begun + _STEP_SECONDS:
-            segment, path, bits = self._pending.popleft()
+        while self._to_read and time.monotonic() < begun + _STEP_SECONDS:
+            segment, path, bits = self._to_read.popleft()
             try:
                 done = _read_until(path, bits, rate, begun + _STEP_SECONDS)
             except (OSError, EOFError):  # The relation has been dropped or truncated.
@@ -154,8 +156,8 @@ class Reader:
             self._missing -= done.bit_count()
             self._cost -= _cost(done)
             if done != bits:
-                self._pending.appendleft((segment, path, bits ^ done))
-        if self._pending and cost > self._cost:
+                self._to_read.appendleft((segment, path, bits ^ done))
+        if self._to_read and cost > self._cost:
             slowdown = (time.monotonic() - begun) * rate / ((cost - self._cost) * BLOCK_BYTES)
             self._slowdown = max(1, (self._slowdown + slowdown) / 2)
 
@@ -177,9 +179,9 @@ def _joined(passes: list[tuple[Segment, int]]) -> list[tuple[Segment, int]]:
     joined: list[tuple[Segment, int]] = []
     positions: dict[Segment, int] = {}
     for segment, bits in passes:
-        at = positions.setdefault(segment, len(joined))
-        if at < len(joined) and _cost(both := joined[at][1] | bits) <= 2 * _cost(joined[at][1]):
-            joined[at] = segment, both
+        index = positions.setdefault(segment, len(joined))
+        if index < len(joined) and _cost(both := joined[index][1] | bits) <= 2 * _cost(joined[index][1]):
+            joined[index] = segment, both
         else:
             joined.append((segment, bits))
     return joined
@@ -199,7 +201,7 @@ def _touch(blocks: Blocks, paths: dict[Segment, str], max_bytes: int) -> None:
     """Use cached blocks once, but stop when that has read `max_bytes` from disk.
 
     The kernel continues a readahead that another process has begun, even for a descriptor without readahead."""
-    last_sector = getrusage(RUSAGE_SELF).ru_inblock + max_bytes // 512
+    last_sector = getrusage(RUSAGE_SELF).ru_inblock + max_bytes // 512  # The counter's unit is 512 bytes.
     for segment, bits in blocks.items():
         with suppress(OSError), Descriptor(paths[segment]) as source:
             _disable_readahead(source)

@@ -49,7 +49,7 @@ class Budget:
         self.demand = 0.0
         """The memory that the sessions may claim because of their recent reads from disk."""
         self.capacity = 0.0
-        self._ceiling, self._is_full = inf, False
+        self._ceiling, self._is_full = inf, False  # Evictions lower the ceiling, which then recovers over time.
         self._session_reads, self._at = 0, -inf
 
     def observe(self, now: float, available: int, free: int, session_reads: int) -> None:

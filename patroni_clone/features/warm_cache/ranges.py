@@ -87,7 +87,7 @@ def encode(buffered: Blocks, cached: Blocks) -> str:
     while True:
         records = bytearray()
         for is_buffered, segment, bits in entries:
-            if sampled := bits if step == 1 else int(f"{bits:b}"[::-step][::-1], 2):
+            if sampled := bits if step == 1 else int(f"{bits:b}"[::-step][::-1], 2):  # Keep every step-th bit.
                 length = (sampled.bit_length() + 7) // 8
                 records += _HEADER.pack(is_buffered, *segment, length) + sampled.to_bytes(length, "little")
         if len(records) <= _MAX_UNPACKED_BYTES:
@@ -95,7 +95,7 @@ def encode(buffered: Blocks, cached: Blocks) -> str:
             document = b'{"step":%d,"ranges":"%s"}' % (step, ranges)
             if len(document) <= MAX_DOCUMENT_BYTES:
                 return document.decode()
-        if step < _MAX_STEP and len(records) > len(entries) * (_HEADER.size + 4):
+        if step < _MAX_STEP and len(records) > len(entries) * (_HEADER.size + 4):  # The bitmaps can still shrink.
             step *= 2
         else:
             entries = sorted(sorted(entries, key=lambda entry: -entry[2].bit_count())[: len(entries) * 3 // 4])
