@@ -217,6 +217,7 @@ def _read_histories(numbers: Iterable[int], read: Callable[[str], str]) -> dict[
 
 def _segment_size(backups: Sequence[Backup]) -> int:
     """Return the `wal_segment_size` with which each backup starts in the segment that pgBackRest has recorded."""
+    # The last eight digits of a segment's name are the low 32 bits of its LSN, divided by the segment size.
     starts = [(backup.start_lsn & 0xFFFFFFFF, int(backup.start_wal[16:], 16)) for backup in backups]
     fitting = (size for size in _SEGMENT_SIZES if all(offset // size == number for offset, number in starts))
     return next(fitting, _SEGMENT_SIZES[0])

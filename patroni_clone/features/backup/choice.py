@@ -243,6 +243,7 @@ def _check_end(succession: Succession, number: int, target: Target) -> None:
 
 
 def _choice(succession: Succession, number: int, backup: Backup, target: Target) -> Choice:
+    """Describe the restore from this backup. Raises TargetError if WAL that it needs is missing."""
     archive, notes = succession.archive, []
     size, segments = archive.segment_size, archive.segments_to(number)  # Each value is (timeline, archived at).
     last_segment = max(segments, default=0)

@@ -53,7 +53,7 @@ def _configured(settings: Settings) -> list[int]:
     """Return the repositories in pgBackRest's files, the selected one first. A lost DCS does not list them."""
 
     def exists(number: int) -> bool:
-        argv = [*pgbackrest.base_command(settings), f"--repo={number}", "repo-ls", "one", "two"]
+        argv = [*pgbackrest.base_command(settings), f"--repo={number}", "repo-ls", "one", "two"]  # One is too many.
         return Commands().run(argv, timeout=pgbackrest.TIMEOUT).code == _TOO_MANY_ARGUMENTS
 
     return [number for number in dict.fromkeys((*numbers(settings), *_USUAL_NUMBERS)) if number and exists(number)]

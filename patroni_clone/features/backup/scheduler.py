@@ -140,6 +140,7 @@ class Scheduler:
         settings, server, view = context.settings(), context.snapshot(), context.state.view
         context.server.remarks.put("backup", *(settings.mistakes if settings.enabled else ()))
         if (report := leader_report(view)) is not None and report.known:
+            # The cluster stops being new when a leader has reported a backup.
             self._last_published, self._new_cluster = report.last, self._new_cluster and report.last is None
         elif context.state.view_at and not view.initialize and not server.system_identifier:
             self._new_cluster = True  # The DCS has been read, and neither it nor this member has a cluster.
@@ -210,6 +211,7 @@ class Scheduler:
             self._update_job(job, state="failed", error=reason)
 
     def _is_current(self, term: _Term) -> bool:
+        """Return False if this term has ended, or if its repository has left the schedule."""
         return self._term is term.first and term in term.first.all
 
     def _obstacle(self, term: _Term) -> str:

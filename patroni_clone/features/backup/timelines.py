@@ -114,6 +114,7 @@ class Succession:
     def __init__(self, archive: Archive, known: Knowledge, *, newest: bool) -> None:
         system_id = archive.database.system_identifier
         self.restores = [restore for restore in known.restores if restore.system_identifier == system_id]
+        # The DCS's timelines say nothing about an archive with another system identifier.
         self.known = known = known if known.system_id == system_id else Knowledge(known.now)
         self.newest = newest
         if newest and (known.running or known.promotions) and known.timeline not in (0, *archive.timelines):

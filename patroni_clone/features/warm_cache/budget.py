@@ -66,7 +66,7 @@ class Budget:
         Of the blocks that the last round has `chosen`, `remaining` are still cached. If the kernel has evicted some
         for lack of memory, reading them again would only evict others. That does not apply to the memory that new `wal`
         has taken, because it is not read again. `foreign` counts the other cached blocks, which sessions may use."""
-        if self._is_full and chosen - remaining - wal > self.capacity / 100:
+        if self._is_full and chosen - remaining - wal > self.capacity / 100:  # Over 1% was evicted, beyond the WAL.
             self._ceiling = remaining * 0.95
         return int(max(0, min(self._ceiling, self.capacity - min(self.demand, foreign))))
 

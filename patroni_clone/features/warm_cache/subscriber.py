@@ -44,7 +44,7 @@ class Subscriber:
     def _step(self, obs: Observation) -> float:
         """Pass one request to the reader, and return the time to wait."""
         document = self._fetch(obs) if time.monotonic() >= self._next_fetch else ""
-        if not self._etag:
+        if not self._etag:  # No list has been received, or the reader has lost it.
             self.progress = Progress(problem=self._problem)
             return 1.0
         paused = max(obs.server.receive_lsn, obs.server.latest_end_lsn) - obs.server.replay_lsn > _REPLAY_LAG_BYTES
@@ -84,7 +84,7 @@ class Subscriber:
             return response.text
         if response.status in (401, 403):
             self._problem = f"the REST API of {leader.name} refuses the request for the list ({response.text:.50})"
-        elif response.status == 202:
+        elif response.status == 202:  # The leader has no list yet.
             self._next_fetch = time.monotonic() + 1
         elif response.status != 304:  # Patroni and earlier releases treat an unknown path as a health check.
             self._etag, self._problem = "", f"{leader.name} offers no list, and may run Patroni or an earlier release"

@@ -238,9 +238,10 @@ def _first_primary(obs: Observation, key: Restore) -> Decision | None:
     if not key.committed or not facts.first_timeline(obs):  # It is 0 if no restore limits this member's data.
         return None
     server, election = obs.server, obs.memory.election
+    # The data are on the restore's timeline, and no promotion has begun a later one yet.
     unpromoted = facts.own_timeline(server) == key.timeline >= history.newest(obs.cluster)
     to_promote = key.member == obs.name and unpromoted and server.in_recovery is True
-    if obs.owner and key.phase == RestorePhase.COMMITTED and server.in_recovery is not None:
+    if obs.owner and key.phase == RestorePhase.COMMITTED and server.in_recovery is not None:  # The server is running.
         step: Step = ResetKeysAfterRestore(key) if to_promote else WriteRestore(replace(key, phase=RestorePhase.DONE))
         clear_failover = (ClearFailover(),) if to_promote and obs.cluster.failover else ()
         return _renew(obs) or done("resetting the cluster's keys after the restore", *clear_failover, step)
@@ -289,7 +290,7 @@ def _rejoin(obs: Observation, key: Restore, first_timeline: int) -> Decision | N
     if memory.restore.rejoined_for == first_timeline and rewind is not Rewind.FAILED:
         # The server is replaying its way to the new timeline.
         return waiting if obs.cluster.unlocked and server.postmaster_alive else None
-    if rewind is Rewind.FOREIGN:
+    if rewind is Rewind.FOREIGN:  # The data have run as a separate server, so pg_rewind cannot repair them.
         return done(f"not started: {divergence.WAITS}")
     if rewind is not Rewind.CHECK or 0 < memory.election.note.timeline < first_timeline:
         # The note protects commits that the operator has given up. With CHECK, the leader's checkpoint wakes the loop.

@@ -159,6 +159,7 @@ def order(view: View) -> list[Server]:
         cascade = max((chain.index(server.name) + 1 for chain in followers if server.name in chain), default=0)
         urgent, eligible = server.streams_after_restart, not server.tags.nofailover
         leads = server.name == view.leader
+        # False sorts first. `cascade` is the length of the longest chain of standbys that stream from this server.
         return leads, not urgent, -cascade if urgent else cascade, eligible, view.is_synchronous(server), server.name
 
     return sorted(view.servers, key=key)

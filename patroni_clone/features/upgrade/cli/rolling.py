@@ -168,7 +168,7 @@ def _wait_until_ready(dcs: ClusterConnection, options: Options) -> View:
 
 
 class _Restart:
-    """A member that is being restarted, and the request that restarts it."""
+    """A member that is being restarted, or that hands over to `successor`. `before` is its state at the start."""
 
     def __init__(self, server: Server, ask: Callable[[], tuple[int, str]], successor: str = "") -> None:
         self.name, self.before, self.successor = server.name, server, successor

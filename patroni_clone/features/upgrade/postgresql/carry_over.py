@@ -112,7 +112,7 @@ def parameters(settings: PgSettings, target: Target, relations: int, base: Mappi
     found = {name: wanted[name] for name in _LIBRARIES if wanted.get(name)}
     locks = max(64, parse_int(wanted.get("max_locks_per_transaction", "64")) or 0)
     # Standbys need at least the value that pg_upgrade leaves in pg_control, so raise it only if necessary.
-    return {**found, "max_locks_per_transaction": str(max(locks, relations * 5 // 4 // _CONNECTIONS))}
+    return {**found, "max_locks_per_transaction": str(max(locks, relations * 5 // 4 // _CONNECTIONS))}  # 25% is spare.
 
 
 def slots(major: int, to: int) -> dict[str, str]:

@@ -122,6 +122,7 @@ class Upgrader(port.Upgrader):
 
     def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
         self._hold_wal(upgrade.wal_waits(system_identifier))
+        # A member with the current data that is not one of the `holders` needs no old data for a rollback.
         given_up = system_identifier == upgrade.identifier and self._runtime.settings.name not in upgrade.holders
         self._runtime.inventory.without_rollback = system_identifier if given_up else ""
 
