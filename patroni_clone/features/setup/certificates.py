@@ -1,4 +1,7 @@
-"""The cluster's CA, and one certificate per member for its REST API, PostgreSQL and etcd. All values are PEM."""
+"""The cluster's CA, and one certificate per member for its REST API, PostgreSQL and etcd. All values are PEM.
+
+A *renewal* of the CA keeps its key and name, so the members' certificates stay valid. A *replacement* has a new key
+because the previous one was lost, so the members need new certificates (see `planning/rollout.py`)."""
 
 from __future__ import annotations
 
@@ -16,23 +19,23 @@ from ...domain.python310 import UTC
 from .plan import is_ip
 
 CA_DAYS = 3650
-_CLOCK_SKEW = timedelta(days=1)
+_CLOCK_SKEW = timedelta(days=1)  # A certificate is backdated, so that a machine with a slow clock accepts it.
 
 
 def new_key() -> str:
     key = ec.generate_private_key(ec.SECP256R1())
-    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    return key.private_bytes(*form).decode()
+    unencrypted_pem = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    return key.private_bytes(*unencrypted_pem).decode()
 
 
 def issue_ca(cluster: str, key: str, predecessors: int = 0) -> str:
-    """Return a CA certificate. A later one for the same key is valid for the same member certificates.
+    """Return a CA certificate. `predecessors` counts the cluster's replaced CAs, so a renewal does not increase it.
 
-    Each CA of a cluster has its own name, because a client that trusts several may select one by its name."""
+    That number gives each CA its own name, because a client that trusts several may select one by its name."""
     name = f"patroni_clone CA {predecessors + 1}" if predecessors else "patroni_clone CA"
-    private, subject = _load_key(key), _subject(cluster, name)
-    builder = _builder(subject, subject, private, CA_DAYS, ca=True)
-    return _pem(builder.sign(private, hashes.SHA256()))
+    private_key, subject = _load_key(key), _subject(cluster, name)
+    builder = _builder(subject, subject, private_key, CA_DAYS, ca=True)
+    return _pem(builder.sign(private_key, hashes.SHA256()))
 
 
 def issue(cluster: str, name: str, key: str, hosts: Iterable[str], days: int, *, ca: str, ca_key: str) -> str:
@@ -58,8 +61,8 @@ def split(text: str) -> list[str]:
 
 def has_names(certificate: str, hosts: Iterable[str]) -> bool:
     """Return True if a certificate is for exactly these hosts."""
-    found = _load(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return set(found) == set(_alt_names(hosts))
+    alt_names = _load(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return set(alt_names) == set(_alt_names(hosts))
 
 
 def validity(certificate: str) -> tuple[datetime, datetime]:
@@ -122,7 +125,7 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(now + timedelta(days=days))
-        .add_extension(x509.BasicConstraints(ca, 0 if ca else None), critical=True)
+        .add_extension(x509.BasicConstraints(ca, 0 if ca else None), critical=True)  # The 0 forbids intermediate CAs.
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )

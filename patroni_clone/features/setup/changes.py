@@ -71,7 +71,7 @@ class Action:
 
 @dataclass(frozen=True)
 class _Change:
-    verb: str
+    verb: str  # This is "create", "update", "protect" (set a directory's mode and owner) or "remove".
     path: Path
     mode: int = 0
     owner: Owner = UNCHANGED
@@ -80,7 +80,7 @@ class _Change:
 
 
 class Changes:
-    """The pending changes, in order. A file that already has the wanted content is left alone."""
+    """The file changes that `show` lists and `make` carries out, in order. A file that is up to date is left alone."""
 
     def __init__(self) -> None:
         self._pending: list[_Change] = []

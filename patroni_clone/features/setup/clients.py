@@ -134,7 +134,7 @@ _SESSION_WARNING = (
 
 
 def pool_mode_warning(before: Pooler | None, pooler: Pooler | None) -> str:
-    """Return what the operator must know about a new or changed pool mode, or an empty string."""
+    """Return the warning about a new pool mode, or an empty string. A new pooler in session mode gets none."""
     if pooler is None or pooler.mode == (before.mode if before else "session"):
         return ""
     return POOLING_WARNING if pooler.mode == "transaction" else _SESSION_WARNING
@@ -158,8 +158,8 @@ def haproxy(plan: Plan) -> str:
     port, timeout = plan.pooler.port, client_timeouts.libpq(_timing(plan))["tcp_user_timeout"]
     servers = _servers(plan, ca, port, f" tcp-ut {timeout}ms")  # HAProxy 2.6 ignores tcp-ut in default-server.
     backend = partial(_POOLER_BACKEND.format, port=port, servers=servers)
-    primary, others = backend(uri="/primary", fall=4), backend(uri="/cluster", fall=2)
-    return text + _HAPROXY_POOLERS.format(port=_POOLED_PORT, primary=primary, others=others)
+    on_primary, on_any_member = backend(uri="/primary", fall=4), backend(uri="/cluster", fall=2)
+    return text + _HAPROXY_POOLERS.format(port=_POOLED_PORT, primary=on_primary, others=on_any_member)
 
 
 def _servers(plan: Plan, ca: str, port: int, options: str = "") -> str:
@@ -214,8 +214,8 @@ def psql_commands(plan: Plan, ca: Path, passfile: Path, company_root: str) -> li
         "target_session_attrs": "read-write",
         **client_timeouts.libpq(_timing(plan)),
     }
-    hosts = [*([plan.virtual_ip.address] if plan.virtual_ip and not company_root else []), parameters["host"]]
-    return [f"psql {shlex.quote(public_conninfo({**parameters, 'host': host}))}" for host in hosts]
+    host_choices = [*([plan.virtual_ip.address] if plan.virtual_ip and not company_root else []), parameters["host"]]
+    return [f"psql {shlex.quote(public_conninfo({**parameters, 'host': host}))}" for host in host_choices]
 
 
 def show_pooler(plan: Plan, ca: Path, company_root: str) -> None:

@@ -66,7 +66,7 @@ option_force_bundle = click.option(
 option_no_keepalived = click.option(
     "--no-keepalived", is_flag=True, help="Leave the virtual IP address to another program, such as vip-manager."
 )
-_describes_pooler = combined(
+_pooler_options = combined(
     click.option("--pooler-port", type=_PORT, help="Use this port for PgBouncer (default: 6432)."),
     click.option(
         "--pool-mode",
@@ -82,8 +82,8 @@ _describes_pooler = combined(
         "max_connections allows, or 20 in transaction mode.",
     ),
 )
-_writes_bundles = combined(option_directory, option_dry_run)
-_issues_certificates = combined(option_days, _writes_bundles)
+_options_for_bundles = combined(option_directory, option_dry_run)
+_options_for_certificates = combined(option_days, _options_for_bundles)
 
 
 def _complete_machine(context: click.Context, _parameter: click.Parameter, typed: str) -> list[str]:
@@ -106,7 +106,7 @@ class _SetupCommand(click.Command):
         return super().invoke(ctx)
 
 
-_setup = click.Group()
+_setup = click.Group()  # It only collects the subcommands for `COMMANDS`.
 _setup.command_class = _SetupCommand
 COMMANDS = _setup.commands
 
@@ -183,7 +183,7 @@ COMMANDS = _setup.commands
     is_flag=True,
     help="Run PgBouncer on each member, so that logins wait instead of failing during a switchover or restart.",
 )
-@_describes_pooler
+@_pooler_options
 @click.option("--port", type=_PORT, default=5432, help="Use this port for PostgreSQL (default: 5432).")
 @click.option("--rest-port", type=_PORT, default=8008, help="Use this port for the REST API (default: 8008).")
 @click.option("--raft-port", type=_PORT, default=2222, help="Use this port for raft (default: 2222).")
@@ -225,19 +225,19 @@ def create(directory: Path, **given: Any) -> None:
         if not sys.stdin.isatty():
             raise click.UsageError("Name the cluster and its members: batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3")
         given = options.ask(given)
-    control = creation.CreateOptions(**{name: given[name] for name in creation.CreateOptions.__struct_fields__})
+    create_options = creation.CreateOptions(**{name: given[name] for name in creation.CreateOptions.__struct_fields__})
     plan, follow = options.to_plan(given), given["follow"]
     supplied = Supplied(repository_secrets=repository.read_secrets(given), secrets=options.etcd_files(given))
     if follow is None:
-        creation.create(directory, plan, supplied, control)
-    elif os.path.isdir(follow):
+        creation.create(directory, plan, supplied, create_options)
+    elif os.path.isdir(follow):  # --follow names the setup directory of the first site, or else a connection string.
         from .planning.sites import create as create_second_site
 
-        create_second_site(Path(os.path.abspath(follow)), directory, plan, supplied, control, given)
+        create_second_site(Path(os.path.abspath(follow)), directory, plan, supplied, create_options, given)
     else:
         from .planning.follow import create as create_standby_cluster
 
-        create_standby_cluster(follow, directory, plan, supplied, control)
+        create_standby_cluster(follow, directory, plan, supplied, create_options)
 
 
 @_setup.command("apply", help="Install the pending bundles on all machines, through SSH.")
@@ -258,7 +258,7 @@ def create(directory: Path, **given: Any) -> None:
 @option_timeout
 @option_force_bundle
 @option_report_format
-@_writes_bundles
+@_options_for_bundles
 def apply(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
     from .apply import command
     from .apply.ssh import Login
@@ -297,7 +297,7 @@ def install(bundle: str, no_start: bool, dry_run: bool, **options: Any) -> None:
 @_setup.command("add-member", help="Add a member, and write new bundles.")
 @click.argument("member", metavar="NAME=ADDRESS")
 @click.option("--witness", is_flag=True, help="Add a witness, which runs a DCS server but no PostgreSQL.")
-@_issues_certificates
+@_options_for_certificates
 def add_member(directory: Path, member: str, **options: Any) -> None:
     from .plan import parse_member
     from .planning.members import add_member as run
@@ -307,7 +307,7 @@ def add_member(directory: Path, member: str, **options: Any) -> None:
 
 @_setup.command("remove-member", help="Remove a member, and write new bundles.")
 @click.argument("name", shell_complete=_complete_machine)
-@_issues_certificates
+@_options_for_certificates
 def remove_member(directory: Path, name: str, **options: Any) -> None:
     from .planning.members import remove_member as run
 
@@ -316,7 +316,7 @@ def remove_member(directory: Path, name: str, **options: Any) -> None:
 
 @_setup.command("replace-member", help="Write bundles that replace a lost member with an empty machine.")
 @click.argument("member", metavar="NAME[=ADDRESS]", shell_complete=_complete_machine)
-@_issues_certificates
+@_options_for_certificates
 def replace_member(directory: Path, member: str, **options: Any) -> None:
     from .planning.members import replace_member as run
 
@@ -341,7 +341,7 @@ def recover(directory: Path, cluster: str | None, config_dir: str, **options: An
 @_setup.command("move-to-etcd", help="Write bundles that replace raft with a new etcd on the members.")
 @click.option("--etcd-port", type=_PORT, help="Use this client port for etcd (default: 2379).")
 @click.option("--etcd-peer-port", type=_PORT, help="Use this peer port for etcd (default: 2380).")
-@_issues_certificates
+@_options_for_certificates
 def move_to_etcd(directory: Path, etcd_port: int | None, etcd_peer_port: int | None, **options: Any) -> None:
     from .planning.move_to_etcd import write_bundles
 
@@ -349,7 +349,7 @@ def move_to_etcd(directory: Path, etcd_port: int | None, etcd_peer_port: int | N
 
 
 @_setup.command("renew", help="Write bundles with new certificates.")
-@_issues_certificates
+@_options_for_certificates
 def renew(directory: Path, **options: Any) -> None:
     from .planning.renewal import renew as run
 
@@ -358,7 +358,7 @@ def renew(directory: Path, **options: Any) -> None:
 
 @_setup.command("add-clients", help="Admit applications from networks, and write new bundles.")
 @click.argument("networks", nargs=-1, required=True, metavar="NETWORK...")
-@_writes_bundles
+@_options_for_bundles
 def add_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) -> None:
     from .planning.networks import change_clients
 
@@ -367,7 +367,7 @@ def add_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) -> No
 
 @_setup.command("remove-clients", help="Stop admitting applications from networks, and write new bundles.")
 @click.argument("networks", nargs=-1, required=True, metavar="NETWORK...")
-@_writes_bundles
+@_options_for_bundles
 def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) -> None:
     from .planning.networks import change_clients
 
@@ -379,7 +379,7 @@ def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) ->
     help="Write bundles in which the pg_hba rules of settings.yml also apply to connections from the members. Only a "
     "cluster from release 1.6.0 or earlier needs this.",
 )
-@_writes_bundles
+@_options_for_bundles
 def enforce_hba(directory: Path, dry_run: bool) -> None:
     from .planning.networks import enforce_hba as run
 
@@ -389,7 +389,7 @@ def enforce_hba(directory: Path, dry_run: bool) -> None:
 @_setup.command("set-virtual-ip", help="Write bundles that give the primary a virtual IP address.")
 @click.argument("address")
 @option_no_keepalived
-@_writes_bundles
+@_options_for_bundles
 def set_virtual_ip(directory: Path, address: str, no_keepalived: bool, dry_run: bool) -> None:
     from .plan import VirtualIp, parse_virtual_ip
     from .planning.virtual_ip import change_virtual_ip
@@ -398,7 +398,7 @@ def set_virtual_ip(directory: Path, address: str, no_keepalived: bool, dry_run: 
 
 
 @_setup.command("remove-virtual-ip", help="Write bundles that remove the virtual IP address.")
-@_writes_bundles
+@_options_for_bundles
 def remove_virtual_ip(directory: Path, dry_run: bool) -> None:
     from .planning.virtual_ip import change_virtual_ip
 
@@ -406,8 +406,8 @@ def remove_virtual_ip(directory: Path, dry_run: bool) -> None:
 
 
 @_setup.command("set-pooler", help="Write bundles that run PgBouncer on each member.")
-@_describes_pooler
-@_writes_bundles
+@_pooler_options
+@_options_for_bundles
 def set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
     from .planning.pooler import set_pooler as run
 
@@ -415,7 +415,7 @@ def set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
 
 
 @_setup.command("remove-pooler", help="Write bundles that remove PgBouncer.")
-@_writes_bundles
+@_options_for_bundles
 def remove_pooler(directory: Path, dry_run: bool) -> None:
     from .planning.pooler import remove_pooler as run
 
@@ -429,7 +429,7 @@ def remove_pooler(directory: Path, dry_run: bool) -> None:
 @click.argument("repository", metavar="LOCATION", shell_complete=complete_directory)
 @describes_repository
 @click.option("--force", is_flag=True, help="Allow LOCATION to replace the repository that the cluster already has.")
-@_writes_bundles
+@_options_for_bundles
 def set_repository(directory: Path, force: bool, dry_run: bool, **options: Any) -> None:
     from .planning.set_repository import set_repository as run
 
@@ -441,7 +441,7 @@ def set_repository(directory: Path, force: bool, dry_run: bool, **options: Any) 
     help="Write bundles with new passwords.\n\nNAME is superuser, replication, rewind, restapi or raft (default: all).",
 )
 @click.argument("names", nargs=-1, metavar="[NAME]...")
-@_writes_bundles
+@_options_for_bundles
 def change_passwords(directory: Path, names: tuple[str, ...], dry_run: bool) -> None:
     from .planning.passwords import change_passwords as run
 
@@ -451,7 +451,7 @@ def change_passwords(directory: Path, names: tuple[str, ...], dry_run: bool) -> 
 @_setup.command("rebuild-directory", help="Rebuild a lost or outdated setup directory from this member.")
 @option_cluster
 @option_config_dir
-@_issues_certificates
+@_options_for_certificates
 def rebuild_directory(directory: Path, cluster: str | None, config_dir: str, **options: Any) -> None:
     from .planning.rebuild import rebuild
     from .record import installed
@@ -473,7 +473,7 @@ def link(directory: Path, other_directory: str) -> None:
 
 
 @_setup.command("unlink", help="Write bundles that remove the link to the other site.")
-@_writes_bundles
+@_options_for_bundles
 def unlink(directory: Path, dry_run: bool) -> None:
     from .planning.sites import unlink as run
 
@@ -486,7 +486,7 @@ def unlink(directory: Path, dry_run: bool) -> None:
     "and this command writes the bundles for the next one.",
 )
 @_skip_option("Do not wait for this member, which is down. This can be repeated.")
-@_writes_bundles
+@_options_for_bundles
 def proceed(directory: Path, skip: tuple[str, ...], dry_run: bool) -> None:
     from .planning.rollout import proceed as run
 

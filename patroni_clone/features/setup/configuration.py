@@ -23,8 +23,8 @@ FURTHER_CLUSTERS = "clusters"
 ROLES = {"superuser": SUPERUSER, "replication": "replicator", "rewind": "rewind_user"}
 POOLER = "setup"
 """The name of the pooler's entry in `poolers.list`."""
-UPGRADE_HOLD = 100
-STEP_TAG = "setup_step"
+UPGRADE_HOLD = 100  # The pooler holds its clients for up to this many seconds during a major upgrade.
+STEP_TAG = "setup_step"  # In this tag, a member publishes the `step_label` of its installed plan.
 RECOVERIES_HEADER = "X-Patroni-Recoveries"
 """The response header with the name of the cluster and the number of its recoveries; see `fence`."""
 ETCD_HEADER = "# Written by patronictl setup. You may edit this file; only a recovery discards your settings.\n"
@@ -174,10 +174,10 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
         **_dcs(plan, member, layout, secrets),
         "postgresql": _postgresql(plan, member, layout),
     }
-    sizes = dict(layout.parameters)
-    workers = sizes.pop("max_worker_processes", None)  # All members must have the same value.
-    if sizes:
-        config["postgresql"]["parameters_default"] = sizes
+    sized_parameters = dict(layout.parameters)
+    workers = sized_parameters.pop("max_worker_processes", None)  # All members must have the same value.
+    if sized_parameters:
+        config["postgresql"]["parameters_default"] = sized_parameters
     if member.founder:
         config["bootstrap"] = _bootstrap(plan, layout, workers)
     if plan.source is not None:
@@ -208,12 +208,12 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
     return config
 
 
-def _bootstrap(plan: Plan, layout: Layout, workers: Any) -> dict[str, Any]:
+def _bootstrap(plan: Plan, layout: Layout, worker_count: Any) -> dict[str, Any]:
     """Return the section with which a founding member creates the cluster."""
     parameters: dict[str, Any] = dict(plan.follow.parameters) if plan.follow else {}
-    if workers and not (plan.other_site and plan.pending_follow):  # Both sites need the same value.
-        parameters["max_worker_processes"] = max(int(workers), int(parameters.get("max_worker_processes", 0)))
-    shared = {
+    if worker_count and not (plan.other_site and plan.pending_follow):  # Both sites need the same value.
+        parameters["max_worker_processes"] = max(int(worker_count), int(parameters.get("max_worker_processes", 0)))
+    postgresql_section = {
         "use_pg_rewind": True,
         "remove_data_directory_on_rewind_failure": True,
         "remove_data_directory_on_missing_wal": True,
@@ -225,7 +225,7 @@ def _bootstrap(plan: Plan, layout: Layout, workers: Any) -> dict[str, Any]:
             **for_new_cluster(plan.failover_time),
             **replication_settings(plan),
             "warm_cache": True,
-            "postgresql": shared,
+            "postgresql": postgresql_section,
         },
         "initdb": [{"encoding": "UTF8"}, "data-checksums"],
     }
@@ -272,13 +272,13 @@ def _poolers(port: int, layout: Layout) -> dict[str, Any]:
 
 def _dcs_on_members(plan: Plan) -> bool:
     """Return False for an existing etcd whose addresses all differ from those of the members."""
-    own = {"localhost", "127.0.0.1", "::1"}
-    own.update(name.lower() for member in plan.members for name in (member.name, member.host, member.ip))
-    return plan.dcs != "etcd" or any(urlsplit(url).hostname in own for url in plan.etcd_urls)
+    member_hosts = {"localhost", "127.0.0.1", "::1"}
+    member_hosts.update(name.lower() for member in plan.members for name in (member.name, member.host, member.ip))
+    return plan.dcs != "etcd" or any(urlsplit(url).hostname in member_hosts for url in plan.etcd_urls)
 
 
 def step_label(plan: Plan) -> str:
-    """Return the name of the step that `patronictl setup continue` waits for, or an empty string."""
+    """Return the step that `patronictl setup continue` waits for, such as `ca2-trust`, or an empty string."""
     steps = {f"ca{len(plan.former_cas) + 1}": plan.ca_step, f"raft{plan.password_serial + 1}": plan.raft_step}
     labels = [f"{subject}-{step}" for subject, step in steps.items() if step]
     return ",".join([*labels, "first-copy"] if plan.pending_follow else labels)
@@ -320,7 +320,7 @@ def _dcs(plan: Plan, member: Member, layout: Layout, secrets: Collection[str]) -
 
 
 def raft_password_files(plan: Plan, directory: Path) -> dict[str, str]:
-    """Return the keys of the section `raft` that name the password files in `directory`."""
+    """Return the keys of `raft` that name the password files. A voter uses the first password, and accepts both."""
     names = {"": ["raft"], "accept": ["raft-old", "raft"], "switch": ["raft", "raft-old"]}[plan.raft_step]
     keys = zip(("password_file", "second_password_file"), names, strict=False)
     return {key: str(directory / name) for key, name in keys}
@@ -468,28 +468,27 @@ WantedBy=multi-user.target
 
 
 def merge(current: Any, before: Any, after: Any) -> Any:
-    """Return the operator's configuration `current` with the changes between two generated configurations.
+    """Return the operator's configuration `current` with the changes from the generated `before` to `after`.
 
     A key that the operator has removed stays removed, and a list keeps the operator's entries. A new entry goes behind
-    its generated predecessor, because order matters in pg_hba.conf.
-    """
+    its generated predecessor, because order matters in pg_hba.conf. Any other changed value replaces the operator's."""
     if before == after:
         return current
     if isinstance(current, Mapping) and isinstance(before or {}, Mapping) and isinstance(after, Mapping):
         before = before or {}  # The operator may have written a section that the new configuration has too.
         result = {key: value for key, value in current.items() if key in after or key not in before}
-        for key in ("tags", "poolers"):
-            if key in before and key not in after and (own := merge(current.get(key), before[key], {})):
-                result[key] = own
+        for key in ("tags", "poolers"):  # If such a section is no longer generated, the operator's part of it stays.
+            if key in before and key not in after and (operator_part := merge(current.get(key), before[key], {})):
+                result[key] = operator_part
         changed = (key for key in after if before.get(key) != after[key] and (key in current or key not in before))
         return result | {key: merge(current.get(key), before.get(key), after[key]) for key in changed}
     if current != before and all(isinstance(value, list) for value in (current, before, after)):
         items = [item for item in current if item in after or item not in before]
-        position = 0
+        insert_at = 0
         for item in after:
             if item not in before and item not in items:
-                items.insert(position, item)
+                items.insert(insert_at, item)
             if item in items:
-                position = items.index(item) + 1
+                insert_at = items.index(item) + 1
         return items
     return after

@@ -222,15 +222,15 @@ class Plan(Struct, frozen=True):
     recoveries: int = 0
     """How often the cluster was rebuilt from one survivor. Each recovery creates a new DCS."""
     repository: Repository | None = None
-    source: Source | None = None
+    source: Source | None = None  # The cluster is restored from these backups, whereas `follow` copies a server.
     memory: str = ""
     """The memory for which each member is sized: `auto`, `off` or a size. Earlier releases sized no member."""
     virtual_ip: VirtualIp | None = None
     listen_on_all: bool = False
     """PostgreSQL listens on all addresses. This outlasts the virtual IP address, because a change needs a restart."""
-    revisions: tuple[Revision, ...] = ()
+    revisions: tuple[Revision, ...] = ()  # These are the directory's states so far, oldest first.
     refreshed: bool = False
-    """The directory was outdated and has been updated from a member, so it may have new keys for some members."""
+    """`rebuild-directory` has updated an outdated directory, which may therefore have new keys for some members."""
     roles: Roles = Roles()
     follow: Follow | None = None
     witness: Member | None = None
@@ -282,10 +282,10 @@ class Plan(Struct, frozen=True):
 
     def with_members(self, members: Iterable[Member]) -> Plan:
         """Return the plan for other members. If the new etcd is left with too few servers, further members get one."""
-        members, names = tuple(members), {server.name for server in self.etcd_servers}
-        servers = [member for member in members if member.name in names]
+        members, with_etcd = tuple(members), {server.name for server in self.etcd_servers}
+        servers = [member for member in members if member.name in with_etcd]  # These keep their servers.
         servers += [self.witness] if self.witness else []
-        servers += [member for member in members if member.name not in names][: max(DCS_SERVERS - len(servers), 0)]
+        servers += [member for member in members if member.name not in with_etcd][: max(DCS_SERVERS - len(servers), 0)]
         return replace(self, members=members, etcd_servers=tuple(servers) if self.dcs == "new-etcd" else ())
 
     def of_existing_cluster(self) -> Plan:
@@ -311,9 +311,9 @@ class Unit(Struct, frozen=True, kw_only=True):
     """A program that systemd runs for the cluster."""
 
     name: str
-    start_order: int
+    start_order: int  # Units with a lower number are started first.
     runs_on: Callable[[Plan, Member], bool]
-    ports: Callable[[Plan, Member], dict[str, int]] = lambda _plan, _member: {}
+    ports: Callable[[Plan, Member], dict[str, int]] = lambda _plan, _member: {}  # Each port is listed by its option.
 
 
 def _raft_port(plan: Plan) -> dict[str, int]:
@@ -483,11 +483,11 @@ def check(plan: Plan) -> None:
         raise SetupError(f"--locale: {plan.locale!r} is not the name of a locale. Write, for example, en_US.UTF-8")
     if plan.failover_time not in CHOICES:
         raise SetupError(f"--failover-time must be one of {', '.join(map(str, CHOICES))}")
-    if same := _duplicate(slot_name(member.name) for member in plan.members):
-        names = " and ".join(member.name for member in plan.members if slot_name(member.name) == same)
+    if duplicate := _duplicate(slot_name(member.name) for member in plan.members):
+        names = " and ".join(member.name for member in plan.members if slot_name(member.name) == duplicate)
         raise SetupError(f"The members {names} would share one replication slot. Give them different names")
-    if same := _duplicate(member.ip for member in plan.members):
-        raise SetupError(f"Two members have the address {same}. Each member needs its own")
+    if duplicate := _duplicate(member.ip for member in plan.members):
+        raise SetupError(f"Two members have the address {duplicate}. Each member needs its own")
     if plan.witness is not None:
         _check_witness(plan, plan.witness)
     _check_dcs(plan)
@@ -506,9 +506,9 @@ def check(plan: Plan) -> None:
             raise SetupError(f"A copy needs another name than its source {plan.cluster}")
     for member in plan.machines:
         ports = plan.ports_in_use(member)
-        if same := _duplicate(map(str, ports.values())):
-            options = " and ".join(option for option, port in ports.items() if str(port) == same)
-            raise SetupError(f"{options} are both {same}. Choose different ports")
+        if duplicate := _duplicate(map(str, ports.values())):
+            options = " and ".join(option for option, port in ports.items() if str(port) == duplicate)
+            raise SetupError(f"{options} are both {duplicate}. Choose different ports")
 
 
 def check_repository(repository: Repository) -> None:
@@ -565,7 +565,7 @@ def _check_witness(plan: Plan, witness: Member) -> None:
 def _check_dcs(plan: Plan) -> None:
     if plan.recoveries and plan.members:
         return  # The cluster grows again from its survivor.
-    single_copy = plan.source is not None and len(plan.members) == 1
+    single_copy = plan.source is not None and len(plan.members) == 1  # A restored copy may consist of one member.
     if single_copy and plan.replication.endswith("-strict"):
         raise SetupError("A single member cannot commit in a strict mode. Use --replication sync")
     if plan.dcs != "etcd" and len(plan.machines) < DCS_SERVERS and not single_copy:

@@ -89,12 +89,12 @@ def installed(config_dir: Path, cluster: str | None) -> Record:
 
 def directory_of(config_dir: Path, cluster: str) -> Path:
     """Return the directory for a cluster's files, which is a subdirectory if another cluster uses `config_dir`."""
-    further = config_dir / FURTHER_CLUSTERS / cluster
-    if os.path.exists(further / RECORD):
-        return further
-    first = read_record(config_dir / RECORD)
-    occupant = first.plan.cluster if first else _scope(config_dir / "patroni.yml")
-    return config_dir if occupant in (None, cluster) else further
+    subdirectory = config_dir / FURTHER_CLUSTERS / cluster
+    if os.path.exists(subdirectory / RECORD):
+        return subdirectory
+    top_record = read_record(config_dir / RECORD)
+    occupant = top_record.plan.cluster if top_record else _scope(config_dir / "patroni.yml")
+    return config_dir if occupant in (None, cluster) else subdirectory
 
 
 def parse_config(text: str, path: Path) -> dict[str, Any]:
@@ -117,16 +117,16 @@ def check_other_clusters(config_dir: Path, plan: Plan, member: Member, command: 
     """Check that the machine's other clusters have other ports. A stopped cluster's ports would seem to be free."""
     others = [record for record in all_records(config_dir) if record.plan.cluster != plan.cluster]
     wanted = plan.ports_in_use(member)
-    taken = {port: other.plan.cluster for other in others for port in other.plan.ports_in_use(other.member).values()}
-    clashes = {option: port for option, port in wanted.items() if port in taken}
+    owner_of = {port: other.plan.cluster for other in others for port in other.plan.ports_in_use(other.member).values()}
+    clashes = {option: port for option, port in wanted.items() if port in owner_of}
     if not clashes:
         return
-    used, proposal = {*taken, *wanted.values()}, []
+    unavailable, proposal = {*owner_of, *wanted.values()}, []
     for option, port in clashes.items():
-        free = next(number for number in (*range(port, 65536), *range(1024, port)) if number not in used)
-        used.add(free)
+        free = next(number for number in (*range(port, 65536), *range(1024, port)) if number not in unavailable)
+        unavailable.add(free)
         proposal.append(f"{option} {free}")
-    owners = " and ".join(sorted({taken[port] for port in clashes.values()}))
+    owners = " and ".join(sorted({owner_of[port] for port in clashes.values()}))
     raise SetupError(
         f"These ports of this machine belong to {owners}: {', '.join(map(str, clashes.values()))}. "
         f"{HOW_TO_ERASE}. Otherwise give patronictl setup {command} other ports, for example: {' '.join(proposal)}"

@@ -68,7 +68,7 @@ def source_from_options(options: Mapping[str, Any]) -> Source | None:
     given = {name.removeprefix("source_"): value for name, value in options.items() if name.startswith("source_")}
     try:
         found = from_options(given)
-    except SetupError as error:
+    except SetupError as error:  # The message must name the options as the operator has typed them.
         raise SetupError(re.sub(r"(?<!\S)--", "--source-", error.message)) from None
     if bool(found) != bool(given.get("stanza")):
         raise SetupError("A copy needs both --source-stanza and --source-repository")

@@ -1,4 +1,6 @@
-"""Checks all machines, shows the plan, and installs the bundles one machine at a time."""
+"""Checks all machines, shows the plan, and installs the bundles one machine at a time.
+
+Each `_Round` calls `check`, which collects a `Report` from `steps.py` on each machine, and then `carry_out`."""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ from .outcome import Outcome
 from .ssh import Login
 
 _INTERRUPTED = "A machine that is being changed finishes its step. Repeat the command to do the remaining steps."
-_BYPASSED = (
+_HBA_BYPASSED = (
     "On the members' machines, a password suffices for every role, although pg_hba in settings.yml demands more. To "
     "apply your rules there too, run"
 )
@@ -75,27 +77,27 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
     validation.check_other_site(directory, plan)
     login = login.or_remembered(directory)
     with _locked(directory), notice_on_interrupt(_INTERRUPTED):
-        current = _Round(directory, login, options, outcome, first=True)
-        current.check()
-        current.show_plan()
+        last_round = _Round(directory, login, options, outcome, first=True)
+        last_round.check()
+        last_round.show_plan()
         if options.dry_run:
-            current.record_plan()
+            last_round.record_plan()
             printing.say("\nThis was a dry run. Nothing was changed.")
             return
-        current.confirm_losses()
+        last_round.confirm_losses()
         login.remember(directory)
         gitignore.write(directory, plan)
-        current.carry_out()
-        source = current.plan.pending_follow
+        last_round.carry_out()
+        source = last_round.plan.pending_follow  # The later rounds remove the source from the plan.
         for _ in range(2):  # A change of the certificate has up to two further steps.
-            if current.certificate_step != current.last_certificate_step:
-                current = current.run_another()
-        while step_label(current.plan):
-            current.write_next_step()
-            current = current.run_another()
-        current.show_result()
-        if source and source.system_identifier:
-            follow.add_promotion_step(current.plan)
+            if last_round.certificate_step != last_round.last_certificate_step:
+                last_round = last_round.run_another()
+        while step_label(last_round.plan):  # A new CA, a new raft password or a first copy has steps left.
+            last_round.write_next_step()
+            last_round = last_round.run_another()
+        last_round.show_result()
+        if source and source.system_identifier:  # The source is an existing server, and not the other site.
+            follow.add_promotion_step(last_round.plan)
 
 
 @contextmanager
@@ -117,11 +119,11 @@ def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
     plan = require_plan(directory)
     settings, options = validation.read(directory, plan), pgbackrest_options.read(directory, plan)
     paths = {member: directory / f"{member.name}.bundle" for member in plan.machines}
-    found = {member: bundle.read(str(path)) for member, path in paths.items() if path.exists()}
-    if all(m in found and (found[m].name, found[m].plan) == (m.name, plan) for m in plan.machines):
-        current = {member: _with_settings(each, settings, options) for member, each in found.items()}
-        if current == found or not repair:
-            return current
+    on_disk = {member: bundle.read(str(path)) for member, path in paths.items() if path.exists()}
+    if all(m in on_disk and (on_disk[m].name, on_disk[m].plan) == (m.name, plan) for m in plan.machines):
+        with_edits = {member: _with_settings(each, settings, options) for member, each in on_disk.items()}
+        if with_edits == on_disk or not repair:
+            return with_edits
     if not repair:
         raise SetupError(f"The bundles in {directory} are incomplete. Repeat the command that has written them")
     write_directory(directory, plan, plan, quiet=True)
@@ -144,10 +146,10 @@ class _Round:
 
     def __init__(self, directory: Path, login: Login, options: Options, outcome: Outcome, *, first: bool) -> None:
         self._outcome = outcome
-        self._directory, self._login, self._options, self._first = directory, login, options, first
+        self._directory, self._login, self._options, self._is_first_round = directory, login, options, first
         self._bundles = _read_bundles(directory, repair=not options.dry_run)
         sample = next(iter(self._bundles.values()))
-        self.plan = self._stored = sample.plan
+        self.plan = self._stored_plan = sample.plan  # The checks may change `plan` before it is stored.
         if options.new_cluster:
             founders = [replace(member, founder=True) for member in self.plan.members]
             self._change_plan(self.plan.detached().with_members(founders))
@@ -159,10 +161,10 @@ class _Round:
                 entry.action = "skip"
         self._data_dir = options.data_dir
         self._reports: dict[Member, Report] = {}
-        self._former: dict[Member, Report] = {}
-        self._details: dict[Member, list[str]] = {}
+        self._former: dict[Member, Report] = {}  # These are the reports of the machines that leave the cluster.
+        self._dry_run_output: dict[Member, list[str]] = {}
         """The output of each machine's dry run."""
-        self._awaits_restore = False
+        self._awaits_restore = False  # The members stay empty until the operator restores a backup.
         # A skipped member may still present a certificate of a previous CA.
         self.last_certificate_step: company_certificate.Step = "switch" if options.skip else "forget"
         self.certificate_step: company_certificate.Step = self.last_certificate_step
@@ -184,7 +186,7 @@ class _Round:
             bin_dir=options.bin_dir,
             timeout=options.timeout,
             skip=options.skip,
-            restart_etcd=options.restart_etcd and self._first,
+            restart_etcd=options.restart_etcd and self._is_first_round,
             force=options.force,
             certificate_step=self.certificate_step,
             staying=tuple(member.name for member in self.plan.members),
@@ -196,33 +198,33 @@ class _Round:
         """Check the machines one at a time, because ssh may ask questions. Raises SetupError."""
         self._reports = reports = {member: self._ask(member, "check") for member in self._members}
         data_dirs = {report.data_dir for report in reports.values() if report.installed and not report.witness}
-        if not self._data_dir and len(data_dirs) == 1 and any(data_dirs):
+        if not self._data_dir and len(data_dirs) == 1 and any(data_dirs):  # New members get the others' --data-dir.
             self._data_dir = data_dirs.pop()
             reports |= {
                 m: self._ask(m, "check") for m, report in reports.items() if report.pending and not report.installed
             }
         self._check_founders()
         self._adopt_locale()
-        self._refuse(order.obstacles(reports))
+        self._refuse_if_any(order.obstacles(reports))
         self.certificate_step = company_certificate.earliest(
             self.certificate_step, *(r.certificate_step for r in reports.values())
         )
         departing = order.departing(self.plan, (report.installed for report in reports.values()))
-        skipped = Report(error="Omit --skip, or stop and disable its services yourself")
-        self._former = {m: skipped if m.name in self._options.skip else self._ask(m, "check-former") for m in departing}
-        self._refuse(order.obstacles_to_stopping(reports, self._former))
+        on_skip = Report(error="Omit --skip, or stop and disable its services yourself")
+        self._former = {m: on_skip if m.name in self._options.skip else self._ask(m, "check-former") for m in departing}
+        self._refuse_if_any(order.obstacles_to_stopping(reports, self._former))
 
     def _check_founders(self) -> None:
         """Require `--new-cluster` if no member could create the cluster, and allow it only on empty machines."""
         occupied = {member: report for member, report in self._reports.items() if not report.empty}
-        if not self._options.skip and all(map(self.plan.is_witness, occupied)):
-            link.check_new_cluster(self._stored)
+        if not self._options.skip and all(map(self.plan.is_witness, occupied)):  # No member is installed.
+            link.check_new_cluster(self._stored_plan)
         if self.plan.witness and list(occupied) == [self.plan.witness] and not self._options.skip:
-            self._reset_witness(self.plan.witness)
+            self._reset_witness(self.plan.witness)  # Only the witness is left of the cluster.
             occupied = {}
-        if self.plan != self._stored:
+        if self.plan != self._stored_plan:  # At this point, only --new-cluster can have changed the plan.
             reason = "It is already a member, but --new-cluster needs empty machines. Omit that option"
-            self._refuse({member: report.error or reason for member, report in occupied.items()})
+            self._refuse_if_any({member: report.error or reason for member, report in occupied.items()})
             self._check_former_are_gone()
         elif not (occupied or self._options.skip or any(member.founder for member in self.plan.members)):
             raise SetupError(
@@ -238,7 +240,7 @@ class _Round:
         if self.plan.locale == locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
             printing.say(f"The cluster gets the locale of {members[0].name}, {name}.")
             self._change_plan(replace(self.plan, locale=name))
-            if name != locale_names.NEUTRAL:
+            if name != locale_names.NEUTRAL:  # The other members may lack this locale.
                 reports |= {member: self._ask(member, "check") for member in members}
 
     def _new_cluster_advice(self) -> str:
@@ -249,7 +251,7 @@ class _Round:
         """Plan a new DCS if only the witness has survived, because its server has the keys of the lost cluster."""
         report = self._reports[witness]
         if not report.witness:  # The check has failed.
-            self._refuse({witness: report.error})
+            self._refuse_if_any({witness: report.error})
         if not self._options.new_cluster:
             raise SetupError(
                 f"All members are empty, but the witness {witness.name} is installed. If the former members of "
@@ -266,17 +268,17 @@ class _Round:
             f"This former member may still run {self.plan.cluster}, or have commits that the backups lack. If its data "
             "are obsolete, switch it off. Otherwise keep it in the cluster, and replace one machine at a time"
         )
-        self._refuse({member: reason for member in former if self._ask(member, "check-former").installed})
+        self._refuse_if_any({member: reason for member in former if self._ask(member, "check-former").installed})
 
     def _ask(self, member: Member, step: Step) -> Report:
         printing.say(f"Checking {_label(member)} ...")
-        self._details[member] = []
-        return self._login.run(member, step, self._request(member), self._details[member].append)
+        self._dry_run_output[member] = []
+        return self._login.run(member, step, self._request(member), self._dry_run_output[member].append)
 
-    def _refuse(self, obstacles: Mapping[Member, str]) -> None:
+    def _refuse_if_any(self, obstacles: Mapping[Member, str]) -> None:
         if obstacles:
             lines = "".join(f"\n  {_label(member)}: {reason}" for member, reason in obstacles.items())
-            outcome = "No machine was changed" if self._first else "The change is not complete"
+            outcome = "No machine was changed" if self._is_first_round else "The change is not complete"
             raise SetupError(f"{outcome}. Correct the following, and repeat the command:{lines}")
 
     def show_plan(self) -> None:
@@ -296,7 +298,7 @@ class _Round:
             action = "update" if report.running else "update and start" if report.installed else "install and start"
             role = "witness" if report.witness else "leader" if report.leader else "member"
             printing.say(f"  {_label(member)}: {action} the {role}")
-            for line in self._details[member] if self._options.dry_run else ():
+            for line in self._dry_run_output[member] if self._options.dry_run else ():
                 printing.say(f"      {line}")
             if report.needs_others and self._options.dry_run:
                 printing.say("      Its remaining checks need the changes above.")
@@ -310,7 +312,7 @@ class _Round:
             self._outcome.of(member).warnings += report.warnings
         settings = validation.bundled(self._bundles[self.plan.members[0]].secrets)
         if own_rules.are_bypassed(settings, self.plan):
-            self._outcome.warnings.append(f"{_BYPASSED}: {printing.setup_command('enforce-hba', self._directory)}")
+            self._outcome.warnings.append(f"{_HBA_BYPASSED}: {printing.setup_command('enforce-hba', self._directory)}")
             printing.say(f"Warning: {self._outcome.warnings[-1]}")
         for warning in own_rules.pooler_warnings(settings, self.plan):
             self._outcome.warnings.append(warning)
@@ -333,26 +335,26 @@ class _Round:
 
     def _record_installation(self, member: Member) -> None:
         action = "update" if self._reports[member].installed else "install"
-        self._outcome.add_change(member, action, self._details[member])
+        self._outcome.add_change(member, action, self._dry_run_output[member])
 
     # ---------------------------------------------------------------- changing
 
     def carry_out(self) -> None:
-        """Stop the departing members, install the bundles, and wait for all members. Raises SetupError."""
-        if self.plan != self._stored:
-            write_directory(self._directory, self._stored, self.plan, quiet=True)
+        """Stop the departing members, the leader last. Install the bundles, and wait for all. Raises SetupError."""
+        if self.plan != self._stored_plan:
+            write_directory(self._directory, self._stored_plan, self.plan, quiet=True)
             self._bundles, self.plan = _read_bundles(self._directory, repair=False), require_plan(self._directory)
         for member in sorted(self._former, key=lambda member: self._former[member].leader):
             if not self._former[member].error:
                 self._outcome.add_change(member, "stop")
                 self._run(member, "stop-former", f"Stopping {_label(member)}")
-        pending = order.pending_in_order(self._reports)
-        unfinished = [member for member, report in self._reports.items() if not (report.pending or report.ready)]
+        outdated = order.pending_in_order(self._reports)
+        not_ready = [member for member, report in self._reports.items() if not (report.pending or report.ready)]
         reports = {}
-        for number, member in enumerate(pending, 1):
+        for number, member in enumerate(outdated, 1):
             self._record_installation(member)
-            reports[member] = self._run(member, "install", f"[{number}/{len(pending)}] Installing on {_label(member)}")
-        for member in [*unfinished, *(member for member in pending if reports[member].pending)]:
+            reports[member] = self._run(member, "install", f"[{number}/{len(outdated)}] Installing on {_label(member)}")
+        for member in [*not_ready, *(member for member in outdated if reports[member].pending)]:
             reports[member] = self._run(member, "wait", f"Waiting for {_label(member)}")
         self._awaits_restore = any(report.pending for report in reports.values())
         if all(report.empty for report in self._reports.values()) and not self.plan.follow:
@@ -360,10 +362,10 @@ class _Round:
 
     def run_another(self) -> _Round:
         """Check the machines again, install the directory's present bundles, and return that round."""
-        following = _Round(self._directory, self._login, self._options, self._outcome, first=False)
-        following.check()
-        following.carry_out()
-        return following
+        next_round = _Round(self._directory, self._login, self._options, self._outcome, first=False)
+        next_round.check()
+        next_round.carry_out()
+        return next_round
 
     def _create_extension(self, reports: Mapping[Member, Report]) -> None:
         """Create pg_buffercache in a new cluster if all members have it. The cluster also works without it."""
@@ -400,20 +402,20 @@ class _Round:
         self._run(self._members[0], "confirm", "Checking that all members have taken this step")
         if require_plan(self._directory) != self.plan:
             raise SetupError(f"Another command has changed {self._directory}. Repeat this command")
-        following = rollout.next_step(self.plan)
-        write_directory(self._directory, self.plan, following, quiet=True)
+        next_plan = rollout.next_step(self.plan)
+        write_directory(self._directory, self.plan, next_plan, quiet=True)
         printing.say()
-        rollout.announce_step(self._directory, following, self.plan)
+        rollout.announce_step(self._directory, next_plan, self.plan)
 
     def show_result(self) -> None:
-        was_paused = [member for member, report in self._reports.items() if report.paused]
-        is_paused = bool(was_paused) and all(self._ask(member, "check").paused for member in was_paused)
+        paused = [member for member, report in self._reports.items() if report.paused]
+        still_paused = bool(paused) and all(self._ask(member, "check").paused for member in paused)
         if skipped := [member.name for member in self.plan.machines if member not in self._members]:
             printing.say(f"\nSkipped: {', '.join(skipped)}.")
             printing.add_step("install", "Repeat the command without --skip as soon as possible.")
         else:
             printing.say(f"\nAll members of {self.plan.cluster} are up to date.")
-        if is_paused:
+        if still_paused:
             printing.say(
                 "Warning: the cluster is still paused, so it has no automatic failover. See: patronictl status"
             )

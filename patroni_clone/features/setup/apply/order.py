@@ -31,7 +31,7 @@ def pending_in_order(reports: Reports) -> list[Member]:
     def rank(member: Member) -> tuple[bool, ...]:
         report = reports[member]
         if report.witness and report.installed is None and not report.empty:
-            return ()
+            return ()  # The empty tuple sorts first. In the others, False sorts before True.
         return report.installed is None, report.needs_others, not report.begun, not report.running, report.leader
 
     return sorted((member for member, report in reports.items() if report.pending), key=rank)
@@ -41,7 +41,7 @@ def obstacles(reports: Reports) -> dict[Member, str]:
     """Return the reasons why no member may be changed."""
     pending = pending_in_order(reports)
     found = {member: report.error for member, report in reports.items() if report.error and not report.needs_others}
-    if not found and pending and reports[pending[0]].error:
+    if not found and pending and reports[pending[0]].error:  # No earlier installation can fix the first member.
         found[pending[0]] = reports[pending[0]].error
     if _stays_paused(reports):
         for member in (
@@ -53,12 +53,12 @@ def obstacles(reports: Reports) -> dict[Member, str]:
 
 def obstacles_to_stopping(reports: Reports, former: Reports) -> dict[Member, str]:
     """Return the reasons why departing members that still run cannot be stopped without an outage."""
-    active = {ip for report in reports.values() for ip in report.active_former}
-    ready = {member.ip for member, report in reports.items() if report.ready}
-    copies = sum(report.ready and not report.witness for report in reports.values())
+    active_ips = {ip for report in reports.values() for ip in report.active_former}
+    up_ips = {member.ip for member, report in reports.items() if report.ready}
+    with_data = sum(report.ready and not report.witness for report in reports.values())
     found = {}
     for member, report in former.items():
-        if member.ip not in active:
+        if member.ip not in active_ips:
             continue
         if report.installed is None:
             found[member] = f"It leaves the cluster, but still runs and cannot be stopped. {report.error}"
@@ -68,7 +68,7 @@ def obstacles_to_stopping(reports: Reports, former: Reports) -> dict[Member, str
         has_data = not plan.is_witness(member)
         if has_data and any(each.paused for each in reports.values()):
             found[member] = "Its PostgreSQL would keep running, because the cluster is paused. Run: patronictl resume"
-        elif (has_data and copies < 2) or (member.ip in voters and 2 * len(voters & ready) <= len(voters)):
+        elif (has_data and with_data < 2) or (member.ip in voters and 2 * len(voters & up_ips) <= len(voters)):
             found[member] = (
                 "Stopping it would leave the cluster without a standby or the DCS without a majority. Start the "
                 "members that are down, and replace only one running machine at a time. With only two members, add "
@@ -90,7 +90,7 @@ def successor(rows: Iterable[Mapping[str, Any]], staying: Sequence[str]) -> str:
         and (name in synchronous or not synchronous)
         and all((parse_int(row.get(lag)) or 0) <= _MAX_LAG_BYTES for lag in ("lag", "replay_lag"))
     }
-    return max(filter(priorities.get, priorities), key=priorities.__getitem__, default="")
+    return max(filter(priorities.get, priorities), key=priorities.__getitem__, default="")  # 0 means nofailover.
 
 
 def _stays_paused(reports: Reports) -> bool:

@@ -41,47 +41,49 @@ def recover(
     plan = _plan_recovery(stored, record, confirm=not (force or dry_run))
     if dry_run:
         printing.say(f"Would restart {member.name} with a new DCS of one server, and promote it.")
-    pending = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
-    passwords: dict[SecretName, str] = {"raft": new_password()} if pending else {}
-    plan = plan.of_existing_cluster()
+    # A new password locks the lost voters out. A repetition keeps it once the survivor has installed this recovery.
+    needs_raft_password = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
+    passwords: dict[SecretName, str] = {"raft": new_password()} if needs_raft_password else {}
+    plan = plan.of_existing_cluster()  # No member may run initdb any more.
     issuance, supplied = Issuance(days), Supplied(passwords=passwords)
     if not write_directory(directory, stored, plan, issuance, supplied, dry_run=dry_run, quiet=not dry_run, lost=True):
-        return
-    own = bundle.read(str(directory / f"{member.name}.bundle"))
+        return  # This was a dry run.
+    final_bundle = bundle.read(str(directory / f"{member.name}.bundle"))
     options = InstallOptions(config_dir=config_dir, start=True, timeout=timeout, survivor=True)
-    first = _without_password_change(own, record)
-    install(first, options)
-    _promote(own.plan, own.member, layout, timeout)
-    if first != own:
-        install(own, options)
+    interim_bundle = _without_password_change(final_bundle, record)
+    install(interim_bundle, options)  # This restarts the daemon with the new DCS.
+    _promote(final_bundle.plan, final_bundle.member, layout, timeout)
+    if interim_bundle != final_bundle:  # A change of the passwords is outstanding, and now has a primary to run on.
+        install(final_bundle, options)
     add_member = printing.setup_command("add-member NAME=ADDRESS", directory)
     printing.add_step("afterwards", "The cluster has no standby. Add two members:", add_member)
     next_steps.update_clients(directory, "Remove the lost machines from")
-    clients.show_member_connection(own.plan, layout)
+    clients.show_member_connection(final_bundle.plan, layout)
 
 
 def _plan_recovery(stored: Plan, record: Record, *, confirm: bool) -> Plan:
     """Return the plan for the survivor alone, which is the stored one if an earlier run has written it."""
     member = stored.member(record.name)
     assert member is not None
-    _check_lost(record.plan, stored, member, record.layout)  # They may also have returned since an interruption.
+    _check_lost(record.plan, stored, member, record.layout)  # A machine may have returned since an earlier run.
     if stored.machines == (member,):
         return stored
     _announce(stored, member, record.layout)
     if confirm:
         names = " and ".join(other.name for other in stored.machines if other != member)
         click.confirm(f"Are {names} switched off or destroyed, and do you accept this loss?", abort=True)
-    alone = replace(stored, witness=None).with_members([member])
-    return replace(alone, recoveries=stored.recoveries + 1, raft_step="")
+    survivor_only = replace(stored, witness=None).with_members([member])
+    return replace(survivor_only, recoveries=stored.recoveries + 1, raft_step="")
 
 
-def _without_password_change(own: Bundle, record: Record) -> Bundle:
+def _without_password_change(wanted: Bundle, record: Record) -> Bundle:
     """Return a bundle that keeps the installed passwords of the roles, because only a primary can change them."""
-    serial = min(own.plan.password_serial, record.plan.password_serial)
-    return replace(own, plan=replace(own.plan, password_serial=serial))
+    serial = min(wanted.plan.password_serial, record.plan.password_serial)  # `install` acts only on a higher serial.
+    return replace(wanted, plan=replace(wanted.plan, password_serial=serial))
 
 
 def _read_current_plan(directory: Path, record: Record) -> Plan:
+    """Return the directory's plan. Raises SetupError if it lacks this member, or a change that the member has."""
     plan, installed = read_plan(directory), record.plan
     outdated = plan is not None and (not revisions.includes(plan, installed) or plan.recoveries < installed.recoveries)
     if plan is None or plan.cluster != installed.cluster or outdated:
@@ -103,7 +105,7 @@ def _check_survivor(plan: Plan, member: Member, layout: Layout) -> None:
     service.check_unit(layout)
     if not running.has_data(layout):
         raise SetupError(f"{member.name} has no data. Run this command on the member that has survived")
-    if os.path.exists(fence.marker(layout)):
+    if os.path.exists(fence.marker(layout)):  # This machine has noticed a recovery that has left it out.
         raise SetupError(
             f"The cluster was already recovered without {member.name}. If that cluster is lost too, delete "
             f"{fence.marker(layout)}, and repeat the command"
@@ -116,9 +118,9 @@ def _check_lost(installed: Plan, plan: Plan, member: Member, layout: Layout) -> 
     """Check that no other machine runs a server of the cluster. The directory may already name replacements."""
     plans = [replace(each, pooler=None) for each in (installed, plan)]  # A pooler has no data and no vote.
     others = [(each, other) for each in plans for other in each.machines if other.name != member.name]
-    wanted = list(dict.fromkeys((other, port) for each, other in others for port in each.ports_in_use(other).values()))
-    listening = map_in_parallel(lambda pair: service.is_listening(pair[0].ip, pair[1]), wanted)
-    if alive := {other.name: other for (other, _), found in zip(wanted, listening, strict=True) if found}:
+    targets = list(dict.fromkeys((other, port) for each, other in others for port in each.ports_in_use(other).values()))
+    listening = map_in_parallel(lambda pair: service.is_listening(pair[0].ip, pair[1]), targets)
+    if alive := {other.name: other for (other, _), is_open in zip(targets, listening, strict=True) if is_open}:
         units = f"{layout.unit} {layout.etcd_unit}" if plan.etcd_servers else layout.unit
         if plan.dcs == "raft" and any(map(installed.is_witness, alive.values())):
             units += f" (on the witness: {layout.witness_unit})"
@@ -130,6 +132,7 @@ def _check_lost(installed: Plan, plan: Plan, member: Member, layout: Layout) -> 
 
 
 def _announce(plan: Plan, member: Member, layout: Layout) -> None:
+    """Print which commits the recovery will lose, from the last view of the DCS that the survivor's daemon has."""
     view = running.ask(plan, member, layout, "cluster?view=last")
     rows = view.get("members", ()) if isinstance(view, dict) else ()
     printing.say(f"{member.name} will become the primary and the only member of {plan.cluster}.\n")
@@ -148,15 +151,15 @@ def describe_loss(name: str, status: Mapping[str, Any], roles: Mapping[str, str]
         yield f"{name} has WAL up to {format_lsn(status.position)}."
     if status.replayed_timestamp:
         yield f"The last transaction that it has replayed was committed at {status.replayed_timestamp}."
-    role, seen = roles.get(name), status.dcs_last_seen
-    sole_voter = role == "quorum_standby" and list(roles.values()).count(role) == 1
-    if role is None or not seen:
+    role, dcs_last_seen = roles.get(name), status.dcs_last_seen
+    only_quorum_standby = role == "quorum_standby" and list(roles.values()).count(role) == 1
+    if role is None or not dcs_last_seen:
         yield f"The daemon of {name} has not seen the cluster since it last stopped, so its former role is unknown."
-    elif role in ("leader", "sync_standby") or sole_voter:
+    elif role in ("leader", "sync_standby") or only_quorum_standby:
         what, commit = (
             ("the primary", "commit") if role == "leader" else ("a synchronous standby", "synchronous commit")
         )
-        moment = datetime.fromtimestamp(seen, UTC)
+        moment = datetime.fromtimestamp(dcs_last_seen, UTC)
         yield f"It was {what} when it last reached the DCS, at {moment:%Y-%m-%d %H:%M:%S} UTC."
         yield f"It has every {commit} until then. If the others kept working without it, their later commits are lost."
         return
@@ -174,14 +177,15 @@ def _promote(plan: Plan, member: Member, layout: Layout, seconds: float) -> None
         raise SetupError(f"The daemon has not reached its new DCS. See its log: journalctl -u {layout.unit}")
     with running.open_dcs(running.read_config(layout)) as dcs:
 
-        def is_promoted() -> bool:
+        def try_to_promote() -> bool:
+            """Resume the cluster, request the failover if it is due, and return True once the survivor leads."""
             cluster, status = dcs.get_cluster(), running.status(plan, member, layout)
             running.set_pause(dcs, False)
             if cluster.unlocked and not (cluster.failover and cluster.failover.candidate):
                 dcs.manual_failover(None, member.name)
             return running.is_leader(status) and cluster.config is not None
 
-        if not service.wait_for(is_promoted, seconds):
+        if not service.wait_for(try_to_promote, seconds):
             raise SetupError(
                 f"{member.name} is not the primary after {seconds:g} seconds, and keeps trying. {layout.ctl} explain "
                 "shows what it waits for"

@@ -55,10 +55,10 @@ class Login:
 
     def run(self, member: Member, step: Step, request: Request, show: Callable[[str], None]) -> Report:
         """Run a step, and pass each line of its output to `show`. The report has the error of any failure."""
-        report, answered = self._attempt(member, step, request, show)
-        if self.remembered and not answered:
-            second, answered = Login()._attempt(member, step, request, show)
-            return second if answered else report
+        report, ran_as_root = self._attempt(member, step, request, show)
+        if self.remembered and not ran_as_root:
+            report_without_options, ran_as_root = Login()._attempt(member, step, request, show)
+            return report_without_options if ran_as_root else report
         return report
 
     def _attempt(
@@ -110,7 +110,7 @@ class Login:
     def _explain(self, member: Member, code: int, lines: list[str]) -> str:
         """Return the cause and the remedy for a step that has sent no report."""
         output, login = "\n".join(lines), shlex.join([*self._ssh(), member.host])
-        last = lines[-1].rstrip(".") if lines else f"exit status {code}"
+        detail = lines[-1].rstrip(".") if lines else f"exit status {code}"
         if code == _SSH_FAILURE:
             if "IDENTIFICATION HAS CHANGED" in output:
                 return (
@@ -120,17 +120,17 @@ class Login:
             if "Host key verification failed" in output:
                 return f"Its host key is unknown. Verify and accept the key with: {login}"
             if "Permission denied" in output:
-                return f"The login was refused ({last}). Authorize your SSH key there, or use --ssh-user and --sudo"
-            return f"It is unreachable ({last}). Try: {login}. If it is down, add --skip {member.name}"
+                return f"The login was refused ({detail}). Authorize your SSH key there, or use --ssh-user and --sudo"
+            return f"It is unreachable ({detail}). Try: {login}. If it is down, add --skip {member.name}"
         if "No such command" in output or "is not from this version" in output:
             return "Its patronictl is too old for this command. Install the current package of patroni_clone there"
         if code == _NOT_FOUND or "command not found" in output:
-            return f"A program is missing ({last}). Install its package there, or add it to the PATH"
+            return f"A program is missing ({detail}). Install its package there, or add it to the PATH"
         if "must have a tty" in output:
             return (
                 "sudo requires a terminal, which would echo the bundle's secrets. Add this line there with visudo: "
                 f"Defaults:{self.user or 'USER'} !requiretty"
             )
         if self.sudo and "sudo" in output:
-            return f"sudo has failed ({last}). Allow the user to run patronictl as root without a password"
-        return f"patronictl has ended unexpectedly ({last})"
+            return f"sudo has failed ({detail}). Allow the user to run patronictl as root without a password"
+        return f"patronictl has ended unexpectedly ({detail})"

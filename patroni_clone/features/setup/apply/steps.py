@@ -1,6 +1,7 @@
 """The remote side of `apply`, which runs as root on each machine as `patronictl setup apply-step STEP`.
 
-A step reads a `Request` from standard input, checks or changes this machine, and prints a `Report`.
+A step reads a `Request` from standard input, checks or changes this machine, and prints a `Report`. A member gets the
+steps `check`, `install` and, if that reports `pending`, `wait`. A *receipt* file shows which bundle is in effect.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from ..record import Record, directory_of, read_record
 from .messages import NEEDS_ROOT, REPORT_PREFIX, Report, Request
 from .order import departing, successor
 
-_BEGUN = "begun "
+_BEGUN = "begun "  # A receipt has this prefix while its bundle is being installed on a member that was ready.
 
 
 class _Output(io.TextIOWrapper):
@@ -103,7 +104,7 @@ def _bundle(request: Request) -> Bundle:
 
 
 def _receipt(request: Request, record: Record) -> tuple[Path, str]:
-    """Return the file and the content that show that the bundle is in effect. The record precedes the reload."""
+    """Return the receipt's path and wanted content. The record cannot serve as one, because it precedes the reload."""
     digest = hashlib.sha256(msgspec.json.encode(request.bundle)).hexdigest()
     return Path(record.layout.config_dir, "applied"), f"{digest}\n"
 
@@ -131,9 +132,9 @@ def _is_running(record: Record) -> bool:
     return witness.is_running(record) if record.is_witness else bool(service.daemon_pids(record.layout.config_file))
 
 
-def _install_options(request: Request, before: Record | None, warn: Callable[[str], None]) -> InstallOptions:
+def _install_options(request: Request, installed: Record | None, warn: Callable[[str], None]) -> InstallOptions:
     assert request.bundle is not None
-    new_member = not request.bundle.is_witness and (before is None or before.is_witness)
+    new_member = not request.bundle.is_witness and (installed is None or installed.is_witness)
     return InstallOptions(
         config_dir=request.config_dir,
         data_dir=request.data_dir if new_member else None,
@@ -152,20 +153,20 @@ def _install_options(request: Request, before: Record | None, warn: Callable[[st
 
 
 def _check(request: Request) -> Report:
-    """Describe the machine, and run the checks of `install`."""
+    """Describe the machine unless it `joins` anew (see `Report.installed`), and run the checks of `install`."""
     with _exclusive(request):
         record, wanted = _record(request), _bundle(request)
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
         report = replace(report, witness=wanted.is_witness, locale="" if record else installed_locales.default())
-        warnings, loss = list(report.warnings), threading.Event()
-        options = dataclasses.replace(_install_options(request, record, warnings.append), on_loss=loss.set)
+        warnings, irreversible = list(report.warnings), threading.Event()
+        options = dataclasses.replace(_install_options(request, record, warnings.append), on_loss=irreversible.set)
         try:
             changes_files = installer.install(_bundle(request), options, dry_run=True)
         except SetupError as error:
             return replace(report, pending=True, error=error.message, needs_others=isinstance(error, NeedsOtherMembers))
     return replace(
-        report, pending=report.pending or changes_files, warnings=tuple(warnings), irreversible=loss.is_set()
+        report, pending=report.pending or changes_files, warnings=tuple(warnings), irreversible=irreversible.is_set()
     )
 
 
@@ -208,19 +209,19 @@ def _is_active(former: Member, request: Request, record: Record) -> bool:
 def _install(request: Request) -> Report:
     """Install the bundle, and wait for the member unless it may need the bundles of other members to become ready."""
     with _exclusive(request):
-        before = _record(request)
-        was_ready = before and (witness.has_vote(before) if before.is_witness else _is_ready(_status(before)))
-        if before and was_ready:  # If the bundle breaks the member, a repetition must stop here too.
-            _write_receipt(request, before, _BEGUN)
-        was_stuck = before is not None and _is_running(before) and not _has_begun(request, before)
-        options = _install_options(request, before, warn=lambda _: None)  # The check has reported the warnings.
+        prior = _record(request)
+        was_ready = prior and (witness.has_vote(prior) if prior.is_witness else _is_ready(_status(prior)))
+        if prior and was_ready:  # If the bundle breaks the member, a repetition must stop here too.
+            _write_receipt(request, prior, _BEGUN)
+        was_running_unready = prior is not None and _is_running(prior) and not _has_begun(request, prior)
+        options = _install_options(request, prior, warn=lambda _: None)  # The check has reported the warnings.
         installer.install(_bundle(request), options)
         record = _record(request)
     assert record is not None
     has_leader = (not record.is_witness and running.runs_primary(record.layout)) or any(
         map(running.is_leader, running.other_statuses(record.plan, record.member, record.layout).values())
     )
-    return _finish(request, record) if has_leader and not was_stuck else Report(pending=True)
+    return _finish(request, record) if has_leader and not was_running_unready else Report(pending=True)
 
 
 def _wait(request: Request) -> Report:
@@ -241,6 +242,7 @@ def _wait(request: Request) -> Report:
 
 
 def _finish(request: Request, record: Record) -> Report:
+    """Wait until the machine is ready, make the changes of the DCS that its bundle needs, and write the receipt."""
     wait = witness.await_vote if record.is_witness else _await_ready
     wait(record, request.timeout)
     with _exclusive(request):
@@ -261,29 +263,29 @@ def _create_extension(request: Request) -> Report:
 
 def _await_ready(record: Record, seconds: float) -> None:
     """Wait until the member is the leader or streams. The time limit does not run while it clones or replays WAL."""
-    layout, deadline, replayed = record.layout, Deadline(seconds), 0
+    layout, deadline, last_replayed = record.layout, Deadline(seconds), 0
     while not service.wait_for_unit(layout, lambda: _is_ready(_status(record)), min(EVERY_SECONDS, seconds)):
         status = _status(record)
         remarks = "".join(f"\n{remark}" for remark in running.ask(record.plan, record.member, layout, "remarks") or ())
-        clones = status.state == "creating replica" and (status.percent or not remarks)
+        is_cloning = status.state == "creating replica" and (status.percent or not remarks)
         if status.paused and status.state == "stopped":
             raise SetupError(f"PostgreSQL is not started while the cluster is paused. Run: {layout.ctl} resume")
-        first_copy = _first_copy(record)
-        if clones or first_copy or status.replayed > replayed:
-            deadline, replayed = Deadline(seconds), status.replayed
+        copy_progress = _first_copy_progress(record)
+        if is_cloning or copy_progress or status.replayed > last_replayed:
+            deadline, last_replayed = Deadline(seconds), status.replayed
         elif deadline.passed:
             raise SetupError(
                 f"The member is not ready after {seconds:g} seconds, and keeps trying. See its log: journalctl -u "
                 f"{layout.unit}{remarks}"
             )
-        details = status.state or "no status yet", status.phase, status.percent and f"{status.percent}%", first_copy
+        details = status.state or "no status yet", status.phase, status.percent and f"{status.percent}%", copy_progress
         click.echo(f"Waiting for {record.name} ({', '.join(filter(None, details))}) ...")
     status = _status(record)
     role = "the primary" if running.is_primary(status) else "a streaming standby" if status.streaming else "running"
     click.echo(f"{record.name} is {role}.")
 
 
-def _first_copy(record: Record) -> str:
+def _first_copy_progress(record: Record) -> str:
     """Return the progress of another member that is copying the source, which may take hours, or an empty string."""
     others = running.other_statuses(record.plan, record.member, record.layout) if record.plan.pending_follow else {}
     if any(map(running.is_leader, others.values())):
@@ -323,7 +325,7 @@ def _successor(request: Request, record: Record) -> str:
 def _switch_over(request: Request, record: Record) -> None:
     """Switch over to the preferred successor, or to any member if the successor is refused. Raises SetupError."""
     command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(record.layout.config_file), "switchover", "--force"]
-    for candidate in dict.fromkeys((_successor(request, record), "")):
+    for candidate in dict.fromkeys((_successor(request, record), "")):  # The empty name stands for any member.
         words = [*command, f"--candidate={candidate}"] if candidate else command
         done = subprocess.run(words, cwd="/", capture_output=True, text=True, errors="replace", check=False)
         if not running.is_leader(_status(record)):

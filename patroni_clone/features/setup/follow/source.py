@@ -59,7 +59,7 @@ def log_in(conninfo: str) -> dict[str, Any]:
         )
     if "," in given.get("host", ""):
         raise SetupError(f"--follow must name one host, {_EXAMPLE}")
-    while True:
+    while True:  # The login is repeated once, after the operator has typed a password.
         try:
             with closing(psycopg2.connect(**given)) as connection:
                 info = connection.info
@@ -131,6 +131,7 @@ def file_problems(login: Login, warn: Callable[[str], None], *, force: bool) -> 
 
 
 def _matches_member(value: str, plan: Plan) -> bool:
+    """Return True if this `synchronous_standby_names` would make a member a synchronous standby of the source."""
     parsed = parse_standby_names(value)
     names = {standby_name(member.name).lower() for member in plan.members}
     return parsed is not None and (parsed.star or any(name.lower() in names for name in parsed.names))

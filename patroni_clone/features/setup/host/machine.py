@@ -52,7 +52,7 @@ def check_addresses(plan: Plan, member: Member) -> None:
     """Check that this is the member's machine, and that it resolves all names as the first machine did."""
     if not is_here(member):
         here = next((other for other in plan.machines if is_here(other)), None)
-        correct = (
+        correction = (
             "repeat patronictl setup create with the right one and --force"
             if any(other.founder for other in plan.members)
             else f"run patronictl setup replace-member {member.name}=NEW_ADDRESS"
@@ -60,18 +60,18 @@ def check_addresses(plan: Plan, member: Member) -> None:
         remedy = (
             f"This is {here.name}: install {here.name}.bundle"
             if here
-            else f"If the address is wrong, {correct}. Then install the new bundles on all members, beginning with "
+            else f"If the address is wrong, {correction}. Then install the new bundles on all members, beginning with "
             "those that already run"
         )
         raise SetupError(
             f"The bundle is for {member.name} at {member.ip}, which is not this machine's address. {remedy}"
         )
     for other in plan.machines:
-        found = addresses_of(other.host)
-        if found[:1] != [other.ip]:
+        addresses = addresses_of(other.host)
+        if addresses[:1] != [other.ip]:
             raise SetupError(
                 f"{other.host} must resolve to {other.ip}, but on this machine it resolves to "
-                f"{', '.join(found) or 'nothing'}. Correct /etc/hosts or DNS"
+                f"{', '.join(addresses) or 'nothing'}. Correct /etc/hosts or DNS"
             )
 
 
@@ -92,7 +92,7 @@ def check_ports(plan: Plan, member: Member, own: Collection[int] = ()) -> None:
 
     `own` has the ports that the machine already uses as the cluster's witness."""
     ports = plan.ports_in_use(member)
-    if "--port" in ports:
+    if "--port" in ports:  # The machine runs PostgreSQL, so it is not a witness.
         packaged_servers.check_port(plan.ports.postgresql)
     for option, port in ports.items():
         if port not in own:
@@ -111,17 +111,17 @@ def find_postgresql(bin_dir: str | None, wanted: int = 0) -> tuple[str, int]:
     if not bin_dir:
         on_path = (d for d in os.get_exec_path() if os.path.isabs(d) and os.path.isfile(os.path.join(d, "postgres")))
         candidates += [*on_path, *programs.installed()]
-    found = {
+    version_by_path = {
         path: version_placeholder.newest_installed({"bin_dir": path, "default_version": wanted}) for path in candidates
     }
-    for candidate, version in sorted(found.items(), key=lambda item: item[1] != str(wanted)):
+    for candidate, version in sorted(version_by_path.items(), key=lambda item: item[1] != str(wanted)):
         if not version:
             continue
         directory = candidate.replace(version_placeholder.MARK, version)
         missing = [name for name in programs.NEEDED if not os.access(os.path.join(directory, name), os.X_OK)]
         if missing:
             raise SetupError(f"{directory} lacks {', '.join(missing)}. Install all of PostgreSQL {version}")
-        if not version.isdigit():
+        if not version.isdigit():  # Only the versions before 10, such as 9.6, have two parts.
             raise SetupError(f"{directory} has PostgreSQL {version}, which lacks SCRAM. Install version 10 or later")
         return candidate, int(version)
     raise SetupError(
@@ -165,9 +165,9 @@ def check_access(directory: Path, user: pwd.struct_passwd) -> None:
     """Check that the OS user can pass through the existing directories of a path."""
     groups = os.getgrouplist(user.pw_name, user.pw_gid)
     for path in filter(os.path.isdir, (directory, *directory.parents)):
-        found = path.stat()
-        bit = 0o100 if found.st_uid == user.pw_uid else 0o010 if found.st_gid in groups else 0o001
-        if not found.st_mode & bit:
+        stat = path.stat()
+        execute_bit = 0o100 if stat.st_uid == user.pw_uid else 0o010 if stat.st_gid in groups else 0o001
+        if not stat.st_mode & execute_bit:
             raise SetupError(f"The OS user {user.pw_name} cannot enter {path}. Allow that, or choose another directory")
 
 

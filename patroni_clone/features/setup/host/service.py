@@ -140,19 +140,19 @@ def reload(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
     A signal works even if the previous certificate has expired.
     """
     signal_reload(layout)
-    own = str(lookup(running.read_config(layout), "postgresql.parameters.ssl_cert_file"))
+    server_certificate = str(lookup(running.read_config(layout), "postgresql.parameters.ssl_cert_file"))
 
-    def is_current(port: int, path: str) -> bool:
+    def is_served(port: int, path: str) -> bool:
         try:
             served = server_expiry_time(member.ip, port, postgresql=port == plan.ports.postgresql)
-            return served == file_expiry_time(path)
+            return served == file_expiry_time(path)  # The expiry time tells two certificates apart.
         except ConnectionRefusedError:
             return True  # It reads the file when it starts.
         except (OSError, ValueError):
             return False
 
-    for port, path in ((plan.ports.rest, str(layout.certificate)), (plan.ports.postgresql, own)):
-        if os.path.isabs(path) and os.path.exists(path) and not wait_for(partial(is_current, port, path), seconds):
+    for port, path in ((plan.ports.rest, str(layout.certificate)), (plan.ports.postgresql, server_certificate)):
+        if os.path.isabs(path) and os.path.exists(path) and not wait_for(partial(is_served, port, path), seconds):
             raise SetupError(f"The daemon was signalled to reload, but {path} is not in use. {_log_hint(layout)}")
     click.echo("Reloaded the daemon.")
 
@@ -179,36 +179,36 @@ def await_daemon(plan: Plan, member: Member, layout: Layout, seconds: float) -> 
 
 def _without_daemon(plan: Plan, members: list[Member]) -> list[Member]:
     """Return the members whose REST API stays closed. A daemon reopens it when it first reaches the DCS."""
-    silent = list(members)
+    closed = list(members)
 
-    def all_seen() -> bool:
-        silent[:] = [member for member in silent if not is_listening(member.ip, plan.ports.rest)]
-        return not silent
+    def poll_ports() -> bool:
+        closed[:] = [member for member in closed if not is_listening(member.ip, plan.ports.rest)]
+        return not closed
 
-    wait_for(all_seen, _REOPEN_SECONDS)
-    return silent
+    wait_for(poll_ports, _REOPEN_SECONDS)
+    return closed
 
 
 def reason_to_wait(plan: Plan, member: Member, layout: Layout) -> str:
     """Return a message if the started member cannot become ready before other machines do, or an empty string."""
-    if running.has_data(layout):
+    if running.has_data(layout):  # Such a member needs only the DCS. An empty one also needs a primary or all members.
         # etcd can have fewer servers than the plan, as long as it grows from its first one.
         healthy = probes.healthy_etcd_servers(plan, read_text(layout.ca) or "", layout.certificate, layout.key)
-        missing = "" if healthy else ", ".join(missing_for_majority(plan, member))
-        return missing and f"{member.name} is waiting for a majority of the members. Start {missing}. {RECOVER}"
+        absent = "" if healthy else ", ".join(missing_for_majority(plan, member))
+        return absent and f"{member.name} is waiting for a majority of the members. Start {absent}. {RECOVER}"
     statuses = running.other_statuses(plan, member, layout).values()
     if any(status.paused for status in statuses):
         return f"{member.name} does not clone the primary while the cluster is paused. Run: {layout.ctl} resume"
-    missing = ", ".join(other.name for other in _without_daemon(plan, plan.others(member)))
-    if not missing or any(map(running.is_primary, statuses)):
+    absent = ", ".join(other.name for other in _without_daemon(plan, plan.others(member)))
+    if not absent or any(map(running.is_primary, statuses)):
         return ""
     if not member.founder:
-        return f"{member.name} is waiting for a primary to clone. Start {missing}. {RECOVER}"
+        return f"{member.name} is waiting for a primary to clone. Start {absent}. {RECOVER}"
     # Such a server has the identity of the lost one, but not its log.
     discard = f"stop {layout.etcd_unit}, delete {layout.data_dir}/etcd, and " if plan.runs_etcd(member) else ""
     unless = ", unless the repository has backups" if plan.repository or plan.source else ""
     return (
-        f"{member.name} is waiting for the other members. Install the bundles of {missing} next.\n"
+        f"{member.name} is waiting for the other members. Install the bundles of {absent} next.\n"
         f"A new cluster is created as soon as all members have reported that they have no data{unless}. If this "
         f"machine replaces a lost one, {discard}repeat this command when the surviving members run. {RECOVER}"
     )
@@ -238,14 +238,14 @@ def await_member(plan: Plan, member: Member, layout: Layout, seconds: float) -> 
 def wait_for_unit(layout: Layout, condition: Callable[[], bool], seconds: float) -> bool:
     """Like `wait_for`, but raise SetupError as soon as the service has failed."""
 
-    def holds() -> bool:
+    def check_condition() -> bool:
         if condition():
             return True
         if state_of(layout.unit) in ("failed", "auto-restart"):
             raise SetupError(f"{layout.unit} has failed. {_log_hint(layout)}")
         return False
 
-    return wait_for(holds, seconds)
+    return wait_for(check_condition, seconds)
 
 
 def remove_former_voters(plan: Plan, config: Mapping[str, Any], seconds: float) -> None:
@@ -256,17 +256,17 @@ def remove_former_voters(plan: Plan, config: Mapping[str, Any], seconds: float) 
 
     settings = RaftSettings.parse(resolved({"raft": config["raft"]})[0]["raft"], observer=True)
     former = RaftSettings.parse({"partner_addrs": plan.former_voters}).partner_addrs
-    listed = sorted(set(former) & set(list_voters(settings) or ()))
-    if not listed:
+    still_listed = sorted(set(former) & set(list_voters(settings) or ()))
+    if not still_listed:
         return
-    if not (found := survey(settings)).can_elect():
+    if not (voters := survey(settings)).can_elect():
         raise SetupError(
-            f"The voter {listed[0]} cannot be removed without a majority, and there is no answer from "
-            f"{', '.join(found.missing)}. Start the members that are down, and repeat the command. {RECOVER}"
+            f"The voter {still_listed[0]} cannot be removed without a majority, and there is no answer from "
+            f"{', '.join(voters.missing)}. Start the members that are down, and repeat the command. {RECOVER}"
         )
     try:
-        remove_voters(settings, listed, seconds=seconds)
+        remove_voters(settings, still_listed, seconds=seconds)
     except DcsError as error:
         raise SetupError(str(error)) from None
-    for address in listed:
+    for address in still_listed:
         click.echo(f"Removed the raft voter {address}.")

@@ -67,8 +67,8 @@ def parameters(memory_mb: int, cpus: int, disk_mb: int, version: int) -> dict[st
     return {name: value for name, value in chosen.items() if version >= _FIRST_VERSION.get(name, 0)}
 
 
-def _size(megabytes: int, least: int = 1, most: int = 1 << 22) -> str:
-    return f"{min(max(megabytes, least), most)}MB"
+def _size(megabytes: int, min_mb: int = 1, max_mb: int = 1 << 22) -> str:
+    return f"{min(max(megabytes, min_mb), max_mb)}MB"
 
 
 def _within_unit(unit: str, memory_mb: int, cpus: int) -> tuple[int, int]:
@@ -77,9 +77,9 @@ def _within_unit(unit: str, memory_mb: int, cpus: int) -> tuple[int, int]:
         shown = service.systemctl("show", "--property=MemoryMax,MemoryHigh,CPUQuotaPerSecUSec,Slice", "--", unit)
         for limit in re.findall(r"^Memory\w+=(\d+)$", shown, re.MULTILINE):
             memory_mb = min(memory_mb, int(limit) >> 20)
-        if quota := re.search(r"^CPU\w+=([\d.]+)(m?s)$", shown, re.MULTILINE):
+        if quota := re.search(r"^CPU\w+=([\d.]+)(m?s)$", shown, re.MULTILINE):  # A quota of 2s per second is two CPUs.
             cpus = min(cpus, math.ceil(float(quota[1])) if quota[2] == "s" else 1)
-        unit = shown.partition("Slice=")[2].partition("\n")[0]
+        unit = shown.partition("Slice=")[2].partition("\n")[0]  # This climbs to the enclosing slice.
     return memory_mb, cpus
 
 

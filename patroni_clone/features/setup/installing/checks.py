@@ -44,42 +44,42 @@ def check_machine(
     """Check that the bundle suits this machine. Return the present record, if there is one, and the new record.
 
     A witness that becomes a member counts as a new machine, without a present record."""
-    plan, top = bundle.plan, _directory(config_dir, "--config-dir")
-    own = directory_of(top, plan.cluster)
-    before = read_record(own / machine.RECORD)
+    plan, top_dir = bundle.plan, _directory(config_dir, "--config-dir")
+    cluster_dir = directory_of(top_dir, plan.cluster)
+    before = read_record(cluster_dir / machine.RECORD)
     machine.check_addresses(plan, bundle.member)
-    instance = plan.cluster if own != top else ""
+    instance = plan.cluster if cluster_dir != top_dir else ""
     if instance == "patroni":
         raise SetupError(
-            f"A second cluster cannot be named patroni, because {top}/patroni.yml belongs to the first. Choose "
+            f"A second cluster cannot be named patroni, because {top_dir}/patroni.yml belongs to the first. Choose "
             "another name"
         )
-    layout = before.layout if before else _new_layout(bundle, own, data_dir, bin_dir, user, instance)
+    layout = before.layout if before else _new_layout(bundle, cluster_dir, data_dir, bin_dir, user, instance)
     record = Record(bundle.name, certificates.ca_identity(bundle.ca), plan, layout, tuple(bundle.secrets))
-    if before is None:
-        check_other_clusters(top, plan, bundle.member)
+    if before is None:  # This is a new machine.
+        check_other_clusters(top_dir, plan, bundle.member)
         _check_new(bundle, layout, user)
-    elif before.is_witness and not record.is_witness:
+    elif before.is_witness and not record.is_witness:  # The witness becomes a member, and keeps its DCS files.
         _check_update(before, record, None, None, force=force)
-        check_other_clusters(top, plan, bundle.member)
-        layout = replace(_new_layout(bundle, own, data_dir, bin_dir, user, instance), dcs_dir=layout.data_dir)
+        check_other_clusters(top_dir, plan, bundle.member)
+        layout = replace(_new_layout(bundle, cluster_dir, data_dir, bin_dir, user, instance), dcs_dir=layout.data_dir)
         _check_new(bundle, layout, user, before)
         before = None
-    else:
+    else:  # This is an update.
         _check_update(before, record, data_dir, bin_dir, force=force)
         _check_rule_order(before, bundle, force=force)
         if before.plan.dcs != plan.dcs:
-            check_other_clusters(top, plan, bundle.member, "move-to-etcd")
+            check_other_clusters(top_dir, plan, bundle.member, "move-to-etcd")
     if not record.is_witness and plan.locale and (before is None or before.plan.locale != plan.locale):
         _check_locale(
             locale_names.effective(plan.locale), founds=bundle.member.founder and not plan.follow, force=force
         )
-    wal = "" if record.is_witness else wal_volume.wanted_directory(bundle, replace(record, layout=layout))
+    wal_dir = "" if record.is_witness else wal_volume.wanted_directory(bundle, replace(record, layout=layout))
     if not record.is_witness and (before is None or before.plan.memory != plan.memory):
-        others = sum(other.plan.cluster != plan.cluster and not other.is_witness for other in all_records(top))
-        record = replace(record, layout=sizing.sized(layout, plan, others, wal))
-    elif wal and not wal_volume.found_elsewhere(record, wal):
-        record = replace(record, layout=sizing.within_volume(layout, wal))
+        siblings = sum(other.plan.cluster != plan.cluster and not other.is_witness for other in all_records(top_dir))
+        record = replace(record, layout=sizing.sized(layout, plan, siblings, wal_dir))
+    elif wal_dir and not wal_volume.found_elsewhere(record, wal_dir):
+        record = replace(record, layout=sizing.within_volume(layout, wal_dir))
     return before, record
 
 
@@ -106,26 +106,27 @@ def _choose_postgresql(bundle: Bundle, bin_dir: str | None, user: pwd.struct_pas
 
     The cluster may have been upgraded since it was planned, so its running members decide, or else its last backup."""
     plan = bundle.plan
-    running = max((status.server_version // 10000 for status in probes.statuses(plan, bundle.ca).values()), default=0)
-    backups = [] if running else pgbackrest_file.backup_versions(bundle, user)
-    wanted = running or (backups[-1] if backups else plan.version)
-    programs, version = machine.find_postgresql(bin_dir or plan.bin_dir, wanted)
-    if backups and version != wanted and (bin_dir or version in (*backups, plan.version)):
+    live = max((status.server_version // 10000 for status in probes.statuses(plan, bundle.ca).values()), default=0)
+    backup_versions = [] if live else pgbackrest_file.backup_versions(bundle, user)
+    wanted = live or (backup_versions[-1] if backup_versions else plan.version)
+    found_bin_dir, installed = machine.find_postgresql(bin_dir or plan.bin_dir, wanted)
+    # Other programs than the last backup's are tolerated if the operator names them, or the cluster has had them.
+    if backup_versions and installed != wanted and (bin_dir or installed in (*backup_versions, plan.version)):
         click.echo(
-            f"Warning: the last backup is of PostgreSQL {wanted}, but {programs} has only {version}. To restore "
+            f"Warning: the last backup is of PostgreSQL {wanted}, but {found_bin_dir} has only {installed}. To restore "
             f"that backup, install PostgreSQL {wanted} on all machines, and restart the daemons."
         )
-        return programs, wanted
-    if bin_dir and not running and version > wanted > 0:
-        click.echo(f"Warning: the first machine had PostgreSQL {wanted}. All other members now need {version} too.")
-        return programs, version
-    if wanted not in (0, version):
+        return found_bin_dir, wanted
+    if bin_dir and not live and installed > wanted > 0:  # The operator chooses a newer version.
+        click.echo(f"Warning: the first machine had PostgreSQL {wanted}. All other members now need {installed} too.")
+        return found_bin_dir, installed
+    if wanted not in (0, installed):
         pgbackrest_file.check(bundle, None, user)  # An unreadable repository may hide an upgrade.
         raise SetupError(
-            f"The cluster has PostgreSQL {wanted}, but {programs} has only {version} on this machine. Install "
+            f"The cluster has PostgreSQL {wanted}, but {found_bin_dir} has only {installed} on this machine. Install "
             f"PostgreSQL {wanted}, or name the directory of the cluster's version with --bin-dir"
         )
-    return programs, wanted
+    return found_bin_dir, wanted
 
 
 def default_data_dir(cluster: str) -> str:
@@ -185,7 +186,7 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
     """Refuse a bundle that an installed member cannot take."""
     old, new, layout = before.plan, after.plan, before.layout
     already = f"This machine is already {before.name} of the cluster {old.cluster}"
-    if after.ca in old.former_cas:
+    if after.ca in old.former_cas:  # `ca` is the identity of a setup directory's CA; see `Record`.
         raise SetupError(
             "The bundle is from a setup directory that was replaced. Copy the one from the rebuilt directory"
         )
@@ -215,18 +216,18 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
             "The bundle would change the peer URLs of etcd, because another release has written the setup directory. "
             f"Set etcd_peers_by_ip to {str(old.etcd_peers_by_ip).lower()} in its plan, and run: patronictl setup renew"
         )
-    moves = (old.dcs, new.dcs) == ("raft", "new-etcd")
-    etcd_ports = {"etcd": new.ports.etcd, "etcd_peer": new.ports.etcd_peer} if moves else {}
-    fixed: dict[str, list[object]] = {
+    moves_to_etcd = (old.dcs, new.dcs) == ("raft", "new-etcd")
+    etcd_ports = {"etcd": new.ports.etcd, "etcd_peer": new.ports.etcd_peer} if moves_to_etcd else {}
+    unchangeable: dict[str, list[object]] = {
         "address": [
             member and (member.host, member.ip) for member in (old.machine(before.name), new.machine(after.name))
         ],
         "ports": [replace(old.ports, **etcd_ports), new.ports],
-        "DCS": ["new-etcd" if moves else old.dcs, new.dcs],
+        "DCS": ["new-etcd" if moves_to_etcd else old.dcs, new.dcs],
         "--data-dir": [layout.data_dir, os.path.abspath(data_dir or layout.data_dir)],
         "--bin-dir": [layout.bin_dir, layout.bin_dir and os.path.abspath(bin_dir or layout.bin_dir)],
     }
-    if changed := [what for what, (was, wanted) in fixed.items() if was != wanted]:
+    if changed := [what for what, (was, wanted) in unchangeable.items() if was != wanted]:
         raise SetupError(
             f"This cannot be changed on an installed member: {', '.join(changed)}. Repeat patronictl setup create with "
             "--force and the previous values, and install the bundle with its previous options. A member gets another "

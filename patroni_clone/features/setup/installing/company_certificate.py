@@ -61,8 +61,8 @@ def after_step(bundle: Bundle, layout: Layout, step: Step) -> Layout:
     if not wanted.roots and layout.company_cas is None:
         return layout
     # The other site is applied separately, so it may still present a certificate of a previous CA.
-    kept = () if step == "forget" and not bundle.plan.other_site else layout.company_cas or ()
-    layout = replace(layout, company_cas=tuple(sorted({*kept, *_read_cas(*wanted.roots)})))
+    kept_cas = () if step == "forget" and not bundle.plan.other_site else layout.company_cas or ()
+    layout = replace(layout, company_cas=tuple(sorted({*kept_cas, *_read_cas(*wanted.roots)})))
     return (
         layout if step == "trust" else replace(layout, company_certificate=wanted.certificate, company_key=wanted.key)
     )
@@ -96,7 +96,7 @@ def _file_problems(wanted: company_certificate.Files, user: pwd.struct_passwd) -
         elif run_as(user, "test", "-r", path).returncode:
             yield f"The OS user {user.pw_name} cannot read {path}. Give it access to the file and its directories"
         elif path == wanted.key:
-            found = os.stat(path)
+            found = os.stat(path)  # The mode may be at most 0600, or 0640 if root owns the key.
             if found.st_uid not in (0, user.pw_uid) or found.st_mode & (0o077 if found.st_uid else 0o037):
                 yield f"PostgreSQL refuses the permissions of {path}. Give it to {user.pw_name}, with mode 0600"
         elif not _is_loadable(_read_cas(path)):
@@ -123,12 +123,12 @@ def _tls_problems(wanted: company_certificate.Files, host: str) -> Iterator[str]
             "Install a matching pair without a passphrase"
         )
         return
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = client.wrap_bio(down, up, server_hostname=host), server.wrap_bio(up, down, server_side=True)
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()  # These buffers carry the bytes to the server and to the client.
+    peers = client.wrap_bio(down, up, server_hostname=host), server.wrap_bio(up, down, server_side=True)
     try:
-        for end in ends * 3:
+        for peer in peers * 3:  # The client and the server take turns, and three rounds complete a handshake.
             with suppress(ssl.SSLWantReadError):
-                end.do_handshake()
+                peer.do_handshake()
     except ssl.SSLCertVerificationError as error:
         wrong_name = f"Have it issued for {host}, or give the member a name that it has, with setup replace-member"
         remedy = {

@@ -67,8 +67,8 @@ def _move(
 def _check_primary(plan: Plan, member: Member, layout: Layout, raft: Dcs) -> None:
     """Require the leader lock and all members. After an interruption, the daemon may be down and its lock expired."""
     cluster = raft.get_cluster()
-    stopped = running.is_paused(cluster) and not service.daemon_pids(layout.config_file)
-    if cluster.leader_name != member.name and not (stopped and cluster.unlocked):
+    interrupted = running.is_paused(cluster) and not service.daemon_pids(layout.config_file)
+    if cluster.leader_name != member.name and not (interrupted and cluster.unlocked):
         raise SetupError(f"{member.name} runs a primary, but does not hold the leader lock. Run: {layout.ctl} status")
     if down := [other.name for other in plan.others(member) if cluster.member(other.name) is None]:
         raise SetupError(
@@ -77,6 +77,7 @@ def _check_primary(plan: Plan, member: Member, layout: Layout, raft: Dcs) -> Non
 
 
 def _check_standby(plan: Plan, member: Member, layout: Layout) -> None:
+    """Raise NeedsOtherMembers unless the primary has moved, which its closed raft port shows."""
     statuses = running.other_statuses(plan, member, layout)
     primary = next((other for other in plan.others(member) if running.is_primary(statuses[other.name])), None)
     if primary is None or service.is_listening(primary.ip, plan.ports.raft):
@@ -118,13 +119,13 @@ def resume_when_complete(plan: Plan, member: Member, layout: Layout) -> None:
         if _PAUSED_BY_MOVE not in etcd.backend.load(etcd.timeout):
             return
         statuses = running.other_statuses(plan, member, layout)
-        waiting = [
+        unmoved = [
             other.name
             for other in plan.others(member)
             if not statuses[other.name] or service.is_listening(other.ip, plan.ports.raft)
         ]
-        if waiting:
-            printing.add_step("install", f"The cluster stays paused. Install the bundles of {', '.join(waiting)} next.")
+        if unmoved:
+            printing.add_step("install", f"The cluster stays paused. Install the bundles of {', '.join(unmoved)} next.")
             return
         running.set_pause(etcd, False)
         etcd.backend.delete(_PAUSED_BY_MOVE, None, etcd.timeout)

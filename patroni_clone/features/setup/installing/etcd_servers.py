@@ -63,7 +63,7 @@ class _MemberRequest(Message, frozen=True):
 class EtcdServers:
     """The cluster's etcd, as one machine sees it. It needs only the bundle, so it can check before a file exists.
 
-    `seconds` limits each wait."""
+    An installation calls `check`, `set_up` and, when the daemon runs, `remove_former`. `seconds` limits each wait."""
 
     def __init__(self, bundle: Bundle, layout: Layout, seconds: float) -> None:
         self._plan, self._member, self._layout, self._seconds = bundle.plan, bundle.member, layout, seconds
@@ -86,19 +86,19 @@ class EtcdServers:
         # A sole server joins no other. During a recovery, the server of the former etcd still answers at its address.
         if self._has_data() or self._plan.etcd_servers == (self._member,):
             return
-        listed = self._read_list()
-        own = self._find(listed, self._member)
+        listed = self._read_member_list()
+        own_entry = self._find(listed, self._member)
         if not listed and not may_create:
             raise NeedsOtherMembers(
                 f"No etcd server of {self._plan.cluster} responds, so {self._member.name} cannot join. Start the other "
                 f"members, install their bundles, and repeat the command. {RECOVER}"
             )
-        if listed and (own is None or own.client_urls):
+        if listed and (own_entry is None or own_entry.client_urls):  # `_join` will have to change the membership.
             self._require_majority(listed)
 
     def show_changes(self) -> None:
         """Print what `set_up` and `remove_former` would do."""
-        listed = self._read_list()
+        listed = self._read_member_list()
         for member in self._former():
             if self._find(listed, member):
                 click.echo(f"Would remove the etcd server at {self._plan.etcd_peer_host(member)}.")
@@ -110,17 +110,17 @@ class EtcdServers:
         """Configure this machine's server, and with `start`, run it. With `alone`, it is the first of a new etcd."""
         if not self._plan.runs_etcd(self._member):
             return
-        if names := _names_from_dns(self._plan, read_or_empty("/etc/hosts")):
-            lines = "".join(f"\n  {server.ip} {server.host}" for server in names)
+        if needing_dns := _names_from_dns(self._plan, read_or_empty("/etc/hosts")):
+            lines = "".join(f"\n  {server.ip} {server.host}" for server in needing_dns)
             click.echo(f"Warning: etcd needs DNS, whose outage can demote the primary. Add to /etc/hosts:{lines}")
         if not self._is_running():
             self._configure(alone=alone)
             if not start:
                 return
             self._start()
-        own = self._find(self._read_list(), self._member)
-        if own is not None and own.learner:
-            self._change("Promote", own.peer_urls[0])
+        own_entry = self._find(self._read_member_list(), self._member)
+        if own_entry is not None and own_entry.learner:
+            self._change_membership("Promote", own_entry.peer_urls[0])
             click.echo(f"The etcd server of {self._member.name} has caught up, and is a voter now.")
 
     def _settings(self) -> Mapping[str, Any]:
@@ -142,22 +142,23 @@ class EtcdServers:
         return bool(settings and entries(Path(settings.get("wal-dir") or f"{settings.get('data-dir')}/member/wal")))
 
     def _configure(self, *, alone: bool) -> None:
-        listed = self._read_list()
+        """Write the configuration of a server without data, after adding it to the running etcd if there is one."""
+        listed = self._read_member_list()
         if self._has_data():
             if not listed or self._find(listed, self._member):
-                return
+                return  # Nothing shows that etcd has removed this server, so it starts from its data.
             self._require_majority(listed)
             self._rename_data()
-        exists = any(server.client_urls for server in listed)
-        if exists:
+        etcd_exists = any(server.client_urls for server in listed)
+        if etcd_exists:
             listed = self._join(listed)
         peers = {self._name_of(server): server.peer_urls[0] for server in listed}
-        if self._member.name not in peers:
+        if self._member.name not in peers:  # No running server expects this one, so the plan names the peers.
             servers = (self._member,) if alone else self._plan.etcd_servers
             peers = {server.name: self._plan.etcd_peer_url(server) for server in servers}
         initial = {
             "initial-cluster": ",".join(f"{name}={url}" for name, url in peers.items()),
-            "initial-cluster-state": "existing" if exists else "new",
+            "initial-cluster-state": "existing" if etcd_exists else "new",
         }
         settings = self._settings() or yaml.safe_load(configuration.etcd(self._plan, self._member, self._layout))
         text = f"{configuration.ETCD_HEADER}{json.dumps({**settings, **initial}, indent=2)}\n"
@@ -169,24 +170,24 @@ class EtcdServers:
         for name in ("data-dir", "wal-dir"):
             if os.path.exists(directory := str(settings.get(name) or "").rstrip("/")):
                 try:
-                    os.rename(directory, kept := f"{directory}{suffix}")
+                    os.rename(directory, new_name := f"{directory}{suffix}")
                 except OSError as error:
                     raise SetupError(
                         f"etcd has removed this machine's earlier server, but {directory} cannot be renamed: "
                         f"{error.strerror}. Move its files and any wal-dir elsewhere, and repeat the command"
                     ) from None
-                click.echo(f"etcd has removed this machine's earlier server. Its files were renamed to {kept}.")
+                click.echo(f"etcd has removed this machine's earlier server. Its files were renamed to {new_name}.")
 
     def _join(self, listed: Sequence[_Listed]) -> Sequence[_Listed]:
         """Make etcd expect a new server at this machine's address, and return the member list."""
-        own, url = self._find(listed, self._member), self._plan.etcd_peer_url(self._member)
-        if own is not None and not own.client_urls:
+        own_entry, url = self._find(listed, self._member), self._plan.etcd_peer_url(self._member)
+        if own_entry is not None and not own_entry.client_urls:  # etcd already expects a server that has never run.
             return listed
         self.remove_former()
-        if own is not None:
-            self._change("Remove", url)
+        if own_entry is not None:  # This entry belongs to a server that has lost its data.
+            self._change_membership("Remove", url)
             click.echo(f"Removed the lost etcd server of {self._member.name}.")
-        listed = self._change("Add", url)
+        listed = self._change_membership("Add", url)
         click.echo(f"Added a new etcd server for {self._member.name}.")
         return listed
 
@@ -201,7 +202,7 @@ class EtcdServers:
         service.systemctl("daemon-reload")
         service.systemctl("enable", unit)
         service.systemctl("restart", unit)  # The server from before a recovery may still run.
-        if not service.wait_for(lambda: self._list_of(self._member) is not None, self._seconds):
+        if not service.wait_for(lambda: self._member_list_from(self._member) is not None, self._seconds):
             raise SetupError(f"etcd has not started. See its log: journalctl -u {unit}")
         click.echo(f"Enabled and started {unit}.")
 
@@ -210,18 +211,18 @@ class EtcdServers:
     def remove_former(self) -> None:
         """Remove the servers of removed and replaced members, which would otherwise still count for the majority."""
         former = self._former()
-        listed = self._read_list() if former else ()
+        listed = self._read_member_list() if former else ()
         for member in former:
             if self._find(listed, member) is None:
                 continue
             host = self._plan.etcd_peer_host(member)
-            if self._list_of(member) is not None:
+            if self._member_list_from(member) is not None:
                 raise SetupError(
                     f"The etcd server of the former member {member.name} is still running at {host}. Run "
                     f"systemctl disable --now {self._layout.etcd_unit} there, and repeat the command"
                 )
             self._require_majority(listed)
-            listed = self._change("Remove", self._plan.etcd_peer_url(member))
+            listed = self._change_membership("Remove", self._plan.etcd_peer_url(member))
             click.echo(f"Removed the etcd server at {host}.")
 
     def _former(self) -> list[Member]:
@@ -240,7 +241,7 @@ class EtcdServers:
     def _find(self, listed: Sequence[_Listed], member: Member) -> _Listed | None:
         return next((server for server in listed if self._plan.etcd_peer_url(member) in server.peer_urls), None)
 
-    def _list_of(self, server: Member) -> list[_Listed] | None:
+    def _member_list_from(self, server: Member) -> list[_Listed] | None:
         """Return a server's member list, or None. The peer port also answers while there is no majority."""
         host = self._plan.etcd_peer_host(server)
         connection = HTTPSConnection(host, self._plan.ports.etcd_peer, timeout=_SECONDS, context=self._tls)
@@ -251,21 +252,21 @@ class EtcdServers:
             except (OSError, HTTPException, msgspec.DecodeError):
                 return None
 
-    def _read_list(self) -> Sequence[_Listed]:
+    def _read_member_list(self) -> Sequence[_Listed]:
         """Return the member list, which is empty if no server answers."""
         servers = self._plan.etcd_servers
-        answers = dict(zip(servers, map_in_parallel(self._list_of, servers), strict=True))
+        answers = dict(zip(servers, map_in_parallel(self._member_list_from, servers), strict=True))
         self._answering = [server for server, listed in answers.items() if listed is not None]
         own = answers.pop(self._member, None)
         return _current_list(own or [], [listed or [] for listed in answers.values()])
 
-    def _change(self, verb: str, url: str) -> Sequence[_Listed]:
+    def _change_membership(self, verb: str, url: str) -> Sequence[_Listed]:
         """Add, remove or promote the server with this peer URL, and return the new member list.
 
         etcd refuses a change until its servers have been connected for a few seconds, so the request is repeated."""
         reason = "no server responds"
         for attempt, _ in enumerate(polls_before(self._seconds, 0.5)):
-            listed = self._read_list()
+            listed = self._read_member_list()
             server = next((server for server in listed if url in server.peer_urls), None)
             done = {"Add": server is not None, "Remove": server is None, "Promote": server and not server.learner}
             if listed and done[verb]:
@@ -293,19 +294,19 @@ class EtcdServers:
 
 def _names_from_dns(plan: Plan, hosts_file: str) -> list[Member]:
     """Return the servers whose peer URL has a name that this content of /etc/hosts lacks."""
-    known = {name for line in hosts_file.lower().splitlines() for name in line.partition("#")[0].split()[1:]}
-    return [server for server in plan.etcd_servers if plan.etcd_peer_host(server) not in (server.ip, *known)]
+    names_in_file = {name for line in hosts_file.lower().splitlines() for name in line.partition("#")[0].split()[1:]}
+    return [server for server in plan.etcd_servers if plan.etcd_peer_host(server) not in (server.ip, *names_in_file)]
 
 
-def _current_list(own: list[_Listed], others: Sequence[list[_Listed]]) -> list[_Listed]:
+def _current_list(own_list: list[_Listed], other_lists: Sequence[list[_Listed]]) -> list[_Listed]:
     """Choose among the servers' member lists. A new server goes through all earlier lists while it catches up.
 
-    So the most frequent list counts, and this machine's server, which may just have started, loses a tie."""
-    lists = [listed for listed in (*others, own) if listed]
+    So the most frequent list in which a server has run counts. This machine's server, which may be new, loses a tie."""
+    lists = [listed for listed in (*other_lists, own_list) if listed]
 
     def rank(listed: list[_Listed]) -> tuple[int, ...]:
         have_run = sum(bool(server.client_urls) for server in listed)
-        return have_run > 0, lists.count(listed), listed in others, have_run
+        return have_run > 0, lists.count(listed), listed in other_lists, have_run
 
     return max(lists, key=rank, default=[])
 

@@ -1,6 +1,7 @@
 """`patronictl setup install`: turns a bundle into a running member or witness, or updates one.
 
 All services are checked before anything is changed. A dry run shows the actions instead of carrying them out.
+`services/base.py` defines a service, and `job.py` the fields of a `Job`, such as `settle` and `survivor`.
 """
 
 from __future__ import annotations
@@ -63,12 +64,12 @@ def _observe(job: Job) -> Job:
     before, member = job.before, job.bundle.member
     if job.bundle.is_witness:
         running = before is not None and not job.new_dcs and witness.is_running(before)
-        has_etcd = running and job.bundle.plan.runs_etcd(member)
+        has_etcd_server = running and job.bundle.plan.runs_etcd(member)
     else:
         running = bool(service.daemon_pids(job.record.layout.config_file)) and not job.new_dcs
-        has_etcd = before is not None and before.plan.runs_etcd(member)
+        has_etcd_server = before is not None and before.plan.runs_etcd(member)
     systemd = job.start and service.is_available()
-    return replace(job, running=running, systemd=systemd, restart_etcd=job.restart_etcd and has_etcd)
+    return replace(job, running=running, systemd=systemd, restart_etcd=job.restart_etcd and has_etcd_server)
 
 
 def _services(job: Job) -> list[Service]:
@@ -95,10 +96,10 @@ def _actions(job: Job, changes: Changes) -> Iterator[Action]:
     for each in services:
         yield from each.before_files()
     certificate = changes.content(job.record.layout.certificate)
-    renewed = read_text(job.record.layout.certificate) not in (None, certificate)
+    is_renewed = read_text(job.record.layout.certificate) not in (None, certificate)
     yield Action(show=changes.show, make=changes.make)
     yield Action(make=lambda: _finish_files(job, changed=bool(changes)))
-    if certificate and renewed:
+    if certificate and is_renewed:
         expiry = certificates.validity(certificate)[1]
         yield Action(make=lambda: click.echo(f"Its new certificate is valid until {expiry:%Y-%m-%d}."))
     for each in _in_start_order(services):
@@ -135,13 +136,13 @@ def _add_files(changes: Changes, job: Job, services: Sequence[Service]) -> None:
 def _add_secrets(changes: Changes, job: Job) -> None:
     """Add the secret files. Only `change-passwords` replaces a password, because the operator may have changed it."""
     bundle, layout = job.bundle, job.record.layout
-    replaced = generated_secrets(bundle.plan) if job.before is None or job.new_passwords or bundle.is_witness else ()
+    overwrite = generated_secrets(bundle.plan) if job.before is None or job.new_passwords or bundle.is_witness else ()
     if job.recovered:
-        replaced = (*replaced, "raft")  # The voters of the former DCS must not reach the new one.
+        overwrite = (*overwrite, "raft")  # The voters of the former DCS must not reach the new one.
     for name, content in bundle.secrets.items():
         if name in (*repository_secrets(bundle.plan), "settings", "pgbackrest"):
             continue  # It follows the configuration file that is made from it.
-        if name in replaced:
+        if name in overwrite:
             changes.file(layout.secret(name), content, 0o600, job.own)
         elif changes.secret(layout.secret(name), content, job.own) != content:
             click.echo(f"Warning: {layout.secret(name)} differs from the bundle's, and is kept.")

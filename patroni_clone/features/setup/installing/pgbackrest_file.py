@@ -30,7 +30,7 @@ from ..plan import Plan, Repository, SetupError, Source
 from ..record import Record
 from ..repository import check_secret
 
-_Result = subprocess.CompletedProcess[str] | None
+_Result = subprocess.CompletedProcess[str] | None  # None means that the program has timed out.
 
 _HEADER = "# Written by patronictl setup."
 _CHECK_SECONDS = 60
@@ -47,11 +47,12 @@ def location(cluster: str) -> Path:
 def render(bundle: Bundle, repository: Repository, ca_file: Path) -> str:
     """Return the content of the file, which has secrets. Raises SetupError."""
     cluster = bundle.plan.cluster
-    own = pgbackrest_options.parse(bundle.secrets.get("pgbackrest", ""), cluster)
-    text, current = _section(bundle, cluster, repository, ca_file, "backup"), cluster
-    for section, name, value in (*own, (cluster, "", "")):  # The options of `_tuning` follow in the cluster's section.
-        text += f"[{section}]\n" * (section != current) + f"{name}={value}\n" * bool(name)
-        current = section
+    operator_options = pgbackrest_options.parse(bundle.secrets.get("pgbackrest", ""), cluster)
+    text, open_section = _section(bundle, cluster, repository, ca_file, "backup"), cluster
+    # The last, empty entry opens the cluster's section again, because the options of `_tuning` follow.
+    for section, name, value in (*operator_options, (cluster, "", "")):
+        text += (f"[{section}]\n" if section != open_section else "") + (f"{name}={value}\n" if name else "")
+        open_section = section
     return text
 
 
@@ -64,21 +65,21 @@ def _render_source(bundle: Bundle, source: Source, ca_file: Path) -> str:
     return _section(bundle, source.stanza, source.repository, ca_file, "source") + f"process-max={_processes(1)}\n"
 
 
-def _processes(cpus_each: int) -> int:
-    return min(max((os.cpu_count() or 1) // cpus_each, 2), _MOST_PROCESSES)
+def _processes(cpus_per_process: int) -> int:
+    return min(max((os.cpu_count() or 1) // cpus_per_process, 2), _MOST_PROCESSES)
 
 
 def _tuning(cluster: str, layout: Layout, rendered: str = "") -> str:
     """Return the options for a large database, except those that the operator has set in `rendered` or another file.
 
     WAL is not fetched asynchronously, because such a fetch would outlive `backup.fetch_timeout`."""
-    own = location(cluster)
-    paths = [Path("/etc/pgbackrest.conf"), own.parents[1] / "pgbackrest.conf", *own.parent.glob("*.conf")]
-    present = {line.partition("=")[0] for line in rendered.splitlines() if "=" in line}
-    for path in set(paths) - {own}:
+    own_file = location(cluster)
+    paths = [Path("/etc/pgbackrest.conf"), own_file.parents[1] / "pgbackrest.conf", *own_file.parent.glob("*.conf")]
+    already_set = {line.partition("=")[0] for line in rendered.splitlines() if "=" in line}
+    for path in set(paths) - {own_file}:
         with suppress(OSError):
             if not (text := path.read_text(errors="replace")).startswith(_HEADER):
-                present.update(re.findall(r"^\s*([\w-]+)\s*=", text, re.MULTILINE))
+                already_set.update(re.findall(r"^\s*([\w-]+)\s*=", text, re.MULTILINE))
     lines = (
         "compress-type=zst",
         f"process-max={_processes(4)}",  # Backups share the machine with the primary.
@@ -88,7 +89,7 @@ def _tuning(cluster: str, layout: Layout, rendered: str = "") -> str:
         f"[{cluster}:restore]",
         f"process-max={_processes(1)}",
     )
-    return "".join(f"{line}\n" for line in lines if line.partition("=")[0] not in present)
+    return "".join(f"{line}\n" for line in lines if line.partition("=")[0] not in already_set)
 
 
 def _section(bundle: Bundle, stanza: str, repository: Repository, ca_file: Path, prefix: str) -> str:
@@ -129,9 +130,9 @@ def is_current(bundle: Bundle, before: Record | None) -> bool:
     if before is None or (before.plan.repository, before.plan.source) != (plan.repository, plan.source):
         return False
     names = (*repository_secrets(plan), pgbackrest_options.SECRET)
-    same = all(read_text(before.layout.secret(name)) == bundle.secrets.get(name) for name in names)
+    same_secrets = all(read_text(before.layout.secret(name)) == bundle.secrets.get(name) for name in names)
     files = ((plan.repository, location(plan.cluster)), (plan.source, before.layout.source_file))
-    return same and all(os.path.exists(path) for needed, path in files if needed)
+    return same_secrets and all(os.path.exists(path) for needed, path in files if needed)
 
 
 def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layout, owner: Owner) -> None:
@@ -145,15 +146,15 @@ def write(changes: Changes, bundle: Bundle, before: Record | None, layout: Layou
     if plan.repository is not None:
         text = render(bundle, plan.repository, layout.secret("backup-s3-ca.pem"))
         _write_cluster_file(changes, plan, text + _tuning(plan.cluster, layout, text), owner)
-    copy = layout.secret(pgbackrest_options.SECRET)
-    installed = pgbackrest_options.further_repositories(read_text(copy) or "", plan.cluster)
-    if before and _further_repositories(bundle).keys() != installed.keys():
+    options_copy = layout.secret(pgbackrest_options.SECRET)
+    installed_repositories = pgbackrest_options.further_repositories(read_text(options_copy) or "", plan.cluster)
+    if before and _further_repositories(bundle).keys() != installed_repositories.keys():
         text = "The repositories change, and WAL can accumulate. As soon as all members have their bundles, run:"
         printing.add_step("afterwards", text, f"{layout.ctl} backup enable")
     if options := bundle.secrets.get(pgbackrest_options.SECRET):
-        changes.file(copy, options, 0o600, owner)
+        changes.file(options_copy, options, 0o600, owner)
     else:
-        changes.remove(copy)
+        changes.remove(options_copy)
     names = repository_secrets(plan)
     for name in names:
         changes.file(layout.secret(name), bundle.secrets[name], 0o600, owner)
@@ -197,7 +198,7 @@ def check(bundle: Bundle, before: Record | None, user: pwd.struct_passwd) -> Non
         return
     if "pgbackrest" in bundle.secrets:
         _check_options(program, bundle, repository, user)
-    problem = ""
+    problem = ""  # Only the first is reported. Repository 1 is the plan's, and an empty path skips the directory check.
     for number, path in {1: "" if repository.bucket else repository.path, **_further_repositories(bundle)}.items():
         problem = (
             problem or _directory_problem(path, user) or _listing_problem(program, bundle, repository, user, number)
@@ -213,9 +214,9 @@ def _check_options(program: str, bundle: Bundle, repository: Repository, user: p
     for command in ("archive-push", "archive-get", "backup", "restore"):
         done = _run_pgbackrest(program, bundle, repository, user, "help", command, level="warn")
         messages = done.stderr + done.stdout.removesuffix(without_warnings(done.stdout)) if done else ""
-        if found := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", messages):
+        if complaint := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", messages):
             raise SetupError(
-                f"pgBackRest rejects its configuration: {found[1].partition(' at line ')[0]}. Correct "
+                f"pgBackRest rejects its configuration: {complaint[1].partition(' at line ')[0]}. Correct "
                 f"{pgbackrest_options.FILE} in the setup directory, which must not repeat an option of set-repository"
             )
 

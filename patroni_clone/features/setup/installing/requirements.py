@@ -1,4 +1,6 @@
-"""Checks that this machine can copy the source and run its databases, with the help of an empty temporary server."""
+"""Checks that this machine can copy the source and run its databases, with the help of an empty temporary server.
+
+The *source* is the server that `--follow` names. `login` connects to it, and `local` to the temporary server."""
 
 from __future__ import annotations
 
@@ -35,9 +37,9 @@ _LOGIN_SECONDS = 15.0
 _ISOLATED = {"listen_addresses": "", "port": "5432", "shared_buffers": "4MB", "fsync": "off"}
 _AFTER_SAMPLE = b"\nssl = off\narchive_mode = off\nhuge_pages = off\n"
 """These override the distribution's sample. Unlike options, they can be changed for a restart."""
-_UNDEFINED_FILE = "58P01"
+_UNDEFINED_FILE = "58P01"  # This is an SQLSTATE.
 _LOST = "If the cluster was already promoted, and has lost all its machines, run: patronictl setup apply --new-cluster"
-_LIBRARIES = "SELECT DISTINCT probin FROM pg_proc WHERE probin <> '' AND oid >= 16384"
+_LIBRARIES = "SELECT DISTINCT probin FROM pg_proc WHERE probin <> '' AND oid >= 16384"  # Lower OIDs are built in.
 _COLLATIONS = """
 SELECT collprovider, unnest(ARRAY[collcollate, collctype]::text[]) FROM pg_collation
  WHERE oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)
@@ -54,7 +56,7 @@ def check(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callabl
     """Raise SetupError with everything that an empty machine lacks. `force` accepts the uncertain ones."""
     plan, follow = bundle.plan, bundle.plan.pending_follow
     if follow is None or not follow.system_identifier or probes.has_primary(plan, bundle.ca):
-        return
+        return  # There is nothing to copy, or the source is the other site, which `sites.py` checks.
     if pgbackrest_file.backup_versions(bundle, user):
         raise SetupError(f"The repository has backups of {plan.cluster}, so a new cluster needs another name. {_LOST}")
     if machine.find_postgresql(layout.bin_dir, plan.version)[1] != plan.version:
@@ -100,10 +102,10 @@ def _logged_in(bundle: Bundle, follow: Follow) -> Iterator[Login]:
             run_once(replication, "IDENTIFY_SYSTEM", timeout=_LOGIN_SECONDS)
             run_once(login, "SELECT 1", timeout=_LOGIN_SECONDS)
         except QueryError as error:
-            line = access.for_source(bundle.plan)[bundle.plan.members.index(bundle.member)]
+            hba_line = access.for_source(bundle.plan)[bundle.plan.members.index(bundle.member)]
             remedy = (
                 f"Run {scripts.PREPARE} there, which creates the roles and reloads its pg_hba.conf. That file needs "
-                f"this line at the top:\n    {line}"
+                f"this line at the top:\n    {hba_line}"
                 if any(role in str(error) for role in (roles.superuser, roles.replication))
                 else f"Check that it runs, and that this machine can reach port {follow.port}. {_LOST}"
             )
@@ -148,18 +150,18 @@ def _source_problems(login: Login, bundle: Bundle, follow: Follow) -> Iterator[s
 
 def storage_problems(login: Login, data_dir: Path, user: pwd.struct_passwd) -> Iterator[str]:
     """Check the paths of the tablespaces, and the free space of each file system."""
-    needed: Counter[Path] = Counter()
-    file_systems: dict[int, Path] = {}
+    bytes_needed: Counter[Path] = Counter()
+    path_by_device: dict[int, Path] = {}
     for location, size in query(
         login, "SELECT pg_tablespace_location(oid), pg_tablespace_size(oid) FROM pg_tablespace"
     ):
-        path = Path(location) if os.path.isabs(location) else data_dir
-        existing = next(filter(os.path.isdir, (path, *path.parents)))
-        needed[file_systems.setdefault(existing.stat().st_dev, existing)] += size or 0
+        path = Path(location) if os.path.isabs(location) else data_dir  # The others lie in the data directory.
+        nearest_existing = next(filter(os.path.isdir, (path, *path.parents)))
+        bytes_needed[path_by_device.setdefault(nearest_existing.stat().st_dev, nearest_existing)] += size or 0
         if path == data_dir:
             continue
         with machine.as_user(user):
-            writable = os.access(existing, os.W_OK | os.X_OK, effective_ids=True)
+            writable = os.access(nearest_existing, os.W_OK | os.X_OK, effective_ids=True)
         if not writable:
             yield f"A tablespace needs the directory {path}. Create it, and give it to the OS user {user.pw_name}"
         elif entries(path):
@@ -167,7 +169,7 @@ def storage_problems(login: Login, data_dir: Path, user: pwd.struct_passwd) -> I
                 f"A tablespace needs the directory {path}, which is not empty. If these are the source's own files, "
                 "leave them in place, and choose another machine. Otherwise move them elsewhere"
             )
-    for path, size in needed.items():
+    for path, size in bytes_needed.items():
         if size > (free := shutil.disk_usage(path).free):
             yield f"The copy needs {size >> 20} MB in {path}, which has {free >> 20} MB free. Add disk space"
 
@@ -194,7 +196,7 @@ def missing_software(login: Login, local: Login, configured: dict[str, str]) -> 
             yield f"The library {name} is missing. Install its package"
     locales = {name for provider, name in in_all_databases(login, _COLLATIONS) if provider == "c"}
     for name in sorted(locales.union(value for name, value in values if name.startswith("lc_"))):
-        if failure_of(partial(query, local, "SET lc_time = %s", name)):
+        if failure_of(partial(query, local, "SET lc_time = %s", name)):  # This fails for any missing locale.
             yield installed_locales.missing(name)
 
 
@@ -208,17 +210,17 @@ def _has_library(local: Login, name: str) -> bool:
 
 def collation_problems(login: Login, local: Login, warn: Callable[[str], None], *, force: bool) -> Iterator[str]:
     """Compare the versions of the libraries whose collations the source uses."""
-    used = {
+    used_providers = {
         provider
         for provider, name in in_all_databases(login, _COLLATIONS)
         if (name or "").partition(".")[0] not in ("C", "POSIX")
     }
-    there, here = (dict(query(server, _LIBRARY_VERSIONS)) for server in (login, local))
-    if not here.get("c"):  # PostgreSQL reports this version only if a locale is installed.
-        here["c"] = platform.libc_ver()[1]
+    at_source, at_local = (dict(query(server, _LIBRARY_VERSIONS)) for server in (login, local))
+    if not at_local.get("c"):  # PostgreSQL reports this version only if a locale is installed.
+        at_local["c"] = platform.libc_ver()[1]
     for provider, library in (("c", "the C library"), ("i", "ICU")):
-        if provider in used:
-            yield from compare_collations(library, there.get(provider), here.get(provider), warn, force=force)
+        if provider in used_providers:
+            yield from compare_collations(library, at_source.get(provider), at_local.get(provider), warn, force=force)
 
 
 def compare_collations(

@@ -27,7 +27,7 @@ from ..record import Record, parse_config
 from .company_certificate import server_cas, verified_link
 
 _UNCHANGED = "No password was changed"
-_NEW_USERS = "convert_from(decode(current_setting('setup.pooler_users'), 'hex'), 'UTF8')"
+_AUTH_FILE_TEXT = "convert_from(decode(current_setting('setup.pooler_users'), 'hex'), 'UTF8')"
 
 
 def check_sources(before: Record) -> None:
@@ -61,7 +61,7 @@ def plan_change(bundle: Bundle, before: Record, user: pwd.struct_passwd, layout:
 
     def change(connection: Any, ca_file: str) -> None:
         _alter_roles(connection, bundle)
-        for member in dict.fromkeys((*primaries, *statuses)):
+        for member in dict.fromkeys((*primaries, *statuses)):  # The primary's pooler comes first.
             _update_pooler(bundle, before, member, user, ca_file)
 
     return Action(
@@ -103,36 +103,37 @@ def _connect(
     bundle: Bundle, before: Record, primary: Member, user: pwd.struct_passwd, ca_file: str, options: str = SAFE_OPTIONS
 ) -> Any:
     """Log in with the previous or the new password. On the primary's machine, peer authentication needs neither."""
-    layout, local = before.layout, primary.name == bundle.name
-    address = {"host": layout.socket_dir} if local else verified_link(primary, ca_file)
+    layout, is_here = before.layout, primary.name == bundle.name
+    address = {"host": layout.socket_dir} if is_here else verified_link(primary, ca_file)
     failure = ""
     for secret in (read_text(layout.secret("superuser")) or "", bundle.secrets["superuser"]):
         try:
-            with machine.as_user(user if local else None):
+            with machine.as_user(user if is_here else None):
                 return log_in(bundle.plan, bundle.plan.roles.superuser, secret, address, options)
         except psycopg2.Error as error:
             failure = " ".join(str(error).split())
-    remedy = "Correct that" if local else f"Install the bundle of {primary.name} first"
-    kind = SetupError if local else NeedsOtherMembers
-    raise kind(f"The login to the primary has failed: {failure}. {remedy}, and repeat the command. {_UNCHANGED}")
+    remedy = "Correct that" if is_here else f"Install the bundle of {primary.name} first"
+    error_type = SetupError if is_here else NeedsOtherMembers
+    raise error_type(f"The login to the primary has failed: {failure}. {remedy}, and repeat the command. {_UNCHANGED}")
 
 
 def _update_pooler(bundle: Bundle, before: Record, member: Member, user: pwd.struct_passwd, ca_file: str) -> None:
     """Have a member's server write the new `auth_file`, and reload its PgBouncer.
 
-    The pooler looks up passwords as the superuser, so it would admit no client until the member has its bundle."""
+    The pooler looks up passwords as the superuser, so it would admit no client until the member has its bundle.
+    The file's content travels in the connection's options, so that it appears in no statement."""
     if (pooler := before.plan.pooler) is None:
         return
-    line = files.users(bundle.plan.roles.superuser, bundle.secrets["superuser"]).rstrip("\n")
-    options = f"{SAFE_OPTIONS} -c setup.pooler_users={line.encode().hex()}"
+    auth_line = files.users(bundle.plan.roles.superuser, bundle.secrets["superuser"]).rstrip("\n")
+    options = f"{SAFE_OPTIONS} -c setup.pooler_users={auth_line.encode().hex()}"
     login: dict[str, Any] = {**verified_link(member, ca_file), "port": pooler.port, "dbname": "pgbouncer"}
     login |= {"user": bundle.plan.roles.superuser, "connect_timeout": 10}
     with suppress(psycopg2.Error):
         psycopg2.connect(**login, password=_first_line(bundle.secrets["superuser"])).close()
         return  # The pooler already has the new password.
     try:
-        previous = _first_line(read_text(before.layout.secret("superuser")) or "")
-        with closing(psycopg2.connect(**login, password=previous)) as console:
+        old_password = _first_line(read_text(before.layout.secret("superuser")) or "")
+        with closing(psycopg2.connect(**login, password=old_password)) as console:
             console.autocommit = True
             admin = console.cursor()
             admin.execute("SHOW CONFIG")  # Each member may have another configuration directory.
@@ -143,7 +144,8 @@ def _update_pooler(bundle: Bundle, before: Record, member: Member, user: pwd.str
                 cursor = connection.cursor()
                 # This fails for a missing file, which COPY would create readable for all.
                 cursor.execute("SELECT pg_stat_file(%s)", (path,))
-                cursor.execute(f"COPY (SELECT {_NEW_USERS}) TO %s CSV DELIMITER %s QUOTE %s", (path, "\1", "\2"))
+                # With a delimiter and a quote that the line lacks, COPY writes it unchanged.
+                cursor.execute(f"COPY (SELECT {_AUTH_FILE_TEXT}) TO %s CSV DELIMITER %s QUOTE %s", (path, "\1", "\2"))
             admin.execute("RELOAD")
     except (psycopg2.Error, SetupError):
         click.echo(f"Warning: the pooler of {member.name} may refuse logins until that member has its bundle.")

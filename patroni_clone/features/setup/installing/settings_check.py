@@ -31,6 +31,7 @@ from . import requirements, settings
 from .job import Job
 
 _SECONDS = 15.0
+# The temporary server is restarted with the parameters in the first pattern. The others are checked separately.
 _STARTED_WITH = r"ssl(_(?!passphrase|cert_file|key_file)\w+)?|unix_socket_permissions|ident_file"
 _TRIED = rf"{_STARTED_WITH}|shared_preload_libraries|dynamic_library_path|logging_collector|log_directory"
 _NAMES_RELATIVE_FILE = re.compile(r'^\s*include\w*\s+"?[^/"\s]|[\s,]@[^/]')
@@ -54,22 +55,22 @@ def check(job: Job) -> None:
     A problem that the member already has is only a warning, because the bundle may repair something else."""
     bundle, before, layout = job.bundle, job.before, job.record.layout
     if before and bundle.secrets.get("settings", "") == (read_text(layout.secret("settings")) or ""):
-        return
-    old, new = job.record.config(), settings.new_config(bundle, job.record)
+        return  # settings.yml has not changed.
+    old_config, new_config = job.record.config(), settings.new_config(bundle, job.record)
     if before and (content := read_text(layout.config_file)):
-        old = parse_config(content, layout.config_file)
-        new = settings.updated_config(bundle, before, job.record, old)
+        old_config = parse_config(content, layout.config_file)
+        new_config = settings.updated_config(bundle, before, job.record, old_config)
     dynamic = dynamic_config(job)
-    if _variants(new, dynamic) == _variants(old, dynamic if before else {}):
+    if _variants(new_config, dynamic) == _variants(old_config, dynamic if before else {}):
         return
-    section = version_placeholder.of_this_machine(new)["postgresql"]
+    section = version_placeholder.of_this_machine(new_config)["postgresql"]
     try:
-        problems = _problems(job, section, _variants(new, dynamic))
-        known = _problems(job, section, _variants(old, dynamic)) if problems and before else []
+        problems = _problems(job, section, _variants(new_config, dynamic))
+        old_problems = _problems(job, section, _variants(old_config, dynamic)) if problems and before else []
     except (SetupError, QueryError, OSError) as error:
         job.warn(f"The settings could not be tried: {error}")
         return
-    if not job.force and (lines := "".join(f"\n    {each}." for each in problems if each not in known)):
+    if not job.force and (lines := "".join(f"\n    {each}." for each in problems if each not in old_problems)):
         raise SetupError(f"The settings fail here. Correct {validation.FILE} or this machine, or add --force:{lines}")
     for problem in problems:
         job.warn(problem)
@@ -93,6 +94,7 @@ def parameters(config: Mapping[str, Any], dynamic: Mapping[str, Any], role: str)
 
 
 def _variants(config: Mapping[str, Any], dynamic: Mapping[str, Any]) -> list[_Variant]:
+    """Return what is to be tried for the three roles of a member, without duplicates."""
     section, found = {**mapping_at(dynamic, "postgresql"), **mapping_at(config, "postgresql")}, []
     for role in ("primary", "replica", "standby_leader"):
         tried = {name: value for name, value in parameters(config, dynamic, role).items() if re.fullmatch(_TRIED, name)}
@@ -121,7 +123,7 @@ def _try(job: Job, programs: Path, data_dir: str, variant: _Variant) -> Iterator
         yield from requirements.missing_software(local, local, given)
         logins = _create_roles(job, local)
         data, log = Path(local["host"], "data"), Path(local["host"], "restart.log")
-        _write_files(job, data, variant._replace(parameters=dict(_for_start(job, given, data_dir))))
+        _write_files(job, data, variant._replace(parameters=dict(_start_parameters(job, given, data_dir))))
         if run_as(job.user, programs / "pg_ctl", "restart", "-D", data, "-l", log).returncode:
             reason = _start_error(log.read_text(errors="replace").replace(f"{data}/", ""), variant.pg_hba)
             yield f"PostgreSQL would not start: {reason}"
@@ -153,18 +155,18 @@ def _create_roles(job: Job, local: Login) -> dict[str, Login]:
     return {"all": superuser, "replication": replication}
 
 
-def _for_start(job: Job, given: Mapping[str, str], data_dir: str) -> Iterator[tuple[str, str]]:
+def _start_parameters(job: Job, given: Mapping[str, str], data_dir: str) -> Iterator[tuple[str, str]]:
     """Yield the temporary server's parameters. Files that come with the bundle or a clone need not exist yet."""
     layout = job.record.layout
     for name, value in given.items():
         if not re.fullmatch(_STARTED_WITH, name):
             continue
         path = Path(data_dir, value)
-        cloned = path.is_relative_to(data_dir) and not os.path.exists(data_dir)
-        bundled = job.before is None and path in (layout.ca, layout.sites_ca, layout.followed_ca)
-        if not (value and name.endswith(("_file", "_dir"))):
+        comes_with_clone = path.is_relative_to(data_dir) and not os.path.exists(data_dir)
+        comes_with_bundle = job.before is None and path in (layout.ca, layout.sites_ca, layout.followed_ca)
+        if not (value and name.endswith(("_file", "_dir"))):  # The value is not a path.
             yield name, value
-        elif not (cloned or bundled):
+        elif not (comes_with_clone or comes_with_bundle):
             yield name, str(path)
 
 

@@ -108,16 +108,16 @@ def update_dcs(record: Record) -> None:
         return
     with running.open_dcs(running.read_config(record.layout)) as dcs:
         while (config := dcs.get_cluster().config) and config.valid and (patch := _patch(Dynamic(config.data), site)):
-            if dcs.set_config_value(patched(config.data, patch), config.revision):
+            if dcs.set_config_value(patched(config.data, patch), config.revision):  # It fails on a concurrent change.
                 click.echo(f"Updated {' and '.join(patch)} in the dynamic configuration for the site {site.cluster}.")
                 return
 
 
 def _patch(settings: Dynamic, site: OtherSite) -> dict[str, Any]:
-    """Return the changes. An address that the operator or a running swap has chosen is kept."""
+    """Return the changes. An address that the operator or a swap (`usual_upstream`) has chosen is kept."""
     patch: dict[str, Any] = {} if SITE_SLOT in settings.slots else {"slots": {**settings.slots, SITE_SLOT: _SLOT}}
     section = settings.standby_cluster or {}
-    hosts, wanted = {host.strip() for host in str(section.get("host")).split(",")}, set(site.hosts.split(","))
-    if hosts != wanted and hosts <= {*wanted, *site.former_hosts} and "usual_upstream" not in section:
+    followed, wanted = {host.strip() for host in str(section.get("host")).split(",")}, set(site.hosts.split(","))
+    if followed != wanted and followed <= {*wanted, *site.former_hosts} and "usual_upstream" not in section:
         patch["standby_cluster"] = {"host": site.hosts, "port": site.port}
     return patch

@@ -46,8 +46,8 @@ def request_etcd_restart(changes: Changes, layout: Layout) -> None:
 def kept_pair(bundle: Bundle, layout: Layout) -> str:
     """Return the installed certificate and key if they stay in use, because not all members trust the new CA yet."""
     key, certificate = read_text(layout.key) or "", read_text(layout.certificate) or ""
-    previous = certificates.split(bundle.ca)[1:] if bundle.plan.ca_step == "trust" else []
-    usable = any(certificates.belongs_together(certificate, key, ca) for ca in previous)
+    previous_cas = certificates.split(bundle.ca)[1:] if bundle.plan.ca_step == "trust" else []
+    usable = any(certificates.belongs_together(certificate, key, ca) for ca in previous_cas)
     return f"{certificate}\n{key}" if usable and certificates.validity(certificate)[1].timestamp() > time.time() else ""
 
 
@@ -67,7 +67,7 @@ def write_files(changes: Changes, bundle: Bundle, layout: Layout, own: Owner, sh
     if kept_pair(bundle, layout):
         return
     if key is None or not certificates.belongs_together(bundle.certificate, key, bundle.ca):
-        if key is not None and not (bundle.plan.former_cas or bundle.plan.refreshed):
+        if key is not None and not (bundle.plan.former_cas or bundle.plan.refreshed):  # Only a rebuild alters keys.
             raise SetupError(f"{layout.key} is not the key of the bundle's certificate. To replace it, delete it")
         changes.file(layout.key, bundle.key, 0o600, own)
     changes.file(layout.certificate, bundle.certificate, 0o644, shared)
@@ -77,7 +77,7 @@ def announce_etcd_restart(bundle: Bundle, layout: Layout, announce: Callable[[st
     """Return True if this machine's etcd server has to be restarted, and is healthy now."""
     if not (requested or _changes_cas(bundle, layout) or awaits_etcd_restart(layout)):
         return False
-    healthy = _healthy(bundle.plan, layout)
+    healthy = _healthy_servers(bundle.plan, layout)
     pause = ", and pause the cluster meanwhile" if _needs_pause(bundle, healthy) else ""
     announce(f"Would restart {layout.etcd_unit}{pause}.")
     return bundle.name in healthy
@@ -88,12 +88,12 @@ def _needs_pause(bundle: Bundle, healthy: list[str]) -> bool:
     return bundle.name in healthy and 2 * (len(healthy) - 1) <= len(bundle.plan.etcd_servers)
 
 
-def _healthy(plan: Plan, layout: Layout) -> list[str]:
+def _healthy_servers(plan: Plan, layout: Layout) -> list[str]:
     servers = probes.healthy_etcd_servers(plan, read_text(layout.ca) or "", layout.certificate, layout.key)
     return [server.name for server in servers]
 
 
-def _is_paused(bundle: Bundle) -> bool:
+def _all_members_paused(bundle: Bundle) -> bool:
     """Return True if all running members are paused, which also holds if none runs."""
     return all(status.paused for status in probes.statuses(bundle.plan, bundle.ca).values())
 
@@ -102,14 +102,14 @@ def restart_etcd(bundle: Bundle, layout: Layout, seconds: float, *, systemd: boo
     """Restart etcd if that is pending, and wait until it is as healthy as before."""
     if not awaits_etcd_restart(layout):
         return
-    needs_pause = was_healthy and _needs_pause(bundle, _healthy(bundle.plan, layout))
+    needs_pause = was_healthy and _needs_pause(bundle, _healthy_servers(bundle.plan, layout))
     if systemd:
         if needs_pause:
             _pause(bundle, layout, seconds)
-        paused = has_paused(layout)
+        paused = has_paused(layout)  # An interrupted command may also have paused the cluster.
         service.systemctl("restart" if paused else "try-restart", layout.etcd_unit)
         if (was_healthy or paused) and not service.wait_for(
-            lambda: bundle.name in _healthy(bundle.plan, layout), seconds
+            lambda: bundle.name in _healthy_servers(bundle.plan, layout), seconds
         ):
             note = "The cluster stays paused until you repeat the command. " if paused else ""
             raise SetupError(
@@ -135,7 +135,7 @@ def _pause(bundle: Bundle, layout: Layout, seconds: float) -> None:
             write_now(_restart_marker(layout), _PAUSED, 0o644)
             running.set_pause(dcs, True)
             click.echo("Paused the cluster, because etcd has no majority while this server restarts.")
-    if not service.wait_for(lambda: _is_paused(bundle), seconds):
+    if not service.wait_for(lambda: _all_members_paused(bundle), seconds):
         raise SetupError(f"Not all members have noticed that the cluster is paused. Run: {layout.ctl} status")
 
 
@@ -145,11 +145,11 @@ def _resume(bundle: Bundle, layout: Layout, seconds: float) -> None:
     def statuses() -> list[MemberStatus]:
         return list(probes.statuses(bundle.plan, bundle.ca).values())
 
-    def has_lock(status: MemberStatus) -> bool:
-        return status.dcs_last_seen > seen.get(status.name, 0) and not (status.unlocked or status.dcs_error)
+    def has_confirmed_lock(status: MemberStatus) -> bool:
+        return status.dcs_last_seen > dcs_seen_before.get(status.name, 0) and not (status.unlocked or status.dcs_error)
 
-    seen = {status.name: status.dcs_last_seen for status in statuses()}
-    if not service.wait_for(lambda: all(has_lock(s) for s in statuses() if s.writes_wal), seconds):
+    dcs_seen_before = {status.name: status.dcs_last_seen for status in statuses()}
+    if not service.wait_for(lambda: all(has_confirmed_lock(s) for s in statuses() if s.writes_wal), seconds):
         raise SetupError(
             f"The cluster stays paused, because its primary has not reached etcd. Run: {layout.ctl} status"
         )

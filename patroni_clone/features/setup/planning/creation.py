@@ -53,19 +53,20 @@ def create(
         plan = _as_revision_of(stored, plan, directory, force=options.force)
         check_same_repository(directory, stored, plan, supplied.repository_secrets, force=options.force)
     if stored is None and not other_machine:
-        newest = _check_first_machine(plan, options.bin_dir)
-        plan = replace(plan, version=plan.version if plan.follow else newest)
+        local_version = _check_first_machine(plan, options.bin_dir)
+        plan = replace(plan, version=plan.version if plan.follow else local_version)  # A copy keeps its version.
     elif stored is not None and stored.bin_dir != plan.bin_dir and not plan.pending_follow:
-        no_member = other_machine or (plan.witness is not None and machine.is_here(plan.witness))
-        plan = replace(plan, version=0 if no_member else machine.find_postgresql(plan.bin_dir)[1])
+        # Other programs may have another version. Only a member's machine can look it up, and 0 means unknown.
+        is_no_member = other_machine or (plan.witness is not None and machine.is_here(plan.witness))
+        plan = replace(plan, version=0 if is_no_member else machine.find_postgresql(plan.bin_dir)[1])
     if not (plan.follow or plan.source) and (stored is None or stored.locale != plan.locale):
         plan = replace(plan, locale=_choose_locale(plan, other_machine=other_machine))
     if plan.dcs == "etcd" and not other_machine:
-        view = machine.read_existing_etcd(plan, supplied.secrets or {})
-        if stored is None and (view.initialize is not None or view.members):
+        existing_keys = machine.read_existing_etcd(plan, supplied.secrets or {})
+        if stored is None and (existing_keys.initialize is not None or existing_keys.members):
             raise SetupError(f"This etcd already has a cluster named {plan.cluster}. Choose another name")
     if not write_directory(directory, stored, plan, Issuance(options.days), supplied, dry_run=options.dry_run):
-        return
+        return  # This was a dry run.
     prepare()
     if stored is None and not (plan.follow or plan.source):
         printing.say(
@@ -159,14 +160,14 @@ def _as_revision_of(stored: Plan, plan: Plan, directory: Path, *, force: bool) -
     """Return a copy of the stored plan with the options of a repeated `create`."""
     if stored.cluster != plan.cluster:
         raise SetupError(f"{directory} belongs to the cluster {stored.cluster}. Name another one with --directory")
-    added = {member.name for member in stored.members if not member.founder}
-    exists = len(added) == len(stored.members)
-    members = [replace(member, founder=not exists and member.name not in added) for member in plan.members]
-    clients_only = added - {server.name for server in stored.etcd_servers} if stored.dcs == "new-etcd" else ()
-    servers = tuple(server for server in plan.etcd_servers if server.name not in clients_only)
+    joiners = {member.name for member in stored.members if not member.founder}
+    cluster_exists = len(joiners) == len(stored.members)  # A plan without founders is that of an existing cluster.
+    members = [replace(member, founder=not cluster_exists and member.name not in joiners) for member in plan.members]
+    no_server = joiners - {server.name for server in stored.etcd_servers} if stored.dcs == "new-etcd" else ()
+    servers = tuple(server for server in plan.etcd_servers if server.name not in no_server)
     given = asdict(replace(plan, etcd_servers=servers).with_members(members))
-    chosen = (*_ALWAYS_GIVEN, *(name for name in _KEPT_IF_OMITTED if given[name]))
-    plan = replace(stored, **{name: given[name] for name in chosen})
+    replaced_fields = (*_ALWAYS_GIVEN, *(name for name in _KEPT_IF_OMITTED if given[name]))
+    plan = replace(stored, **{name: given[name] for name in replaced_fields})
     different = [name.replace("_", " ") for name, value in asdict(plan).items() if value != getattr(stored, name)]
     if different and not force:
         raise SetupError(

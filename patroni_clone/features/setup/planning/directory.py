@@ -134,9 +134,9 @@ def write_directory(
             printing.say(f"Warning: {warning}")
     installed_options = (supplied.repository_secrets or supplied.secrets or {}).get("pgbackrest")
     secrets |= pgbackrest_options.add_files(changes, directory, plan, installed_options)
-    pairs = {m.name: _certificate(changes, directory, plan, m, issuance, ca, ca_key) for m in plan.machines}
+    key_pairs = {m.name: _certificate(changes, directory, plan, m, issuance, ca, ca_key) for m in plan.machines}
     if stored is not None and (changes or plan != stored or ca != read_text(directory / CA_FILE)):
-        plan = _as_successor(stored, plan)
+        plan = _as_successor(stored, plan)  # Any change of the bundles' content makes a new revision.
 
     changes.file(directory / PLAN_FILE, encode(plan))
     gitignore.add(changes, directory, plan, secrets.get("settings", ""))
@@ -147,9 +147,9 @@ def write_directory(
         changes.remove(directory / "secrets" / "raft-old")
     if stored is not None:  # A previous CA is dropped only after the plan says so.
         changes.file(directory / CA_FILE, ca, 0o644)
-    for name, pair in pairs.items():
+    for name, pair in key_pairs.items():
         changes.file(directory / f"{name}.bundle", encode(_bundle(name, plan, ca, *pair, secrets)))
-    for member in (each for each in (stored.machines if stored else ()) if each.name not in pairs):
+    for member in (each for each in (stored.machines if stored else ()) if each.name not in key_pairs):
         changes.remove(directory / f"{member.name}.bundle")
     haproxy_file.add(changes, directory, stored, plan)
     if is_generated(service_file := directory / "pg_service.conf") or not os.path.lexists(service_file):
@@ -180,27 +180,27 @@ def _check_no_step(stored: Plan | None, plan: Plan) -> None:
 
 def _bundle(name: str, plan: Plan, ca: str, certificate: str, key: str, secrets: dict[SecretName, str]) -> Bundle:
     """Return a machine's bundle, in the oldest format that no release would install wrongly."""
-    if plan.member(name) is None:
+    if plan.member(name) is None:  # The machine is the witness.
         secrets = {secret: secrets[secret] for secret in witness_secrets(plan)}
     settings = validation.bundled(secrets)
     # With an older format, release 1.6.0 would exempt the members from the operator's rules, or stop trusting them.
-    needs_3 = (plan.own_rules_first and lookup(settings, "postgresql.pg_hba")) or any(
+    needs_format_3 = (plan.own_rules_first and lookup(settings, "postgresql.pg_hba")) or any(
         company_certificate.files(settings)
     )
-    version: Literal[1, 2, 3] = 3 if needs_3 else format_for(plan)
+    version: Literal[1, 2, 3] = 3 if needs_format_3 else format_for(plan)
     return Bundle(format=version, name=name, plan=plan, ca=ca, certificate=certificate, key=key, secrets=secrets)
 
 
 def _as_successor(stored: Plan, plan: Plan) -> Plan:
     """Return the next revision, which also lists the machines that have left."""
     voters = {*stored.former_voters, *map(stored.voter, stored.machines)} - set(map(plan.voter, plan.machines))
-    former = tuple(sorted(voters)) if plan.dcs == "raft" else ()
+    former_voters = tuple(sorted(voters)) if plan.dcs == "raft" else ()
     if plan.dcs != stored.dcs:
         plan = replace(plan, etcd_peers_by_ip=plan.dcs == "new-etcd")
-    current = {(m.name, m.host, plan.etcd_peer_host(m)) for m in plan.machines}
-    known = (*stored.former_members, *stored.machines)
-    left = tuple(m for m in known if (m.name, m.host, plan.etcd_peer_host(m)) not in current)
-    return revisions.as_successor(stored, replace(plan, former_voters=former, former_members=left))
+    staying = {(m.name, m.host, plan.etcd_peer_host(m)) for m in plan.machines}
+    all_earlier = (*stored.former_members, *stored.machines)
+    departed = tuple(m for m in all_earlier if (m.name, m.host, plan.etcd_peer_host(m)) not in staying)
+    return revisions.as_successor(stored, replace(plan, former_voters=former_voters, former_members=departed))
 
 
 def _update_other_site(directory: Path, plan: Plan, *, lost: bool) -> None:
@@ -238,15 +238,15 @@ def _ca(changes: Changes, directory: Path, plan: Plan, issuance: Issuance, *, ne
     key, ca = changes.secret(directory / _CA_KEY, certificates.new_key()), read_text(directory / CA_FILE)
     if not certificates.is_key(key) or (ca is not None and not certificates.belongs_together(ca, key, ca)):
         raise SetupError(f"{directory / _CA_KEY} or {CA_FILE} is damaged. Restore both from a backup")
-    own, *previous = certificates.split(ca or "") or [""]
+    current_ca, *previous_cas = certificates.split(ca or "") or [""]
     if ca is not None and issuance.renewal:
-        end = certificates.validity(ca)[1]
-        if end < datetime.now(UTC) + timedelta(days=issuance.days) + _CA_RESERVE:
-            printing.say(f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too.")
-            own = ""
-    ca = own or certificates.issue_ca(plan.cluster, key, len(plan.former_cas))
-    if plan.ca_step:
-        ca += issuance.previous_cas or "".join(previous)
+        expiry = certificates.validity(ca)[1]
+        if expiry < datetime.now(UTC) + timedelta(days=issuance.days) + _CA_RESERVE:
+            printing.say(f"The CA certificate expires on {expiry:%Y-%m-%d}, so it is extended too.")
+            current_ca = ""  # The CA is issued again below, with the same key and name.
+    ca = current_ca or certificates.issue_ca(plan.cluster, key, len(plan.former_cas))
+    if plan.ca_step:  # The members trust the replaced CAs until the last step.
+        ca += issuance.previous_cas or "".join(previous_cas)
     if new:
         changes.file(directory / CA_FILE, ca, 0o644)
     return ca, key
@@ -265,13 +265,13 @@ def _secrets(
         given = {"raft-old": supplied.passwords["raft-old"]}
     for name in generated_secrets(stored) if stored else ():
         _require_file(directory / name)
-    found: dict[SecretName, str] = {}
+    contents: dict[SecretName, str] = {}
     for name in generated_secrets(plan):
         if given and name in given:
-            found[name] = given[name]
+            contents[name] = given[name]
             changes.file(directory / name, given[name])
         else:
-            found[name] = changes.secret(directory / name, new_password())
+            contents[name] = changes.secret(directory / name, new_password())
     for name in get_args(SecretName) if plan.dcs == "etcd" else ():
         if name.startswith("etcd"):
             content = read_text(directory / name)
@@ -280,25 +280,25 @@ def _secrets(
                     f"{directory / name} does not match the --etcd options. To replace it, delete it first"
                 )
             if content := content or (given or {}).get(name):
-                found[name] = changes.secret(directory / name, content)
+                contents[name] = changes.secret(directory / name, content)
     for_repository = _repository_secrets(changes, directory, plan, {**(given or {}), **supplied.repository_secrets})
-    return {**found, **supplied.passwords, **for_repository}
+    return {**contents, **supplied.passwords, **for_repository}
 
 
 def _repository_secrets(
     changes: Changes, directory: Path, plan: Plan, given: Mapping[SecretName, str]
 ) -> dict[SecretName, str]:
     """Return the content of the repository's secret files. A passphrase is never lost, because backups may need it."""
-    found: dict[SecretName, str] = {}
+    contents: dict[SecretName, str] = {}
     for name in repository_secrets(plan):
         present = read_text(directory / name)
-        found[name] = given.get(name) or present or ""
-        if not found[name]:
+        contents[name] = given.get(name) or present or ""
+        if not contents[name]:
             _require_file(directory / name)
-        if name == "backup-passphrase" and present and present != found[name]:
+        if name == "backup-passphrase" and present and present != contents[name]:
             changes.secret(directory / f"{name}.before-{plan.serial + 1}", present)
-        changes.file(directory / name, found[name])
-    return found
+        changes.file(directory / name, contents[name])
+    return contents
 
 
 def _settings(changes: Changes, directory: Path, plan: Plan, text: str | None) -> dict[SecretName, str]:
@@ -330,11 +330,11 @@ def _certificate(
     key = changes.secret(key_file, certificates.new_key())
     if not certificates.is_key(key):
         raise SetupError(f"{key_file} is damaged. Restore it from {machine.CONFIG_DIR}/tls/member.key of {member.name}")
-    virtual = [plan.virtual_ip.address] if plan.virtual_ip else []
-    for_clients = () if plan.is_witness(member) else (*plan.alt_names, *virtual)
+    virtual_ip = [plan.virtual_ip.address] if plan.virtual_ip else []
+    for_clients = () if plan.is_witness(member) else (*plan.alt_names, *virtual_ip)
     hosts = (member.host, member.ip, "localhost", "127.0.0.1", *for_clients)
-    usable = certificate is not None and certificates.belongs_together(certificate, key, ca)
-    if certificate is None or issuance.renewal or not usable or not certificates.has_names(certificate, hosts):
+    fits_key_and_ca = certificate is not None and certificates.belongs_together(certificate, key, ca)
+    if certificate is None or issuance.renewal or not fits_key_and_ca or not certificates.has_names(certificate, hosts):
         certificate = certificates.issue(plan.cluster, member.name, key, hosts, issuance.days, ca=ca, ca_key=ca_key)
     changes.file(file, certificate, 0o644)
     return certificate, key

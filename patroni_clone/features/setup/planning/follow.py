@@ -38,14 +38,16 @@ _WITHOUT_VALUE = re.compile(r".*(_command|conninfo|file|director(y|ies)|_dir)")
 
 @dataclass(frozen=True)
 class _Move:
+    """What was read from the source for the *move*, which takes its databases and settings to the new cluster."""
+
     plan: Plan
     settings: Mapping[str, str]
     """The source's current value of every parameter."""
-    carried: dict[str, str]
+    carried: dict[str, str]  # These parameters go into settings.yml.
     omitted: dict[str, list[str]]
     """The parameters that are not carried over, with most of their values, by reason."""
     rules: access.Access
-    left_behind: list[str]
+    left_behind: list[str]  # These are warnings about what the cluster does not take over.
 
 
 def create(conninfo: str, directory: Path, plan: Plan, supplied: Supplied, options: creation.CreateOptions) -> None:
@@ -113,8 +115,8 @@ def _examine(login: Login, plan: Plan, stored: Plan | None) -> _Move:
     carried, omitted = parameters.divide(configured, plan)
     for reason, names in omitted.items():
         omitted[reason] = [name if _WITHOUT_VALUE.fullmatch(name) else f"{name}='{configured[name]}'" for name in names]
-    if pending := parameters.pending(login):
-        omitted["changed in the source's files, but not in effect"] = pending
+    if not_in_effect := parameters.pending(login):
+        omitted["changed in the source's files, but not in effect"] = not_in_effect
     return _Move(plan, settings, carried, omitted, access.read(login, plan), left_behind(login, slot))
 
 
@@ -156,24 +158,24 @@ def _ca(login: Login) -> str:
     path = login.get("sslrootcert") or Path("~/.postgresql/root.crt").expanduser()
     if path == "system":
         path = ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
-    if login["sslmode"] in ("disable", "allow", "prefer"):
+    if login["sslmode"] in ("disable", "allow", "prefer"):  # These modes do not demand a verified server.
         return ""
     ca = "".join(certificates.split(read_text(Path(path)) or ""))  # The file may also contain a private key.
-    if not ca and login["sslmode"] != "require":
+    if not ca and login["sslmode"] != "require":  # With require, libpq verifies only if it has a CA.
         raise SetupError(f"{path} has no certificates for the members. Name a CA file in --follow, as sslrootcert=FILE")
     return ca
 
 
 def _settings_file(move: _Move, directory: Path, *, repeated: bool) -> str | None:
     """Return the text of settings.yml, in which the operator's own settings take precedence, or None to keep it."""
-    own = validation.parse(validation.read(directory, move.plan)).data
-    if own and repeated:
+    existing = validation.parse(validation.read(directory, move.plan)).data
+    if existing and repeated:
         return None
     rules = {
-        name: [*(lookup(own, f"postgresql.{name}") or ()), *carried] or None
+        name: [*(lookup(existing, f"postgresql.{name}") or ()), *carried] or None
         for name, carried in (("pg_hba", move.rules.pg_hba), ("pg_ident", move.rules.pg_ident))
     }
-    settings = patched(patched({"postgresql": {"parameters_default": move.carried}}, own), {"postgresql": rules})
+    settings = patched(patched({"postgresql": {"parameters_default": move.carried}}, existing), {"postgresql": rules})
     content = merging.without_empty(settings)
     return MOVE_HEADER + yaml.safe_dump(content, sort_keys=False, width=1000) if content else None
 

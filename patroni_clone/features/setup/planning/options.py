@@ -113,7 +113,7 @@ def _read(path: str) -> str:
 
 
 def _ask(question: str, parse: Callable[[str], object], default: str | None = None) -> str:
-    """Repeat a question until `parse` accepts the answer. An empty answer is not parsed."""
+    """Repeat a question until `parse` accepts the answer. An empty answer is not parsed if there is a default."""
     while True:
         answer = str(click.prompt(question, default=default, show_default=bool(default))).strip()
         try:
@@ -132,7 +132,7 @@ def ask(given: Mapping[str, Any]) -> dict[str, Any]:
     )
     click.echo("Enter each member as NAME=ADDRESS, for example db1=10.0.0.1. An empty line ends the list.")
     members: list[str] = []
-    while answer := _ask(f"Member {len(members) + 1}", plans.parse_member, "" if members else None):
+    while answer := _ask(f"Member {len(members) + 1}", plans.parse_member, "" if members else None):  # One is required.
         members.append(answer)
     options["members"] = members
     if not options["dcs"] and not options["etcd_url"]:

@@ -54,11 +54,11 @@ def check_installed(bundle: Bundle, skip: Collection[str], seconds: float) -> No
     """Wait until the members have taken the step of this bundle. Raises SetupError."""
     obstacles: list[str] = []
 
-    def ready() -> bool:
+    def poll_obstacles() -> bool:
         obstacles[:] = _obstacles(bundle, skip)
         return not obstacles
 
-    if not wait_for(ready, seconds):
+    if not wait_for(poll_obstacles, seconds):
         lines = "".join(f"\n  {line}" for line in obstacles)
         raise SetupError(
             f"The next step would cut off these members:{lines}\nCorrect that, and repeat the command. To go on "
@@ -69,32 +69,32 @@ def check_installed(bundle: Bundle, skip: Collection[str], seconds: float) -> No
 def _obstacles(bundle: Bundle, skip: Collection[str]) -> list[str]:
     """Return a sentence for each member that is not ready for the next step."""
     plan = bundle.plan
-    statuses = probes.statuses(plan, bundle.ca)
-    etcd: Collection[Member] = plan.etcd_servers
-    voters: Collection[Member] = plan.members
+    statuses = probes.statuses(plan, bundle.ca)  # A DCS server is probed only if this step affects it.
+    ready_etcd_servers: Collection[Member] = plan.etcd_servers
+    accepting: Collection[Member] = plan.members
     if plan.ca_step == "trust" and plan.etcd_servers:
-        etcd = _healthy_etcd_servers(bundle, bundle.ca)
+        ready_etcd_servers = _healthy_etcd_servers(bundle, bundle.ca)
     if plan.raft_step == "accept":
-        voters = probes.voters_that_accept(plan, bundle.secrets["raft"].strip(), bundle.secrets["raft-old"].strip())
-    found = []
+        accepting = probes.voters_that_accept(plan, bundle.secrets["raft"].strip(), bundle.secrets["raft-old"].strip())
+    reasons = []
     for member in plan.members:
         status = statuses.get(member)
         if status is None:
             if member.name not in skip:
-                found.append(f"The REST API of {member.name} does not answer.")
+                reasons.append(f"The REST API of {member.name} does not answer.")
         elif status.tags.get(STEP_TAG) != step_label(plan):
-            found.append(f"{member.name} has not installed the current {member.name}.bundle.")
-        elif member.name in skip:
+            reasons.append(f"{member.name} has not installed the current {member.name}.bundle.")
+        elif member.name in skip:  # A skipped member that responds must have the bundle, but needs nothing else.
             continue
         elif plan.pending_follow and not status.has_wal:
-            found.append(f"{member.name} does not run a copy of the source yet.")
-        elif plan.runs_etcd(member) and member.name not in {server.name for server in etcd}:
-            found.append(f"The etcd server of {member.name} is down, or was not restarted with the new CA.")
-        elif member not in voters:
-            found.append(f"{member.name} does not accept the new raft password. Its daemon may be an older version.")
+            reasons.append(f"{member.name} does not run a copy of the source yet.")
+        elif plan.runs_etcd(member) and member.name not in {server.name for server in ready_etcd_servers}:
+            reasons.append(f"The etcd server of {member.name} is down, or was not restarted with the new CA.")
+        elif member not in accepting:
+            reasons.append(f"{member.name} does not accept the new raft password. Its daemon may be an older version.")
     if plan.witness and plan.witness.name not in skip and not _witness_has_taken_step(bundle):
-        found.append(f"The witness {plan.witness.name} is down, or has not installed its current bundle.")
-    return found
+        reasons.append(f"The witness {plan.witness.name} is down, or has not installed its current bundle.")
+    return reasons
 
 
 def _healthy_etcd_servers(bundle: Bundle, ca: str) -> list[Member]:

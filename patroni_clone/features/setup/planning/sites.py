@@ -1,4 +1,6 @@
-"""`patronictl setup create --follow DIRECTORY`, `link` and `unlink`: create, reconnect or detach a second site."""
+"""`patronictl setup create --follow DIRECTORY`, `link` and `unlink`: create, reconnect or detach a second site.
+
+The second site is a standby cluster with its own setup directory. `first` is the plan of the site it follows."""
 
 from __future__ import annotations
 
@@ -43,7 +45,7 @@ def create(
     check(plan)
     version, dynamic = _read_running(first, first_directory)
     secrets = dict(supplied.repository_secrets)
-    if plan.repository is None:
+    if plan.repository is None:  # The second site shares the first one's repository, so it needs those secrets.
         names = repository_secrets(replace(first, source=None))
         secrets |= {name: link.read_file(first_directory / "secrets" / name) for name in names}
     plan = _inherit(replace(plan, version=version), first, dynamic, given)
@@ -53,16 +55,16 @@ def create(
     _show_inherited(plan, first, settings=bool(settings))
     _warn_of_pgbackrest_options(first_directory, directory)
 
-    def update_first() -> None:
+    def update_first_site() -> None:
         linked = link.updated(first, first_directory, require_plan(directory), directory)[0]
         write_directory(first_directory, first, linked, supplied=Supplied(from_other_site=True))
         printing.add_step("install", f"Make {first.cluster} admit the new site:", link.apply_command(first_directory))
 
-    files = {**(supplied.secrets or {}), **link.shared_passwords(first_directory)}
-    supplied = Supplied(secrets=files, repository_secrets=secrets, settings=settings)
-    creation.create(directory, plan, supplied, options, update_first)
+    site_secrets = {**(supplied.secrets or {}), **link.shared_passwords(first_directory)}
+    supplied = Supplied(secrets=site_secrets, repository_secrets=secrets, settings=settings)
+    creation.create(directory, plan, supplied, options, update_first_site)
     if not options.dry_run:
-        own, other = (shlex.quote(str(each / link.CTL_FILE)) for each in (directory, first_directory))
+        second_ctl, first_ctl = (shlex.quote(str(each / link.CTL_FILE)) for each in (directory, first_directory))
         roots = dict.fromkeys(
             validation.company_root(d) or str(directory / link.BOTH_CAS) for d in (directory, first_directory)
         )
@@ -70,7 +72,7 @@ def create(
         printing.add_step(
             "connect",
             f"{plan.cluster} is read-only. Whenever it should take over the writes, run:",
-            f"patronictl -c {own} swap-cluster --with {other}",
+            f"patronictl -c {second_ctl} swap-cluster --with {first_ctl}",
         )
 
 

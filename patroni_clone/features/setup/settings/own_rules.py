@@ -1,4 +1,8 @@
-"""Applies the operator's rules of pg_hba to connections from the members, without disturbing the cluster's own."""
+"""Applies the operator's rules of pg_hba to connections from the members, without disturbing the cluster's own.
+
+`own` means the operator's rules in settings.yml. A *password rule* is one that a password satisfies. Any other rule,
+such as `reject` or `ldap`, is a *refusal*, because the pooler can present only a password. The pooler connects from a
+member's address, so the password rules that precede a refusal are repeated for the members' addresses."""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ class _Rule(NamedTuple):
     users: str
     address: str
     method: str
-    by_password: bool
+    by_password: bool  # This is a password rule, which also means that it has no options.
     text: str
     """The operator's rule without its options, which can contain a password."""
 
@@ -64,7 +68,7 @@ def _parse(line: object) -> _Rule | None:
     """Return the fields of a rule that can match a TLS connection."""
     words = fields(str(line))
     text = " ".join(takewhile(lambda word: "=" not in word, words))
-    if len(words) > 5 and is_ip(words[3]) and is_ip(words[4]):
+    if len(words) > 5 and is_ip(words[3]) and is_ip(words[4]):  # The address has a separate netmask.
         mask = ip_address(words[4])  # Python reads an IPv6 mask only as a length.
         words[3:5] = [f"{words[3]}/{mask if mask.version == 4 else int(mask).bit_count()}"]
     if len(words) < 5 or words[0] not in ("host", "hostssl", "hostnogssenc"):
@@ -98,11 +102,13 @@ def _with_pooler(own: Sequence[Any], plan: Plan) -> list[Any]:
 
 
 def _copies_before(rule: _Rule, earlier: Sequence[_Rule], plan: Plan) -> Iterator[_Rule]:
+    """Yield the copies of `earlier` rules to insert before `rule`, if that could refuse a member's pooler."""
     if rule.by_password or not rule.may_match_a_member(plan):
         return
     for each in _repeated_before(rule, earlier):
-        stays_whole = not each.by_password and any(map(_PATTERN.match, items(f"{each.databases},{rule.databases}")))
-        if databases := each.databases if stays_whole else _common_databases(each, rule):
+        # A pattern cannot be intersected, so a copy that rejects keeps all its databases, which admits no extra client.
+        keeps_databases = not each.by_password and any(map(_PATTERN.match, items(f"{each.databases},{rule.databases}")))
+        if databases := each.databases if keeps_databases else _common_databases(each, rule):
             for address in configuration.member_addresses(plan):
                 yield each._replace(databases=databases, address=address)
 
@@ -189,21 +195,21 @@ def _lockouts(own: Sequence[_Rule], plan: Plan) -> Iterator[tuple[_Rule, _Rule]]
     """Yield pairs of a rule that admits a client to the pooler, and the rule that then refuses the pooler.
 
     Entries are compared as written, because only the server knows a group's members and a host name's address."""
-    installed = list(filter(None, map(_parse, configuration.rules_for_own_roles(plan))))
+    on_server = list(filter(None, map(_parse, configuration.rules_for_own_roles(plan))))
     for number, rule in enumerate(own):
-        installed += [*_copies_before(rule, own[:number], plan), rule]
-    addresses = {rule.address for rule in own if rule.by_password}
-    general = (_parse(f"hostssl all all {each} scram-sha-256") for each in plan.clients if each not in addresses)
-    rules = [*own, *filter(None, general)]
-    for number, rule in enumerate(rules):
+        on_server += [*_copies_before(rule, own[:number], plan), rule]
+    own_networks = {rule.address for rule in own if rule.by_password}
+    general = (_parse(f"hostssl all all {each} scram-sha-256") for each in plan.clients if each not in own_networks)
+    on_pooler = [*own, *filter(None, general)]
+    for number, rule in enumerate(on_pooler):
         if not rule.admits_to_pooler or rule.address == "samenet":  # Those clients share the members' network.
             continue
-        earlier = [each for each in rules[:number] if each.address in _EVERYWHERE or each.covers_network_of(rule)]
+        ahead = [each for each in on_pooler[:number] if each.address in _EVERYWHERE or each.covers_network_of(rule)]
         for login, member in product(_contested_logins(rule, own), configuration.member_addresses(plan)):
-            if not any(each.names(*login) for each in earlier):
-                first = next((each for each in installed if each.names(*login) and each.matches_member(member)), None)
-                if first and not first.by_password:
-                    yield rule, first
+            if not any(each.names(*login) for each in ahead):
+                match = next((each for each in on_server if each.names(*login) and each.matches_member(member)), None)
+                if match and not match.by_password:
+                    yield rule, match
 
 
 def _contested_logins(rule: _Rule, own: Sequence[_Rule]) -> list[tuple[str, str]]:
@@ -212,7 +218,7 @@ def _contested_logins(rule: _Rule, own: Sequence[_Rule]) -> list[tuple[str, str]
     A rule for all roles is not meant for a refused group, or for a role that has a method such as LDAP."""
     logins: set[tuple[str, str]] = set()
     for refusal in (each for each in own if not each.by_password):
-        rejected = [name for name in items(refusal.users) if refusal.method == "reject" and not name.startswith("+")]
-        pairs = product(items(_common_databases(rule, refusal)), [*items(rule.users), *rejected])
+        refused = [name for name in items(refusal.users) if refusal.method == "reject" and not name.startswith("+")]
+        pairs = product(items(_common_databases(rule, refusal)), [*items(rule.users), *refused])
         logins.update(login for login in pairs if rule.names(*login) and refusal.names(*login))
     return sorted(logins)

@@ -28,7 +28,7 @@ from .merging import combine, leaves, without_empty
 FILE = "settings.yml"
 
 _ANY_MACHINE = configuration.Layout("/etc/patroni", "/var/lib/postgresql", "/usr/bin", "/run/postgresql", "postgres")
-_OVERRIDABLE = (
+_OVERRIDABLE = (  # The operator may set these keys although setup generates them.
     "log",
     "journal_dir",
     "postgresql.pg_hba",
@@ -127,10 +127,10 @@ def check_machine(text: str, generated: Mapping[str, Any], plan: Plan) -> list[s
         config = version_placeholder.of_this_machine(combine(generated, document.data, plan))
     except ConfigError as problem:
         raise SetupError(str(problem)) from None
-    paths = dict(leaves(document.data))
-    offline = {name: section for name, section in config.items() if name not in DCS_NAMES}
-    found = [*content.findings(config), *machine.findings(offline, (), ports=False)]
-    found = [finding for finding in found if _is_within(finding.path, paths)]
+    operator_keys = dict(leaves(document.data))
+    without_dcs = {name: section for name, section in config.items() if name not in DCS_NAMES}
+    found = [*content.findings(config), *machine.findings(without_dcs, (), ports=False)]
+    found = [finding for finding in found if _is_within(finding.path, operator_keys)]
     _refuse((finding for finding in found if finding.level == "error"), document)
     return [_line(finding, document) for finding in found]
 
@@ -159,8 +159,8 @@ def _unknown_methods(config: Mapping[str, Any]) -> Iterator[Finding]:
     for number, rule in enumerate(rules if isinstance(rules, list) else ()):
         fields = [field.strip('"') for field in re.findall(r'(?:"[^"]*"|,\s*|[^\s"#])+|#.*', str(rule))]
         if len(fields) > 3 and fields[0].startswith(("local", "host")):
-            column = 3 if fields[0] == "local" else 5 if is_address(fields[3]) else 4
-            if not set(fields[column : column + 1]) & set(_METHODS):
+            method_index = 3 if fields[0] == "local" else 5 if is_address(fields[3]) else 4  # 5 allows for a netmask.
+            if not set(fields[method_index : method_index + 1]) & set(_METHODS):
                 hint = f"use one of {', '.join(_METHODS)}"
                 yield error(f"postgresql.pg_hba.{number}", rule, "has no known authentication method", hint)
 
@@ -170,6 +170,7 @@ def _line(finding: Finding, document: Document) -> str:
 
 
 def _refuse(findings: Iterable[Finding], document: Document) -> None:
+    """Raise SetupError if there are findings. It lists the first finding for each key."""
     first: dict[str, Finding] = {}
     for finding in findings:
         first.setdefault(finding.path, finding)

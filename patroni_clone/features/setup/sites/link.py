@@ -43,13 +43,13 @@ def is_linked(plan: Plan, other: Plan, other_directory: Path) -> bool:
     """Return True if the other site of `plan` is the cluster in `other_directory`, not merely one of that name."""
     if plan.other_site is None or plan.other_site.cluster != other.cluster:
         return False
-    present = map(certificates.ca_identity, certificates.split(read_file(other_directory / "ca.pem")))
-    return certificates.ca_identity(plan.other_site.ca) in (*present, *other.former_cas)
+    present_cas = map(certificates.ca_identity, certificates.split(read_file(other_directory / "ca.pem")))
+    return certificates.ca_identity(plan.other_site.ca) in (*present_cas, *other.former_cas)
 
 
 def updated(plan: Plan, directory: Path, other: Plan, other_directory: Path) -> tuple[Plan, dict[SecretName, str]]:
     """Return `plan` with the present state of the other site, and that site's passwords unless they are older."""
-    own, theirs = (each.other_site.password_changes if each.other_site else 0 for each in (plan, other))
+    own_changes, their_changes = (each.other_site.password_changes if each.other_site else 0 for each in (plan, other))
     site = OtherSite(
         cluster=other.cluster,
         directory=os.path.relpath(other_directory, directory),
@@ -57,13 +57,13 @@ def updated(plan: Plan, directory: Path, other: Plan, other_directory: Path) -> 
         port=other.ports.postgresql,
         ca=read_file(other_directory / "ca.pem"),
         former_hosts=tuple(member.host for member in other.former_members),
-        password_changes=max(own, theirs),
+        password_changes=max(own_changes, their_changes),
     )
     if other.pending_follow:  # This is the first site, whose empty machines must never run initdb again.
         plan = plan.of_existing_cluster()
     follow = replace(plan.pending_follow, host=site.hosts) if plan.pending_follow else plan.follow
     linked, passwords = replace(plan, other_site=site, follow=follow), shared_passwords(other_directory)
-    if plan.other_site is None or theirs < own or passwords == shared_passwords(directory):
+    if plan.other_site is None or their_changes < own_changes or passwords == shared_passwords(directory):
         return linked, {}
     return replace(linked, password_serial=plan.password_serial + 1), passwords
 

@@ -37,7 +37,7 @@ from .base import Service
 
 
 class Daemon(Service):
-    """The daemon, which also runs the member's raft voter. Its unit comes from the package."""
+    """The daemon, with the member's raft voter. Its unit comes from the package. `Service` explains the methods."""
 
     unit = DAEMON
 
@@ -140,16 +140,16 @@ def _write_config(changes: Changes, bundle: Bundle, before: Record | None, recor
     text = read_text(path)
     if before is not None and text is not None:
         current = parse_config(text, path)
-        previous = settings.previous_config(before, current)
+        as_written = settings.previous_config(before, current)
         generated = settings.updated_config(bundle, before, record, current)
         hba.show_installed(current, generated, before.plan, record.plan)
         if generated == current:
             return
         backup = path.with_name(f"{path.name}.before-{record.plan.serial}")
-        reformatted = text != configuration.as_yaml(current)
-        if reformatted or current != previous:  # Other values may also be the defaults of an earlier release.
+        hand_edited = text != configuration.as_yaml(current)
+        if hand_edited or current != as_written:  # Other values may also be the defaults of an earlier release.
             changes.secret(backup, text)
-        if reformatted:
+        if hand_edited:
             click.echo(f"Your settings in {path} are kept, but not your comments. {backup.name} has the previous text.")
     changes.file(path, configuration.as_yaml(generated), 0o640, owner)
 
@@ -163,8 +163,8 @@ def _reload(job: Job) -> None:
         service.reload(plan, member, layout, job.timeout)
         return
     has_primary = any(map(is_primary, probes.statuses(plan, bundle.ca).values()))
-    locked_out = has_primary and (plan.password_serial or plan.former_cas)
-    if job.systemd and (locked_out or service.presents_expired_certificate(plan, member)):
+    may_be_locked_out = has_primary and (plan.password_serial or plan.former_cas)  # Passwords or the CA have changed.
+    if job.systemd and (may_be_locked_out or service.presents_expired_certificate(plan, member)):
         service.systemctl("restart", "--no-block", layout.unit)
         click.echo(f"Restarted {layout.unit}, which was still waiting for the DCS with its previous credentials.")
         if has_primary and job.settle:
@@ -175,12 +175,13 @@ def _reload(job: Job) -> None:
 
 
 def _start(job: Job) -> None:
-    bundle, plan, layout, new = job.bundle, job.bundle.plan, job.record.layout, job.before is None
-    options = () if new and not layout.dcs_dir else ("--ignore-listen-port",)
-    incomplete = plan.dcs == "new-etcd" and (
-        job.new_dcs or (new and not any(status.has_wal for status in probes.statuses(plan, bundle.ca).values()))
+    bundle, plan, layout, is_new = job.bundle, job.bundle.plan, job.record.layout, job.before is None
+    # Only on a new machine must all ports be free. `dcs_dir` marks a former witness, whose server still has its port.
+    options = () if is_new and not layout.dcs_dir else ("--ignore-listen-port",)
+    etcd_incomplete = plan.dcs == "new-etcd" and (
+        job.new_dcs or (is_new and not any(status.has_wal for status in probes.statuses(plan, bundle.ca).values()))
     )
-    service.validate(layout, job.user, *options, etcd_incomplete=incomplete)
+    service.validate(layout, job.user, *options, etcd_incomplete=etcd_incomplete)
     with suppress(SetupError):  # It fails for a unit that has never run.
         service.systemctl("reset-failed", layout.unit)
     witness.retire_voter(layout)
@@ -191,9 +192,9 @@ def _start(job: Job) -> None:
 
 def _show_manual_start(job: Job) -> None:
     layout, user = job.record.layout, job.user
-    new = job.before is None and not layout.dcs_dir  # The server of a former witness still has its port.
+    is_new = job.before is None and not layout.dcs_dir  # The server of a former witness still has its port.
     etcd = job.bundle.plan.runs_etcd(job.bundle.member)  # The checks of this machine would find no etcd yet.
-    service.validate(layout, user, *(("--other-machine",) if etcd else () if new else ("--ignore-listen-port",)))
+    service.validate(layout, user, *(("--other-machine",) if etcd else () if is_new else ("--ignore-listen-port",)))
     commands = [*([f"etcd --config-file {layout.etcd_file}"] if etcd else []), f"patroni {layout.config_file}"]
     note = "If this etcd server joins a running cluster, then repeat this command to give the server a vote."
     printing.add_step("install", f"Start the member as {user.pw_name}:", *commands, note=note if etcd else "")
@@ -201,16 +202,16 @@ def _show_manual_start(job: Job) -> None:
 
 def _settle(job: Job) -> None:
     """Do what needs a running daemon, and wait for a member that this command has started."""
-    plan, member, layout, started = job.record.plan, job.record.member, job.record.layout, not job.running
+    plan, member, layout, just_started = job.record.plan, job.record.member, job.record.layout, not job.running
     if job.new_cluster:
         founding.create_cluster(plan, member, layout, job.timeout)
-    elif started and (reason := service.reason_to_wait(plan, member, layout)):
+    elif just_started and (reason := service.reason_to_wait(plan, member, layout)):
         printing.add_step("install", f"{reason}.")
         return
-    if (started or job.new_cluster) and (reason := pgbackrest_file.reason_to_wait(job.record, job.user)):
+    if (just_started or job.new_cluster) and (reason := pgbackrest_file.reason_to_wait(job.record, job.user)):
         printing.add_step("afterwards", reason)
         return
-    if started:
+    if just_started:
         service.await_member(plan, member, layout, job.timeout)
     update_dcs(job.record, job.etcd, job.timeout)
 

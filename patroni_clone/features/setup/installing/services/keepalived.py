@@ -63,7 +63,7 @@ vrrp_instance primary_{router_id} {{
     }}
 }}
 """
-_GRACE_SECONDS = 60
+_GRACE_SECONDS = 60  # A paused primary keeps the address for this long while its daemon does not respond.
 _CHECK = """
 # Exits with 0 if this machine should have the virtual IP address.
 # The requests skip verification, so that an expired certificate does not remove the address.
@@ -127,12 +127,12 @@ WantedBy=multi-user.target
 """
 
 
-def _check_file(layout: Layout) -> Path:
+def _script_path(layout: Layout) -> Path:
     return Path(layout.config_dir, "keepalived-check.sh")
 
 
 class Keepalived(Service):
-    """The Keepalived of this cluster."""
+    """The Keepalived of this cluster. `Service` explains when each method is called."""
 
     unit = KEEPALIVED
 
@@ -141,21 +141,21 @@ class Keepalived(Service):
         config = layout.keepalived_file
         if job.systemd and _needs_restart(plan):
             job.announce("Would restart PostgreSQL, so that it listens on the virtual IP address.")
-        if address := _held_address(plan):
+        if address := _managed_address(plan):
             _find_program("keepalived")
             _find_program("curl")
             _address_line(job.bundle.member, address)
-            if address not in (read_text(config) or "").replace("/", " ").split():
+            if address not in (read_text(config) or "").replace("/", " ").split():  # The address is new here.
                 _check_unused(job.bundle, address)
         elif is_generated(config):
             job.announce(f"Would stop {layout.keepalived_unit}, and remove {config}.")
 
     def add_unit(self, changes: Changes) -> None:
         plan, member, layout = self._job.bundle.plan, self._job.bundle.member, self._job.record.layout
-        if not (address := _held_address(plan)):
+        if not (address := _managed_address(plan)):
             return
         files = {
-            _check_file(layout): _check_script(plan, member, layout),
+            _script_path(layout): _check_script(plan, member, layout),
             layout.keepalived_file: _configuration(plan, member, layout, address),
         }
         if self._job.systemd:
@@ -178,7 +178,7 @@ class Keepalived(Service):
         return "Keepalived is not running" if _is_stopped(record.layout) else None
 
 
-def _held_address(plan: Plan) -> str | None:
+def _managed_address(plan: Plan) -> str | None:
     """Return the virtual IP address if Keepalived is to manage it."""
     return plan.virtual_ip.address if plan.virtual_ip and plan.virtual_ip.keepalived else None
 
@@ -206,11 +206,11 @@ def _address_line(member: Member, address: str) -> str:
     The address must not become the source of the member's own connections, because pg_hba admits only the member's
     address for replication. It is therefore a secondary address in IPv4, and a deprecated one in IPv6."""
     ip = ipaddress.ip_address(address)
-    subnets = {own.network: name for name, own in _local_addresses() if not (own.is_loopback or own.ip == ip)}
-    for subnet in sorted(subnets, key=lambda subnet: -subnet.prefixlen):
+    devices = {local.network: name for name, local in _local_addresses() if not (local.is_loopback or local.ip == ip)}
+    for subnet in sorted(devices, key=lambda subnet: -subnet.prefixlen):  # The smallest comes first.
         if ip in subnet and ip not in (subnet.network_address, subnet.broadcast_address):
-            return f"{ip}/{subnet.prefixlen} dev {subnets[subnet]}" + (" preferred_lft 0" if ip.version == 6 else "")
-    names = ", ".join(str(subnet) for subnet in subnets if subnet.version == ip.version)
+            return f"{ip}/{subnet.prefixlen} dev {devices[subnet]}" + (" preferred_lft 0" if ip.version == 6 else "")
+    names = ", ".join(str(subnet) for subnet in devices if subnet.version == ip.version)
     raise SetupError(
         f"The virtual IP address {address} is not a host address in a subnet of {member.name} ({names}). Choose one "
         "from a subnet that all members share, with: patronictl setup set-virtual-ip"
@@ -222,9 +222,9 @@ def _configuration(plan: Plan, member: Member, layout: Layout, address: str) -> 
     peers = "".join(f"        {other.ip}\n" for other in plan.others(member))
     return _CONFIG.format(
         layout=layout,
-        check=_check_file(layout),
+        check=_script_path(layout),
         interface=next(name for name, own in _local_addresses() if str(own.ip) == member.ip),
-        router_id=ipaddress.ip_address(address).packed[-1] or 255,
+        router_id=ipaddress.ip_address(address).packed[-1] or 255,  # A VRRP router ID must not be 0.
         unicast=peers and f"    unicast_src_ip {member.ip}\n    unicast_peer {{\n{peers}    }}\n",
         address=_address_line(member, address),
     )
@@ -262,7 +262,7 @@ def _activate(job: Job) -> None:
             printing.add_step(
                 "afterwards", f"For the virtual IP address, run: {layout.ctl} restart {plan.cluster} {member.name}"
             )
-    if (address := _held_address(plan)) is None:
+    if (address := _managed_address(plan)) is None:
         _remove(layout, systemd=job.systemd)
         return
     if not job.systemd:
@@ -275,6 +275,7 @@ def _activate(job: Job) -> None:
     service.systemctl("reload-or-restart", unit)
 
     def is_ready() -> bool:
+        """Return True if Keepalived runs and, on a primary with the generated configuration, has the address."""
         if service.state_of(unit) != "running":
             return False
         primary = running.is_primary(running.status(plan, member, layout))
@@ -320,9 +321,9 @@ def _restart_postgresql(plan: Plan, member: Member, layout: Layout, seconds: flo
 def _remove(layout: Layout, *, systemd: bool) -> None:
     """Stop the cluster's Keepalived, which releases the address, and remove the generated files."""
     files = list(
-        filter(is_generated, (service.UNITS / layout.keepalived_unit, layout.keepalived_file, _check_file(layout)))
+        filter(is_generated, (service.UNITS / layout.keepalived_unit, layout.keepalived_file, _script_path(layout)))
     )
-    if files in ([], [_check_file(layout)]):  # The operator's own configuration may use the script.
+    if files in ([], [_script_path(layout)]):  # The operator's own configuration may use the script.
         return
     if not systemd:
         printing.add_step(

@@ -26,7 +26,7 @@ _PACKAGED_FILE = Path("/etc/pgbouncer/pgbouncer.ini")
 
 
 class PgBouncer(Service):
-    """The PgBouncer of this cluster."""
+    """The PgBouncer of this cluster. `Service` explains when each method is called."""
 
     unit = PGBOUNCER
 
@@ -120,11 +120,11 @@ def _check_packaged_pooler(ip: str, port: int) -> None:
 
 def _remove(layout: Layout, *, systemd: bool) -> None:
     """Stop the cluster's PgBouncer if there is one, and remove the generated files."""
-    users, unit = layout.secret("pgbouncer"), service.UNITS / layout.pooler_unit
-    if not users.exists():
+    auth_file, unit = layout.secret("pgbouncer"), service.UNITS / layout.pooler_unit
+    if not auth_file.exists():
         return
     changes = Changes()
-    for path in (*filter(is_generated, (unit, layout.pooler_file, layout.pooler_template)), users):
+    for path in (*filter(is_generated, (unit, layout.pooler_file, layout.pooler_template)), auth_file):
         changes.remove(path)
     if not systemd:
         printing.add_step("afterwards", "Stop the PgBouncer of this cluster.")

@@ -35,7 +35,7 @@ class Witness(Service):
         if not job.running:
             if job.start and not service.is_available():
                 raise SetupError("Starting the witness needs root and systemd. To write only the files, add --no-start")
-            if job.new_dcs and not job.start:
+            if job.new_dcs and not job.start:  # The bundle is from `recover` or `move-to-etcd`.
                 raise SetupError(
                     "This bundle changes the DCS, so this command must stop the former server. Omit --no-start"
                 )
@@ -175,9 +175,9 @@ def has_vote(record: Record) -> bool:
     from .....dcs.raft.survey import survey
 
     settings = RaftSettings.parse(running.read_config(layout)["raft"])
-    found = survey(settings.as_observer())
-    own = found.answers.get(settings.self_addr or "")
-    return own is not None and own.address in found.voters and own.has_leader and not own.lacks_state
+    voters = survey(settings.as_observer())
+    answer = voters.answers.get(settings.self_addr or "")
+    return answer is not None and answer.address in voters.voters and answer.has_leader and not answer.lacks_state
 
 
 def await_vote(record: Record, seconds: float) -> None:
@@ -195,18 +195,18 @@ def await_vote(record: Record, seconds: float) -> None:
 
 def check_voter_restart(layout: Layout, warn: Callable[[str], None], *, force: bool) -> None:
     """Check that raft keeps its majority while the daemon replaces the voter of a witness. Raises SetupError."""
-    section = running.read_config(layout).get("raft") if layout.dcs_dir and layout.config_file.exists() else None
-    if not section:
+    raft_section = running.read_config(layout).get("raft") if layout.dcs_dir and layout.config_file.exists() else None
+    if not raft_section:  # The machine was no witness, which `dcs_dir` shows, or the DCS is not raft.
         return
     from .....dcs.raft.settings import RaftSettings
     from .....dcs.raft.survey import Survey, survey
 
-    settings = RaftSettings.parse(section)
+    settings = RaftSettings.parse(raft_section)
     found = survey(settings.as_observer())
-    others = Survey({address: answer for address, answer in found.answers.items() if address != settings.self_addr})
-    if others.has_majority() or not found.has_majority():
+    the_rest = Survey({address: answer for address, answer in found.answers.items() if address != settings.self_addr})
+    if the_rest.has_majority() or not found.has_majority():  # The restart costs no majority.
         return
-    absent = [*found.missing, *(address for address, answer in others.answers.items() if answer.lacks_state)]
+    absent = [*found.missing, *(address for address, answer in the_rest.answers.items() if answer.lacks_state)]
     text = (
         f"The witness's voter must restart, but {', '.join(absent)} cannot vote. Raft has no majority meanwhile, so "
         "the primary may stop accepting writes"
