@@ -1,4 +1,4 @@
-"""The checks of "Before you begin" in docs/migration.md. They do no I/O."""
+"""The checks of "Before you begin" in docs/migration.md. They do no I/O, and `CHECKLIST` at the end lists them."""
 
 from __future__ import annotations
 
@@ -181,23 +181,23 @@ def _backup(facts: Facts) -> _Results:
 def _configuration(facts: Facts) -> _Results:
     if facts.members:
         yield from configuration(facts.cluster, citus=bool(facts.config.get("citus")))
-    for finding in facts.departures:
+    for finding in facts.departures:  # These values have another meaning for Patroni.
         yield _error(
             "configuration",
             finding.text,
             "Correct it first, in the file or with patronictl edit-config, because the migration would change its "
             "effect",
         )
-    has_socket = any((each.kind, each.member) == ("rewind_socket", facts.local_member) for each in facts.degrading)
+    socket_reported = any((each.kind, each.member) == ("rewind_socket", facts.local_member) for each in facts.degrading)
     for finding in facts.file_findings:
-        if has_socket and finding.path == "postgresql.parameters.unix_socket_directories":
+        if socket_reported and finding.path == "postgresql.parameters.unix_socket_directories":
             continue
         text = finding.text.removeprefix("warning: ")
         if finding.level != "error" or finding.path.startswith("bootstrap."):  # The cluster already exists.
             yield hint("file", text, member=facts.local_member)
         else:
-            severity = _error if finding.refused else _warning
-            yield severity("file", text, "Correct the member's configuration", facts.local_member)
+            make_result = _error if finding.refused else _warning
+            yield make_result("file", text, "Correct the member's configuration", facts.local_member)
     if facts.local_member and not facts.file_findings:
         yield ok("file", "all settings are known and valid, and no value needs quotes", facts.local_member)
     if others := [each.name for each in facts.members if each.name != facts.local_member]:
@@ -240,31 +240,31 @@ def _logical_slots(facts: Facts) -> _Results:
 def _gets_slot_copies(cluster: Cluster, member: Member) -> bool:
     """Return False for a member that cannot be promoted, or whose WAL comes from the archive."""
     upstream: Member | None = member
-    seen = {cluster.leader_name}
-    while upstream is not None and upstream.name not in seen:
+    visited = {cluster.leader_name}  # The walk up the cascade ends at the leader, or in a cycle.
+    while upstream is not None and upstream.name not in visited:
         if upstream.tags.nostream:
             return False
-        seen.add(upstream.name)
+        visited.add(upstream.name)
         upstream = cluster.member(upstream.tags.replicatefrom)
     return not member.tags.nofailover
 
 
 def _programs(facts: Facts) -> _Results:
-    settings = str([facts.config if facts.local_member else {}, facts.dynamic.data])
-    for program in sorted(set(re.findall(_ONLY_IN_PATRONI, settings))):
+    settings_text = str([facts.config if facts.local_member else {}, facts.dynamic.data])
+    for program in sorted(set(re.findall(_ONLY_IN_PATRONI, settings_text))):
         remedy = (
             "Keep Patroni installed, and give the program's full path in the setting `command` or in "
             "postgresql.callbacks"
         )
         yield _warning("programs", f"the configuration uses {program}, which patroni_clone does not include", remedy)
-    for program in sorted(set(re.findall(r"/(patroni_barman|patroni_wale_restore)\b", settings))):
+    for program in sorted(set(re.findall(r"/(patroni_barman|patroni_wale_restore)\b", settings_text))):
         remedy = (
             "Before you remove Patroni, make sure that the path in the setting `command` is that of patroni_clone's "
             "program"
         )
         yield hint("programs", f"the configuration names {program} by a path", remedy)
     for program, remedy in _DEBIANS_SCRIPTS.items():
-        if program in settings:
+        if program in settings_text:
             yield hint("programs", f"the configuration uses {program}, a script of Debian's package patroni", remedy)
 
 

@@ -1,4 +1,4 @@
-"""The rows of docs/reference/differences.md, each with the condition under which it affects a cluster."""
+"""The rows of docs/reference/differences.md, each with the `_Condition` under which it affects a cluster."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def _because_of_file(facts: Facts, holds: object, reason: str) -> str:
 
 def _any_set(*paths: str) -> _Condition:
     def condition(facts: Facts) -> str:
-        found = next(filter(facts.setting, paths), "")
-        return _because_of_file(facts, found, f"{found} is set")
+        first_set = next(filter(facts.setting, paths), "")
+        return _because_of_file(facts, first_set, f"{first_set} is set")
 
     return condition
 
@@ -55,7 +55,7 @@ def _always(facts: Facts) -> str:
     return _EVERY_CLUSTER
 
 
-def _standbys(facts: Facts) -> str:
+def _has_standby(facts: Facts) -> str:
     return _because(len(facts.members) > 1, "the cluster has a standby")
 
 
@@ -64,7 +64,7 @@ def _several_standbys(facts: Facts) -> str:
 
 
 def _steps_down(facts: Facts) -> str:
-    return _standbys(facts) if facts.dynamic.unable_mode == "on" else ""
+    return _has_standby(facts) if facts.dynamic.unable_mode == "on" else ""
 
 
 def _watches_disk(facts: Facts) -> str:
@@ -76,15 +76,15 @@ def _guardian(facts: Facts) -> str:
 
 
 def _awaits_commits(facts: Facts) -> str:
-    return _standbys(facts) if facts.dynamic.primary_return_timeout != 0 else ""
+    return _has_standby(facts) if facts.dynamic.primary_return_timeout != 0 else ""
 
 
 def _fails_over_at_once(facts: Facts) -> str:
-    return _because(_standbys(facts) and facts.dynamic.primary_start_timeout == 0, "primary_start_timeout is 0")
+    return _because(_has_standby(facts) and facts.dynamic.primary_start_timeout == 0, "primary_start_timeout is 0")
 
 
 def _awaits_recovery(facts: Facts) -> str:
-    return "" if _synchronous(facts) or facts.dynamic.primary_start_timeout == 0 else _standbys(facts)
+    return "" if _synchronous(facts) or facts.dynamic.primary_start_timeout == 0 else _has_standby(facts)
 
 
 def _synchronous(facts: Facts) -> str:
@@ -99,7 +99,7 @@ def _restricts_candidates(facts: Facts) -> str:
     return _synchronous(facts) or _because(facts.dynamic.failsafe_mode, "failsafe_mode is on")
 
 
-def _strict(facts: Facts) -> str:
+def _strict_mode(facts: Facts) -> str:
     return _because(_synchronous(facts) and facts.dynamic.synchronous_mode_strict, "synchronous_mode_strict is on")
 
 
@@ -117,7 +117,7 @@ def _version(major: int) -> _Condition:
     return condition
 
 
-def _slots(facts: Facts) -> str:
+def _uses_slots(facts: Facts) -> str:
     return _because(facts.dynamic.use_slots, "use_slots is on")
 
 
@@ -147,13 +147,13 @@ def _has_waldir(facts: Facts) -> str:
     return _because_of_file(facts, is_set, "postgresql.basebackup sets waldir")
 
 
-def _restores(facts: Facts) -> str:
+def _has_restore_command(facts: Facts) -> str:
     sections = ("postgresql.recovery_conf", "postgresql.parameters", "standby_cluster")
     commands = (facts.setting(f"{section}.restore_command") for section in sections)
     return _because_of_file(facts, any(commands), "restore_command is set")
 
 
-def _archives(facts: Facts) -> str:
+def _archives_wal(facts: Facts) -> str:
     mode = facts.setting("postgresql.parameters.archive_mode")
     return _because_of_file(facts, mode == "always" or parse_bool(mode), "WAL is archived")
 
@@ -174,7 +174,7 @@ def _zookeeper_tls(facts: Facts) -> str:
     return _because_of_file(facts, parse_bool(facts.setting("zookeeper.use_ssl")), "zookeeper.use_ssl is on")
 
 
-def _ambiguous(facts: Facts) -> str:
+def _ambiguous_dcs_settings(facts: Facts) -> str:
     return _because_of_file(facts, facts.ambiguous, "of " + ", ".join(each.key for each in facts.ambiguous))
 
 
@@ -194,7 +194,7 @@ def _departures(facts: Facts) -> str:
     return _because(keys, f"of {keys}")
 
 
-def _units(facts: Facts) -> str:
+def _values_with_units(facts: Facts) -> str:
     names = ("ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover")
     keys = ", ".join(name for name in names if str(facts.dynamic.data.get(name) or "")[-1:].isalpha())
     return _because(keys, f"of {keys}")
@@ -204,12 +204,12 @@ def _default_sync_method(facts: Facts) -> str:
     return "" if facts.setting("postgresql.parameters.recovery_init_sync_method") else _version(14)(facts)
 
 
-def _distrusts_clients(facts: Facts) -> bool:
-    setting = parse_bool(facts.setting("restapi.commands_without_authentication"))
-    return not _checks_access(facts) and not (facts.in_pod if setting is None else setting)
+def _limits_open_api(facts: Facts) -> bool:
+    allowed = parse_bool(facts.setting("restapi.commands_without_authentication"))  # It is on by default in pods.
+    return not _api_has_access_control(facts) and not (facts.in_pod if allowed is None else allowed)
 
 
-def _checks_access(facts: Facts) -> bool:
+def _api_has_access_control(facts: Facts) -> bool:
     return bool(
         any(facts.setting(f"restapi.{key}") for key in ("authentication", "auth", "allowlist"))
         or parse_bool(facts.setting("restapi.allowlist_include_members"))
@@ -218,7 +218,7 @@ def _checks_access(facts: Facts) -> bool:
 
 
 def _open_api(facts: Facts) -> str:
-    return _because_of_file(facts, _distrusts_clients(facts), "the REST API has no authentication")
+    return _because_of_file(facts, _limits_open_api(facts), "the REST API has no authentication")
 
 
 def _open_api_outside_pods(facts: Facts) -> str:
@@ -228,11 +228,11 @@ def _open_api_outside_pods(facts: Facts) -> str:
 def _hides_secrets(facts: Facts) -> str:
     if concealed(facts.dynamic.data) == facts.dynamic.data:
         return ""
-    hides = _checks_access(facts) or _distrusts_clients(facts)
+    hides = _api_has_access_control(facts) or _limits_open_api(facts)
     return _because_of_file(facts, hides, "the dynamic configuration has commands or secrets")
 
 
-def _has_ca(facts: Facts) -> str:
+def _has_password_and_ca(facts: Facts) -> str:
     has_password = facts.setting("restapi.authentication") or facts.setting("ctl.authentication")
     has_ca = facts.setting("ctl.cacert") or facts.setting("restapi.cafile")
     return _because_of_file(facts, has_password and has_ca, "the REST API has a password and a CA")
@@ -280,12 +280,12 @@ DIFFERENCES = (
     Difference(
         "no standby has the latest WAL",
         "Stopping the primary's daemon waits up to 5 seconds for a standby to catch up.",
-        _standbys,
+        _has_standby,
     ),
     Difference(
         "all servers have restarted",
         "A promotion waits for a limited time for a member that may have more WAL.",
-        _standbys,
+        _has_standby,
     ),
     Difference(
         "finds its own leader lock",
@@ -349,7 +349,7 @@ DIFFERENCES = (
         "no standby can be made synchronous",
         "synchronous_standby_names is never *, so a standby with the tag nosync or outside the cluster never confirms "
         "commits.",
-        _strict,
+        _strict_mode,
     ),
     Difference(
         "demoted on purpose",
@@ -365,10 +365,10 @@ DIFFERENCES = (
     Difference("sets `waldir`", "Every replica method puts the WAL into the waldir of pg_basebackup.", _has_waldir),
     Difference("pauses WAL replay", "WAL replay that an operator has paused stays paused.", _version(14)),
     Difference(
-        "has diverged and is not rewound", "GET /replica returns 503 on a standby that has diverged.", _standbys
+        "has diverged and is not rewound", "GET /replica returns 503 on a standby that has diverged.", _has_standby
     ),
     Difference("blocks a shutdown", "A blocked shutdown and a stalled base backup have time limits."),
-    Difference("a code above 125", "A failing restore_command does not shut down a standby.", _restores),
+    Difference("a code above 125", "A failing restore_command does not shut down a standby.", _has_restore_command),
     Difference("becomes invalid", "A slot is kept if its entry is invalid, or if its replacement cannot be created."),
     Difference("for the first time", "An existing slot is kept if its first entry has other attributes."),
     Difference(
@@ -380,7 +380,7 @@ DIFFERENCES = (
         "names a replication slot",
         "Replication slots that the configuration does not name are normally kept instead of dropped, so they retain "
         "WAL.",
-        _slots,
+        _uses_slots,
     ),
     Difference("`crash_failover_after`", "A crashed primary may fail over instead of recovering.", _crash_failover),
     Difference("`unable_primary.unreachable`", "A primary that no standby can reach steps down.", _unreachable),
@@ -400,14 +400,14 @@ DIFFERENCES = (
     Difference(
         "`restore_command` keeps",
         "A restore_command that keeps a standby from streaming for 30 seconds is killed.",
-        _restores,
+        _has_restore_command,
     ),
     Difference("next timeline number", "A promotion skips a timeline number that another member has used."),
     Difference(
         "left WAL unarchived",
         "WAL that the former primary has left unarchived is archived after a failover. If that fails, the daemon "
         "tries to save it before that member rejoins.",
-        _archives,
+        _archives_wal,
     ),
     Difference("connection is dead", "A dead replication connection is replaced before PostgreSQL's timeouts expire."),
     Difference(
@@ -451,7 +451,7 @@ DIFFERENCES = (
     Difference(
         "DCS setting has two readings",
         "The cluster's keys decide what an ambiguous DCS setting means. If they cannot, the daemon waits.",
-        _ambiguous,
+        _ambiguous_dcs_settings,
     ),
     Difference(
         "only in its CN",
@@ -502,7 +502,7 @@ DIFFERENCES = (
         "not set.",
         _departures,
     ),
-    Difference("has a unit", "A timer or a maximum lag with a unit takes effect.", _units),
+    Difference("has a unit", "A timer or a maximum lag with a unit takes effect.", _values_with_units),
     Difference("`password_file`", "A key or variable that names a file or command with a secret takes effect."),
     Difference("`citus` lacks", "The daemon does not start with only one of citus.group and citus.database.", _citus),
     Difference(
@@ -552,7 +552,7 @@ DIFFERENCES = (
         "primary_conninfo gets password='', so that the password file applies.",
     ),
     Difference("`no_params: false`", "A replica method does not get the argument --no_params=False."),
-    Difference("itself archives WAL", "The daemon runs archive_command in the data directory.", _archives),
+    Difference("itself archives WAL", "The daemon runs archive_command in the data directory.", _archives_wal),
     Difference("first base backup", "The base backup that creates a standby cluster uses its slot.", _standby_cluster),
     Difference(
         "names no methods",
@@ -589,7 +589,7 @@ DIFFERENCES = (
         "address shows a certificate from another CA",
         "If a member's certificate is replaced by one from another CA, that member no longer gets the password of the "
         "REST API, which failsafe mode needs. Add the new CA to ctl.cacert first.",
-        _has_ca,
+        _has_password_and_ca,
     ),
     Difference(
         "through an open API", "Only members may set archive_command and similar keys through the REST API.", _open_api

@@ -55,8 +55,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The name of the DCS section."""
     local_member: str = ""
     """The member that `config` describes. It is empty if `config` does not describe a member of this cluster."""
-    file_findings: Sequence[Finding] = ()
-    ambiguous: Sequence[Ambiguity] = ()
+    file_findings: Sequence[Finding] = ()  # These are what --validate-config finds in the local member's file.
+    ambiguous: Sequence[Ambiguity] = ()  # These DCS settings have two readings.
     in_pod: bool = False
     grpc_errors: Mapping[str, str] = field(default_factory=dict)
     """The error of each `etcd3` address, which is empty if the address accepts gRPC."""
@@ -120,7 +120,7 @@ def collect(session: Session, name: str | None, group: int | None) -> Facts:
             facts = replace(facts, raft_refusals=_find_raft_refusals(facts.config["raft"]))
     if facts.dcs_error:
         return facts
-    members = map_in_parallel(lambda member: _ask(session, member, dcs.name), facts.cluster.members)
+    members = map_in_parallel(lambda member: _read_member(session, member, dcs.name), facts.cluster.members)
     facts = replace(facts, members=members)
     if members and facts.local_member:
         degrading, unqueried = degrading_findings(facts.config, facts.cluster, facts.local_member)
@@ -133,7 +133,7 @@ def _local_facts(session: Session, name: str | None) -> Facts:
     config = session.config
     facts = Facts(config=config, ambiguous=ambiguities(config), in_pod="KUBERNETES_SERVICE_HOST" in environ)
     if config.get("name") is None or not lookup(config, "postgresql.data_dir") or name not in (None, session.scope):
-        return facts
+        return facts  # The configuration describes no member of the cluster that is examined.
     try:
         local = Source(session.found.path, environ).read()
     except ConfigError as error:
@@ -176,7 +176,7 @@ def _find_raft_refusals(section: Mapping[str, Any]) -> list[tuple[str, str]]:
     return list(refusals(section))
 
 
-def _ask(session: Session, member: Member, scope: str) -> MemberFacts:
+def _read_member(session: Session, member: Member, scope: str) -> MemberFacts:
     try:
         status = session.status_of(member, _SECONDS)
     except ApiError as error:
