@@ -61,8 +61,8 @@ def _wait(obstacle: Callable[[], str | None], seconds: float = inf) -> str | Non
     """Poll until there is no obstacle, and return None. Return the last obstacle if the time is over.
 
     The wait does not end while a DCS is unreachable, because the state that cannot be read may have changed."""
-    began = reported = time.monotonic()
-    backoff, last = Backoff(_FIRST_PAUSE_SECONDS, _PAUSE_SECONDS), ""
+    began = reported_at = time.monotonic()
+    backoff, last_reported = Backoff(_FIRST_PAUSE_SECONDS, _PAUSE_SECONDS), ""
     while True:
         try:
             found = obstacle()
@@ -70,27 +70,27 @@ def _wait(obstacle: Callable[[], str | None], seconds: float = inf) -> str | Non
                 return found
         except DcsUnreachable as error:
             found = error.message
-        if time.monotonic() >= reported + _REPORT_SECONDS * (1 if found != last else 5):
-            reported, last = time.monotonic(), found
+        if time.monotonic() >= reported_at + _REPORT_SECONDS * (1 if found != last_reported else 5):
+            reported_at, last_reported = time.monotonic(), found
             report(f"waiting: {found}")
         time.sleep(backoff.next_pause())
 
 
 class _Swap:
-    """One run of the command. `given` has the options for the section of the demoted cluster."""
+    """One run, which promotes `new` and demotes `old`. `given` has the options for the section of `old`."""
 
     def __init__(self, new: Side, old: Side, given: Mapping[str, Any], timeout: float) -> None:
         self._new, self._old, self._given, self._timeout = new, old, given, timeout
 
     def run(self, *, dry_run: bool, force: bool) -> None:
-        checked = self._old.read_config()
+        old_config = self._old.read_config()  # The demotion fails if this key changes after the checks.
         self._new.read_config()
         new, old = self._new.snapshot(), self._old.snapshot()
-        begun, promoted = old.settings.standby_cluster is not None, new.settings.standby_cluster is None
+        demoted, promoted = old.settings.standby_cluster is not None, new.settings.standby_cluster is None
         addresses = {} if "host" in self._given else rules.addresses(new.cluster)
         section = {**addresses, **rules.mirrored_slot(new), **self._given}
         problems = list(rules.unrelated(new, old)) or [
-            *(() if begun else rules.obstacles(new, old)),
+            *(() if demoted else rules.obstacles(new, old)),
             *self._option_problems(new, old, section),
         ]
         if problems:
@@ -100,13 +100,13 @@ class _Swap:
         if promoted:
             click.echo(f"Cluster {new.name} is already the primary cluster.")
             click.echo(f"To promote {old.name} instead, exchange the files of -c and --with.")
-        elif begun:
+        elif demoted:
             click.echo(f"Neither cluster accepts writes. Cluster {new.name} will be promoted when it has all WAL.")
         else:
             source = f"host {section['host']}, port {section.get('port', 5432)}"
             click.echo(f"Cluster {old.name} will follow {source}, and cluster {new.name} will be promoted.")
-        if backups_end := backups.warning(new, old):
-            click.echo(backups_end)
+        if backup_warning := backups.warning(new, old):
+            click.echo(backup_warning)
         if dry_run:
             click.echo("The checks have passed. Nothing was changed.")
             return
@@ -114,10 +114,10 @@ class _Swap:
         confirm(question, "Aborted cluster swap", force or promoted)
         with notice_on_interrupt(_REPEAT):
             changed = self._create_slot()
-            if backups_end and not promoted:
+            if backup_warning and not promoted:
                 backups.expect(self._new)
-            if not begun:
-                self._demote(checked, section)
+            if not demoted:
+                self._demote(old_config, section)
             if not promoted:
                 self._promote_or_roll_back()
             changed = self._finish() or changed
@@ -143,11 +143,11 @@ class _Swap:
                 return True
         return False
 
-    def _demote(self, checked: ClusterConfig, section: handshake.Section) -> None:
-        if handshake.section_of(checked) is not None:
+    def _demote(self, old_config: ClusterConfig, section: handshake.Section) -> None:
+        if handshake.section_of(old_config) is not None:
             raise handshake.Conflict
         try:
-            handshake.demote(self._old, checked, self._new, section, f"swap-{secrets.token_hex(8)}")
+            handshake.demote(self._old, old_config, self._new, section, f"swap-{secrets.token_hex(8)}")
         except DcsUnreachable as error:
             raise click.ClickException(f"{error.message}\nThe demotion may have begun. {_REPEAT}") from error
         report(f"demoting cluster {self._old.name}; writes stop")
@@ -157,7 +157,7 @@ class _Swap:
         if problem is None:
             return
         report(f"rolling back after {self._timeout:g} seconds: {problem}")
-        _wait(_Promotion(self._old, self._new).attempt)
+        _wait(_Promotion(self._old, self._new).attempt)  # The rollback is the opposite promotion, without a time limit.
         self._wait_for_primary(self._old)
         if handshake.restore_upstream(self._new, {}):
             report(f"cluster {self._new.name} has its usual upstream again")
@@ -170,11 +170,11 @@ class _Swap:
         """Wait without a limit, because a promotion cannot be undone."""
 
         def obstacle() -> str | None:
-            seen = side.snapshot()
-            if seen.settings.standby_cluster is not None:
+            snapshot = side.snapshot()
+            if snapshot.settings.standby_cluster is not None:
                 raise handshake.Conflict
-            paused = ", and the cluster is paused" if seen.settings.pause else ""
-            return None if seen.leader and not seen.leader.in_recovery else seen.describe() + paused
+            paused = ", and the cluster is paused" if snapshot.settings.pause else ""
+            return None if snapshot.leader and not snapshot.leader.in_recovery else snapshot.describe() + paused
 
         _wait(obstacle)
         report(f"cluster {side.name} accepts writes")
@@ -204,7 +204,7 @@ class _Promotion:
     def __init__(self, target: Side, other: Side) -> None:
         self._target, self._other = target, other
         self._claimed = False
-        self._end: rules.WalEnd | str = ""
+        self._end: rules.WalEnd | str = ""  # An end of the WAL counts once two attempts in a row have seen it.
         self._obstacle: str | None = None
 
     def attempt(self) -> str | None:
@@ -221,9 +221,9 @@ class _Promotion:
 
     def _has_all_wal(self) -> bool:
         """Compare the WAL, and give the target an upstream server that has what it lacks."""
-        other, before = self._other.snapshot(), self._end
+        other, previous_end = self._other.snapshot(), self._end
         self._end = rules.wal_end(other)
-        if isinstance(self._end, str) or self._end != before:
+        if isinstance(self._end, str) or self._end != previous_end:
             self._obstacle = self._end if isinstance(self._end, str) else f"the WAL of {other.name} is still growing"
             return False
         target, source = self._target.snapshot(), other.cluster.leader_member

@@ -1,5 +1,6 @@
 """The writes to the `/config` keys of both clusters. Even two runs in opposite directions never promote both.
 
+A cluster's *section* is its `standby_cluster`, whose removal promotes it. `yields` there lets the other be promoted.
 Every write is a compare-and-set, and every read is linearizable. A run removes the section of its target only if
 
 1. it has read that section without `yields`,
@@ -72,15 +73,15 @@ def promote(target: ConfigKey, other: ConfigKey, has_all_wal: Callable[[], bool]
     """Remove the section of `target` if it `has_all_wal`. Return False if the caller must try again.
 
     `claim` must have been called. A cluster that is a primary cluster already is left alone."""
-    mine, theirs = target.read_config(), other.read_config()
-    own, waiting = section_of(mine), section_of(theirs)
-    if own is None and waiting is not None:
-        return True
-    if own is None or is_true(own.get(YIELDS_KEY)) or waiting is None or not is_true(waiting.get(YIELDS_KEY)):
-        raise Conflict
-    if not has_all_wal() or other.read_config().revision != theirs.revision:
+    config, other_config = target.read_config(), other.read_config()
+    ours, theirs = section_of(config), section_of(other_config)
+    if ours is None and theirs is not None:
+        return True  # The target has been promoted already.
+    if ours is None or is_true(ours.get(YIELDS_KEY)) or theirs is None or not is_true(theirs.get(YIELDS_KEY)):
+        raise Conflict  # Condition 1 or 2 in the module's docstring does not hold.
+    if not has_all_wal() or other.read_config().revision != other_config.revision:
         return False
-    return target.write_config(_without(mine.data, "standby_cluster") or NOTHING_SET, mine.revision)
+    return target.write_config(_without(config.data, "standby_cluster") or NOTHING_SET, config.revision)
 
 
 def redirect(key: ConfigKey, host: str, port: int) -> bool:

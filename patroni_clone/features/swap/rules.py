@@ -1,4 +1,4 @@
-"""The checks before a swap, and the comparison of the two clusters' WAL. Nothing here does I/O."""
+"""The checks and WAL comparisons for a swap that promotes `new` and demotes `old`. Nothing here does I/O."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
     """Yield why the two are not a primary cluster and its standby cluster, at any stage of a swap.
 
     Only the first reason is given, because the later remedies would be harmful for a wrong pair of files."""
-    mine, theirs = new.settings.standby_cluster, old.settings.standby_cluster
+    new_section, old_section = new.settings.standby_cluster, old.settings.standby_cluster
     if not new.cluster.initialized or new.cluster.initialize != old.cluster.initialize:
         yield (
             f"The system identifiers differ: {new.cluster.initialize} in {new.name}, {old.cluster.initialize} in "
@@ -80,12 +80,12 @@ def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
             f"Both clusters have a member named {', '.join(common)}. Give -c and --with the files of different "
             "clusters, and give all members different names"
         )
-    elif mine is None and theirs is None:
+    elif new_section is None and old_section is None:
         yield (
             f"Neither cluster is a standby cluster: {new.describe()}, and {old.describe()}. If both accept writes, "
             "stop the clients of one, and run `patronictl demote-cluster` there"
         )
-    elif mine is not None and theirs is not None and not _is_midway(new, old):
+    elif new_section is not None and old_section is not None and not _is_midway(new, old):
         yield (
             "Both clusters are standby clusters, but no swap between them has begun, so a third cluster may accept "
             "writes. Give --with a file of the primary cluster"
@@ -94,9 +94,9 @@ def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
 
 def _is_midway(new: Snapshot, old: Snapshot) -> bool:
     """Return True if this command, or `demote-cluster`, has made two standby clusters wait for each other."""
-    mine, theirs = new.settings.standby_cluster or {}, old.settings.standby_cluster or {}
-    same_swap = bool(mine.get(SWAP_ID_KEY)) and mine[SWAP_ID_KEY] == theirs.get(SWAP_ID_KEY)
-    return same_swap or (_names_only_members(mine, old) and _names_only_members(theirs, new))
+    new_section, old_section = new.settings.standby_cluster or {}, old.settings.standby_cluster or {}
+    same_swap = bool(new_section.get(SWAP_ID_KEY)) and new_section[SWAP_ID_KEY] == old_section.get(SWAP_ID_KEY)
+    return same_swap or (_names_only_members(new_section, old) and _names_only_members(old_section, new))
 
 
 def _names_only_members(section: Mapping[str, Any], other: Snapshot) -> bool:
@@ -107,15 +107,15 @@ def _names_only_members(section: Mapping[str, Any], other: Snapshot) -> bool:
 
 def obstacles(new: Snapshot, old: Snapshot) -> Iterator[str]:
     """Yield why a swap that has not begun must not begin."""
-    for one in (new, old):
-        if one.leader is None:
-            yield f"A running leader is needed, but {one.describe()}. See `patronictl explain`"
-        if one.settings.pause:
-            yield f"Cluster {one.name} is paused. Run `patronictl resume` there"
-        if one.cluster.failover is not None:
+    for side in (new, old):
+        if side.leader is None:
+            yield f"A running leader is needed, but {side.describe()}. See `patronictl explain`"
+        if side.settings.pause:
+            yield f"Cluster {side.name} is paused. Run `patronictl resume` there"
+        if side.cluster.failover is not None:
             yield (
-                f"Cluster {one.name} has a pending switchover or failover. Wait, or run there: "
-                f"patronictl flush {one.name} switchover"
+                f"Cluster {side.name} has a pending switchover or failover. Wait, or run there: "
+                f"patronictl flush {side.name} switchover"
             )
     if (new.settings.standby_cluster or {}).get("recovery_min_apply_delay") not in (None, "", 0, "0"):
         yield f"Cluster {new.name} delays its replay. Remove standby_cluster.recovery_min_apply_delay there"
@@ -166,10 +166,10 @@ def with_slot(settings: Dynamic, name: str) -> Mapping[str, Any]:
 
 def addresses(cluster: Cluster) -> dict[str, Any]:
     """Return `host` and `port` for a standby cluster that follows whichever of these members is the primary."""
-    known = [m.conn_kwargs for m in cluster.members if m.conn_kwargs.get("host")]
-    ports = [int(address.get("port", 5432)) for address in known]
+    published = [m.conn_kwargs for m in cluster.members if m.conn_kwargs.get("host")]
+    ports = [int(address.get("port", 5432)) for address in published]
     port = ports[0] if len(set(ports)) == 1 else ",".join(map(str, ports))
-    return {"host": ",".join(str(address["host"]) for address in known), "port": port}
+    return {"host": ",".join(str(address["host"]) for address in published), "port": port}
 
 
 # ------------------------------------------------------------------------------------------------- during the swap
@@ -179,8 +179,8 @@ def wal_end(demoted: Snapshot) -> WalEnd | str:
     """Return the end of a cluster's WAL if no member can write any more, or else what must happen first."""
     if demoted.leader is None:
         return demoted.describe()
-    holder = demoted.cluster.leader_member
-    if holder is None or holder.role != Role.STANDBY_LEADER:
+    lock_holder = demoted.cluster.leader_member
+    if lock_holder is None or lock_holder.role != Role.STANDBY_LEADER:
         # A standby that has won an election just before the demotion may be about to be promoted.
         return f"{demoted.leader.name} is not the standby leader of cluster {demoted.name} yet"
     ends = [WalEnd(demoted.leader.timeline, demoted.leader.position, demoted.leader.replayed)]
@@ -192,12 +192,12 @@ def wal_end(demoted: Snapshot) -> WalEnd | str:
             return f"{member.name} is still a primary"
         if answer.replaying:
             return f"{member.name} is still replaying its own WAL"
-        if not member.diverged:
+        if not member.diverged:  # WAL past a divergence point does not count.
             published = WalEnd(member.timeline or 0, member.lsn or 0, 0)
             ends.append(published if answer.error else WalEnd(answer.timeline, answer.position, answer.replayed))
-    record = demoted.cluster.status.demotion  # This covers a former primary that has disappeared after its shutdown.
-    if record is not None and record.phase != "closed":
-        ends.append(WalEnd(record.timeline, record.position, 0))
+    demotion = demoted.cluster.status.demotion  # This covers a former primary that has disappeared after its shutdown.
+    if demotion is not None and demotion.phase != "closed":
+        ends.append(WalEnd(demotion.timeline, demotion.position, 0))
     newest = [end for end in ends if end.timeline == max(ends).timeline]
     return WalEnd(newest[0].timeline, max(end.position for end in newest), max(end.replayed for end in newest))
 
@@ -228,5 +228,5 @@ def missing_wal(target: Snapshot, end: WalEnd) -> str | None:
 
 def follows(standby: Snapshot, primary: Snapshot) -> bool:
     """Return True if the standby cluster's leader streams on the timeline of the primary."""
-    one, other = standby.leader, primary.leader
-    return one is not None and other is not None and bool(one.streaming) and one.timeline == other.timeline
+    one, source = standby.leader, primary.leader
+    return one is not None and source is not None and bool(one.streaming) and one.timeline == source.timeline

@@ -1,4 +1,4 @@
-"""The daemon's part of the promotion: it serves `POST /source`, and checks that the former source stays down."""
+"""The daemon's part of the promotion. It serves `POST /source` (see `orders`), and watches the former source."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from . import fence, findings, probe
 from .messages import Link, Request
 
 _WATCH_SECONDS = 5.0
-_ORDER_SECONDS = 10.0
+_ORDER_WAIT_SECONDS = 10.0
 _REQUEST = object_of(
     {
         "timeline": described({"type": "integer"}, "the timeline of the shutdown checkpoint"),
@@ -54,7 +54,7 @@ class SourceWatch:
     checks = staticmethod(no_checks)
 
     def __init__(self, server: ServerRuntime) -> None:
-        self._server, self._due_at, self._found = server, -inf, ""
+        self._server, self._due_at, self._found = server, -inf, ""  # `_found` is the source's state for the member key.
         self._fence_lock = threading.Lock()
         self.hooks = Hooks(prepare=lambda plan: False)
         self.loop = Feature(
@@ -76,7 +76,7 @@ class SourceWatch:
         source = remote.member(obs) if obs else None
         if source is None or not source.conn_kwargs:
             refuse(409, "This cluster streams from no remote server")
-        if wanted.fence and not timeline:
+        if wanted.fence and not timeline:  # The request is an order to create or remove the fence.
             return json_response(200, to_builtins(self._carry_out(wanted.fence, source)))
         if wanted.fence:
             self._require_order(wanted.fence, 0)
@@ -86,13 +86,13 @@ class SourceWatch:
             refuse(409, f"PostgreSQL does not respond on this member: {error}")
         return json_response(200, to_builtins(link))
 
-    def _order(self) -> str:
+    def _current_order(self) -> str:
         return findings.fence_order(self._state.dynamic(self._state.view).standby_cluster)
 
     def _require_order(self, order: str, seconds: float) -> None:
         """Refuse the request unless the loop sees this order within `seconds`."""
         for _ in polls(seconds, 0.1):
-            if self._order() == order:
+            if self._current_order() == order:
                 return
             self._state.wake()
         refuse(409, "Another command has changed standby_cluster.fence, or the DCS does not respond")
@@ -100,7 +100,7 @@ class SourceWatch:
     def _carry_out(self, order: str, source: Upstream) -> Link:
         login, verb = probe.superuser_login(source, self._server.settings), order.partition("-")[0]
         with self._fence_lock:  # The request of an interrupted command must not overtake a later one.
-            self._require_order(order, _ORDER_SECONDS)
+            self._require_order(order, _ORDER_WAIT_SECONDS)
             try:
                 if verb == "create":
                     fence.create(login)
@@ -113,23 +113,24 @@ class SourceWatch:
     def _watch_if_due(self) -> None:
         view = self._state.view
         section = findings.watched(view, time.time())
-        if not (section or self._order()) or view.leader_name != self._server.settings.name:
+        if not (section or self._current_order()) or view.leader_name != self._server.settings.name:
             self._found = ""
         elif time.monotonic() >= self._due_at:
-            self._due_at = inf
+            self._due_at = inf  # No second watch starts until this one has finished.
             if try_start_thread("former source", self._watch, section) is None:
                 self._due_at = -inf
 
     def _watch(self, section: Mapping[str, Any]) -> None:
         with log_and_continue:
-            before, self._found = self._found, self._state_of(section) if section else self._state_behind_fence()
-            if self._found != before:
+            old_state, self._found = self._found, self._state_of(section) if section else self._state_behind_fence()
+            if self._found != old_state:
                 self._state.wake()
                 if self._found == "primary":
                     logger.error("The former source at %s is running as a primary again. Stop it", section["host"])
         self._due_at = time.monotonic() + _WATCH_SECONDS
 
     def _state_behind_fence(self) -> str:
+        """Return `standby` if the fenced source has started again before a promotion, and otherwise ''."""
         source = remote.member(self._state.last) if self._state.last else None
         state = probe.ask_source(source, self._server.settings).state if source and source.conn_kwargs else ""
         return state if state == "standby" else ""
@@ -146,4 +147,4 @@ class SourceWatch:
         try:
             return "" if probe.is_local(self._server, source) else found.state
         except QueryError:
-            return self._found
+            return self._found  # The last result stays.

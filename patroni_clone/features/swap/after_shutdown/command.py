@@ -1,4 +1,6 @@
-"""The phases of `promote-cluster --after-shutdown`: check, fence, wait for the shutdown, and promote."""
+"""The phases of `promote-cluster --after-shutdown`: check, fence, wait for the shutdown, and promote.
+
+The *fence* is a file that makes the source start as a standby. An *order* in the DCS records it; see `orders`."""
 
 from __future__ import annotations
 
@@ -30,7 +32,7 @@ _WATCHED_DAYS = 7
 _GRACE_SECONDS = 1.5
 """Longer than a restart keeps the port closed. A fenced source needs none."""
 _CATCH_UP_SECONDS = 10.0
-_RUNNING_PAUSE, _STOPPING_PAUSE = 0.1, 0.05
+_RUNNING_POLL, _STOPPING_POLL = 0.1, 0.05
 _SIGNALS = (signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT)
 _MAY_HAVE_BEGUN = "The promotion may have begun. Keep the source stopped, and run: patronictl status"
 _REMEDY = (
@@ -63,7 +65,7 @@ def run(session: Session, name: str | None, grace: float | None, accepted: Colle
                 promotion.fence(link.no_fence)
                 promotion.promote_after_shutdown(link.source, grace)
             except BaseException:
-                with _on_signals(lambda *_: None):
+                with _on_signals(lambda *_: None):  # No signal may interrupt the removal of the fence.
                     outcome = promotion.abandon()
                 with suppress(OSError):  # After a hangup, there is no terminal.
                     click.echo(f"\n{outcome}", err=True)
@@ -113,13 +115,13 @@ def cancel(session: Session, name: str | None) -> None:
 def promote_at_once(session: Session, name: str | None, *, force: bool) -> None:
     """Promote as Patroni does. Only a source with `remote_sslmode`, which Patroni lacks, is watched afterwards."""
     side = Side(session.connect_to_own_group(name, None))
-    before = side.dcs.read()
-    section, leader = dynamic(before).standby_cluster or {}, before.leader_member
+    cluster = side.dcs.read()
+    section, leader = dynamic(cluster).standby_cluster or {}, cluster.leader_member
     try:
         standby_cluster.promote(session, name, force=force)
     finally:
         if leader and section.get("remote_sslmode") and "," not in str(section.get("host")):
-            former = _former_source(section, before.initialize or "", leader.timeline or 0)
+            former = _former_source(section, cluster.initialize or "", leader.timeline or 0)
             with suppress(DcsUnreachable):
                 while Dynamic((config := side.read_config()).data).standby_cluster is None:
                     if side.write_config({**config.data, findings.KEY: former}, config.revision):
@@ -141,11 +143,11 @@ def _former_source(section: Section, system_identifier: str, timeline: int) -> d
 def _on_signals(handler: Callable[..., object]) -> Iterator[None]:
     """Handle the signals that would end the command, except for those that it ignores, as under nohup."""
     numbers = _SIGNALS if threading.current_thread() is threading.main_thread() else ()
-    before = {each: signal.signal(each, handler) for each in numbers if signal.getsignal(each) != signal.SIG_IGN}
+    saved = {each: signal.signal(each, handler) for each in numbers if signal.getsignal(each) != signal.SIG_IGN}
     try:
         yield
     finally:
-        for number, previous in before.items():
+        for number, previous in saved.items():
             signal.signal(number, previous)
 
 
@@ -163,6 +165,7 @@ class _Promotion:
         self._order, self._may_have_begun = "", False
 
     def _ask(self, timeline: int, seconds: float | None = None) -> Link:
+        """Send `POST /source` to the leader. The timeline 0 requests the initial checks, or carries out the order."""
         return orders.ask(self._side, self._leader, {"timeline": timeline, findings.FENCE: self._order}, seconds)
 
     def check(self, accepted: Collection[str]) -> Link:
@@ -171,7 +174,7 @@ class _Promotion:
         if link.source.state != "primary" and findings.fence_order(self._section):
             _refuse([f"An earlier command has fenced the source. {self._how_to_cancel()}"])
         seconds = _CATCH_UP_SECONDS if link.source.state == "primary" and not link.obstacles else 0
-        for _ in polls(seconds, _RUNNING_PAUSE):
+        for _ in polls(seconds, _RUNNING_POLL):
             if not (found := list(rules.obstacles(self._side.snapshot(), link.source))):
                 break
         risks = [f"{text}, or use --accept-{name}" for name, text in link.risks.items() if name not in accepted]
@@ -220,38 +223,38 @@ class _Promotion:
         """Remove `standby_cluster` directly after a last look at the source. Raises Unsafe."""
         shutdown = rules.Shutdown(source, grace or (0 if self._order else _GRACE_SECONDS), fenced=bool(self._order))
         progress = Progress(report)
-        shutdown.pending(self._ask(source.timeline), time.monotonic())
+        shutdown.pending(self._ask(source.timeline), time.monotonic())  # The watch begins before the prompt.
         click.echo(
             f"The cluster has caught up. Keep {self._source}, from starting again, "
             "and then stop it cleanly. Leave its machine running.\nWaiting for the source to shut down. Ctrl-C cancels."
         )
-        config, checked_at = None, 0
+        config, checked_lsn = None, 0  # `config` is set while the members have the WAL up to `checked_lsn`.
         while True:
             link = self._ask(source.timeline)
-            pending = shutdown.pending(link, time.monotonic())
-            if not link.at_shutdown or link.replayed != checked_at:
+            waits_for = shutdown.pending(link, time.monotonic())
+            if not link.at_shutdown or link.replayed != checked_lsn:
                 config = None
-            if pending is None and config is not None:
+            if waits_for is None and config is not None:
                 if self._promote(config, source):
                     return
-                config = None
+                config = None  # The key has changed, so the check is repeated.
             if link.at_shutdown and config is None:  # This overlaps with the grace period.
-                ready, checked_at = self._readiness(WalEnd(source.timeline, link.replayed, 0)), link.replayed
-                config, pending = (None, ready) if isinstance(ready, str) else (ready, pending)
-            if pending:
-                progress.report(pending, interval=0)
-            time.sleep(_RUNNING_PAUSE if link.source.state == "primary" else _STOPPING_PAUSE)
+                result, checked_lsn = self._readiness(WalEnd(source.timeline, link.replayed, 0)), link.replayed
+                config, waits_for = (None, result) if isinstance(result, str) else (result, waits_for)
+            if waits_for:
+                progress.report(waits_for, interval=0)
+            time.sleep(_RUNNING_POLL if link.source.state == "primary" else _STOPPING_POLL)
 
     def _readiness(self, end: WalEnd) -> ClusterConfig | str:
         """Return the configuration if the members have the WAL up to `end`, or else what is missing."""
         try:
-            own = self._side.snapshot()
+            snapshot = self._side.snapshot()
         except DcsUnreachable as error:
             return error.message
-        config = own.cluster.config
-        if config is None or own.settings.pause or own.settings.standby_cluster != self._section:
+        config = snapshot.cluster.config
+        if config is None or snapshot.settings.pause or snapshot.settings.standby_cluster != self._section:
             raise rules.Unsafe("Another command has paused the cluster or changed standby_cluster")
-        return missing_wal(own, end) or config
+        return missing_wal(snapshot, end) or config
 
     def _promote(self, config: ClusterConfig, source: Source) -> bool:
         """Return False if the configuration has changed meanwhile."""

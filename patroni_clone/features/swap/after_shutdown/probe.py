@@ -84,10 +84,10 @@ def _try_port(host: str, port: str) -> Source | None:
 def observe(server: ServerRuntime, source: Upstream, timeline: int) -> Link:
     """Return the state of both ends. Raises QueryError if the local server does not respond."""
     [(received, replayed, segment_size)] = server.restapi.query(_POSITIONS, timeout=server.query_seconds)
-    found = ask_source(source, server.settings)
-    at_end = found.state != "primary" and replayed >= received
+    answer = ask_source(source, server.settings)
+    at_end = answer.state != "primary" and replayed >= received
     at_shutdown = at_end and _shutdown_ends_at(server.settings, timeline, replayed, segment_size)
-    return Link(found, received, replayed, at_shutdown)
+    return Link(answer, received, replayed, at_shutdown)
 
 
 def _shutdown_ends_at(settings: PgSettings, timeline: int, end: int, segment_size: int) -> bool:
@@ -112,9 +112,9 @@ def check(server: ServerRuntime, source: Upstream) -> Link:
     plain_login = {**server.conn_kwargs(), "options": ""}  # The daemon's own sessions override the parameter.
     if run_once(plain_login, "SHOW default_transaction_read_only", timeout=server.query_seconds) == [("on",)]:
         obstacles.append(f"default_transaction_read_only is on in {settings.name}, so writes would fail. Turn it off")
-    found = ask_source(source, settings)
-    if found.state != "primary":
-        return Link(found, received, replayed, obstacles=tuple(obstacles))
+    answer = ask_source(source, settings)
+    if answer.state != "primary":
+        return Link(answer, received, replayed, obstacles=tuple(obstacles))
     login, risks = superuser_login(source, settings), {}
     try:
         if others := _other_standbys(login, standby_name(settings.name)):
@@ -135,7 +135,7 @@ def check(server: ServerRuntime, source: Upstream) -> Link:
             f"{', '.join(sorting.differences)}. Indexes would miss rows and accept duplicates until you run REINDEX. "
             "Give the members the source's C library and ICU"
         )
-    return Link(found, received, replayed, False, tuple(obstacles), notes, risks, no_fence, sorting.outdated)
+    return Link(answer, received, replayed, False, tuple(obstacles), notes, risks, no_fence, sorting.outdated)
 
 
 def superuser_login(source: Upstream, settings: PgSettings) -> Login:
@@ -144,8 +144,8 @@ def superuser_login(source: Upstream, settings: PgSettings) -> Login:
 
 def _other_standbys(login: Login, own_name: str) -> list[str]:
     rows = query(login, _STANDBYS)
-    own = next((row for row in rows if row[0] == own_name), None)  # Another standby may have the same name.
-    return [" at ".join(row) for row in rows if row is not own]
+    own_row = next((row for row in rows if row[0] == own_name), None)  # Another standby may have the same name.
+    return [" at ".join(row) for row in rows if row is not own_row]
 
 
 def _left_behind(login: Login, source: Upstream, settings: PgSettings) -> list[str]:

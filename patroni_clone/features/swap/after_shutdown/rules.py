@@ -15,7 +15,7 @@ from .messages import Link, Source
 
 _GAP_SECONDS = 8.0
 """The longest time between two observations. In a longer one, the source could start, commit and crash unnoticed."""
-_STALLED_SECONDS = 5.0
+_STALLED_SECONDS = 5.0  # The wait for the checkpoint ends after this time if there is nothing left to replay.
 _REPLAY_SECONDS = 40.0
 """Queries may delay the replay for 30 seconds by default. After a crash, the last record may also be incomplete."""
 
@@ -49,7 +49,7 @@ def obstacles(own: Snapshot, source: Source) -> Iterator[str]:
     if leader is None:
         yield f"A running leader is needed, but {own.describe()}. See patronictl explain"
         return
-    if not leader.streaming or source.timeline not in (0, leader.timeline):
+    if not leader.streaming or source.timeline not in (0, leader.timeline):  # 0 means that the login has failed.
         yield f"{leader.name} does not stream from the source. See its log"
     elif leader.replay_paused:
         yield f"The replay is paused on {leader.name}. Run pg_wal_replay_resume() there"
@@ -57,10 +57,10 @@ def obstacles(own: Snapshot, source: Source) -> Iterator[str]:
         yield f"{leader.name} has {lag} bytes of WAL to replay. Wait until it has caught up"
     if leader.able is False or leader.watchdog_failed:
         yield f"{leader.name} cannot be a primary: {leader.trouble or 'its watchdog fails'}. See patronictl status"
-    answers = [each for each in own.answers.values() if each.streaming and each.able is not False]
-    caught_up = {each.name for each in answers if each.position >= min(source.position, leader.replayed)}
-    promoted = replace(own.cluster, config=ClusterConfig({**own.settings.data, "standby_cluster": None}, 0))
-    if commits_with(leader.name, promoted, (), lost=own.answers.keys() - caught_up).works is False:
+    healthy = [each for each in own.answers.values() if each.streaming and each.able is not False]
+    caught_up = {each.name for each in healthy if each.position >= min(source.position, leader.replayed)}
+    if_promoted = replace(own.cluster, config=ClusterConfig({**own.settings.data, "standby_cluster": None}, 0))
+    if commits_with(leader.name, if_promoted, (), lost=own.answers.keys() - caught_up).works is False:
         yield "Commits would wait in strict mode, because no standby could confirm them. See patronictl status"
 
 
@@ -73,11 +73,11 @@ class Shutdown:
     then writes no WAL."""
 
     def __init__(self, source: Source, grace: float, *, fenced: bool = False) -> None:
-        self._running, self._grace, self._fenced = source, grace, fenced
-        self._seen_at = self._progress_at = -inf
-        self._stopped_at: float | None = None
+        self._running, self._grace, self._fenced = source, grace, fenced  # `_running` is its last state as a primary.
+        self._seen_at = self._progress_at = -inf  # These are the times of the last observation and of the last replay.
+        self._stopped_at: float | None = None  # It is None unless the source was stopped at the last observation.
         self._replayed = 0
-        self._may_have_run = self._has_stopped = False
+        self._may_have_run = self._has_stopped = False  # With `_may_have_run`, it may have written unobserved.
 
     def pending(self, link: Link, now: float) -> str | None:
         """Return what has yet to happen, or None if the cluster may be promoted. Raises Unsafe."""
@@ -92,7 +92,7 @@ class Shutdown:
             raise Unsafe(f"The source is unreachable ({source.error}), so it may still accept writes")
         if source.state == "rejecting":
             return "the source is starting again" if self._may_have_run else "the source accepts no connections"
-        if replace(source, position=self._running.position) != self._running:
+        if replace(source, position=self._running.position) != self._running:  # Only the position may differ.
             raise Unsafe("The server at the source's address has another role, timeline or system identifier now")
         if self._fenced and self._has_stopped:
             raise Unsafe("The source has started as a primary, so another program has removed the fence")
@@ -102,10 +102,11 @@ class Shutdown:
     def _is_behind_fence(self, link: Link) -> bool:
         """Return True if the source has stopped writing, although its port is open."""
         if link.source.state == "rejecting":
-            return self._has_ended(link)
+            return self._has_all_wal(link)
         return replace(self._running, state="standby", position=link.source.position) == link.source
 
-    def _has_ended(self, link: Link) -> bool:
+    def _has_all_wal(self, link: Link) -> bool:
+        """Return True if the replay has ended at a shutdown checkpoint beyond all that the source has reported."""
         return link.at_shutdown and link.replayed > self._running.position and link.replayed >= link.source.position
 
     def _while_stopped(self, link: Link, now: float) -> str | None:
@@ -115,7 +116,7 @@ class Shutdown:
             self._replayed, self._progress_at = link.replayed, now
         if self._stopped_at is None:
             self._stopped_at, self._has_stopped = now, True
-        if self._has_ended(link):
+        if self._has_all_wal(link):
             return None if now - self._stopped_at >= self._grace else "the source has shut down, and must stay down"
         is_behind = max(link.received, link.source.position) > link.replayed
         if now - self._progress_at > (_REPLAY_SECONDS if is_behind else _STALLED_SECONDS):
