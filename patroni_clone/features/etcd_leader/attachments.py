@@ -25,7 +25,7 @@ from .servers import Servers
 
 logger = logging.getLogger(__name__)
 
-_SURVEYS_PER_PERIOD = 4
+_SURVEYS_PER_PERIOD = 4  # The period is `etcd_leader_transfer_after`.
 
 
 class EtcdLeader:
@@ -51,19 +51,19 @@ class EtcdLeader:
         due = obs.now >= self._surveyed_at + obs.dynamic.etcd_leader_transfer_after / _SURVEYS_PER_PERIOD
         if due and not (self._thread and self._thread.is_alive()):
             self._surveyed_at = obs.now
-            self._thread = try_start_thread("etcd leader", self._check, state, addresses, witnesses)
+            self._thread = try_start_thread("etcd leader", self._survey_and_transfer, state, addresses, witnesses)
 
-    def _check(self, state: LoopState, addresses: Mapping[str, str], witnesses: Collection[str]) -> None:
+    def _survey_and_transfer(self, state: LoopState, addresses: Mapping[str, str], witnesses: Collection[str]) -> None:
         with log_and_continue, suppress(DcsConfigError):  # The DCS client reports an invalid section.
             name, servers = state.parts.name, Servers(addresses, mapping_at(self._config.effective, "etcd3"))
-            found = servers.survey(name)
+            states = servers.survey(name)
             obs = state.latest_observation(reload=False)
             if obs is None or state.ending:
                 return
             obs = replace(obs, now=state.parts.runtime.monotonic(), stop_at=state.lease.stop_at)
             with self._memory_lock:
-                target, self._memory = rules.decide(obs, found, witnesses, self._memory)
-            server = found[target] if target else None
+                target, self._memory = rules.decide(obs, states, witnesses, self._memory)
+            server = states[target] if target else None
             if server is None:
                 return
             if error := servers.transfer(name, server):

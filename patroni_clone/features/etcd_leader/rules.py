@@ -43,10 +43,10 @@ def may_transfer(obs: Observation, servers: Collection[str], witnesses: Collecti
 
     `servers` names the machines on which `setup` has created etcd servers."""
     timing, cluster = obs.dynamic.timing, obs.cluster
-    if not obs.dynamic.etcd_leader_transfer_after or obs.name not in servers:
+    if not obs.dynamic.etcd_leader_transfer_after or obs.name not in servers:  # A period of 0 turns the feature off.
         return False
-    tolerated, needed = (each.ttl - each.loop_wait for each in (timing, _SURVIVES_ELECTION))
-    if tolerated < needed or timing.retry_timeout < _SURVIVES_ELECTION.retry_timeout:
+    margin, min_margin = (each.ttl - each.loop_wait for each in (timing, _SURVIVES_ELECTION))
+    if margin < min_margin or timing.retry_timeout < _SURVIVES_ELECTION.retry_timeout:
         return False
     if not obs.owner or obs.dcs_error or obs.now >= obs.stop_at or obs.server.state is not PgState.RUNNING:
         return False
@@ -66,19 +66,20 @@ def decide(
     In `servers`, None stands for a server that is not healthy. The nearest standby's server is chosen, because each
     renewal of the leader lock goes through it."""
     healthy = {name: server for name, server in servers.items() if server}
-    own = healthy.get(obs.name)
-    if own is None or len(healthy) < len(servers) or not may_transfer(obs, servers, witnesses):
+    local = healthy.get(obs.name)
+    if local is None or len(healthy) < len(servers) or not may_transfer(obs, servers, witnesses):
         return None, interrupted(memory)
-    expected = own.id, own.term, frozenset(server.id for server in healthy.values())
-    if any((server.leader, server.term, server.members) != expected for server in healthy.values()):
+    # All servers must report the local one as the leader, in the same term, and list only each other.
+    agreed_view = local.id, local.term, frozenset(server.id for server in healthy.values())
+    if any((server.leader, server.term, server.members) != agreed_view for server in healthy.values()):
         return None, interrupted(memory)
-    if memory.term != own.term:
-        return None, Memory(own.term, obs.now, memory.attempted_at)
+    if memory.term != local.term:  # The conditions have just begun to hold, so the wait begins.
+        return None, Memory(local.term, obs.now, memory.attempted_at)
     period = obs.dynamic.etcd_leader_transfer_after
-    recent = memory.attempted_at is not None and obs.now < memory.attempted_at + _PERIODS_BETWEEN_ATTEMPTS * period
+    too_soon = memory.attempted_at is not None and obs.now < memory.attempted_at + _PERIODS_BETWEEN_ATTEMPTS * period
     near = (name for name, server in healthy.items() if server.seconds <= _SLOWEST_TARGET_SECONDS)
     targets = [name for name in near if name != obs.name and name not in witnesses]
-    if obs.now < memory.since + period or recent or not targets:
+    if obs.now < memory.since + period or too_soon or not targets:
         return None, memory
     return min(targets, key=lambda name: healthy[name].seconds), Memory(attempted_at=obs.now)
 

@@ -45,9 +45,9 @@ class Servers:
 
     def survey(self, own: str) -> dict[str, EtcdServer | None]:
         """Return the state of each server. The others are asked only if the server `own` is the leader."""
-        first = self._examine(own)
-        leads = first is not None and first.leader == first.id
-        return {name: self._examine(name) if leads else None for name in self._addresses if name != own} | {own: first}
+        local = self._examine(own)
+        leads = local is not None and local.leader == local.id
+        return {name: self._examine(name) if leads else None for name in self._addresses if name != own} | {own: local}
 
     def transfer(self, leader: str, target: EtcdServer) -> str:
         """Transfer the leadership. Return the error message, or an empty string."""
