@@ -40,11 +40,11 @@ class AccessFiles:
 
     def __init__(self, context: Context, fallback: Fallback) -> None:
         self._context, self._fallback = context, fallback
-        self._primary: Address | None = None
+        self._primary: Address | None = None  # The session is connected to this server.
         self._connection = Connection(self._login, APPLICATION)
         self._thread: Thread | None = None
-        self._next = Deadline(0)
-        self._loaded: dict[Pooler, bytes] = {}
+        self._next_update = Deadline(0)
+        self._loaded: dict[Pooler, bytes] = {}  # This is the content that each pooler has last reloaded.
         self._limits: PoolLimits | None = None
         self._log = LogOnce(logger)
         self.failures: dict[str, str] = {}
@@ -53,7 +53,7 @@ class AccessFiles:
     def wake(self) -> None:
         """Start an update on another thread, if one is due. This does not block."""
         wanted = self._primary is not None or any(pooler.hba_file for pooler in self._context.settings().poolers)
-        if wanted and self._next.passed and not (self._thread and self._thread.is_alive()):
+        if wanted and self._next_update.passed and not (self._thread and self._thread.is_alive()):
             self._thread = try_start_thread("pooler rules", self._update)
 
     def _login(self) -> dict[str, Any]:
@@ -72,7 +72,7 @@ class AccessFiles:
                 self._close_limits()
                 self._primary = primary
             if primary is not None:
-                self._next = Deadline(_INTERVAL_SECONDS)
+                self._next_update = Deadline(_INTERVAL_SECONDS)
                 self.failures = {pooler.name: failure for pooler in poolers if (failure := self._try_update(pooler))}
                 for pooler in poolers:
                     if pooler.name == SETUP_POOLER and not self._fallback.holds_target:
@@ -117,6 +117,7 @@ class AccessFiles:
         return translate(rules, [(role, member) for role, member in memberships], _own_networks())
 
     def _install(self, pooler: Pooler, content: bytes) -> None:
+        """Write the `hba_file` if it differs, and reload the pooler. During a hold, the reload is left for later."""
         present = None
         with suppress(FileNotFoundError):
             present = Path(pooler.hba_file).read_bytes()

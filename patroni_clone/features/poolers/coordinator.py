@@ -1,6 +1,7 @@
 """The leader's part in a hold, which pauses the poolers during a planned stop of the primary.
 
-The hooks of the hand-over decide when to pause, and whether the stop may go ahead if a pooler cannot be paused."""
+The hand-over calls `_prepare` before its checkpoint, `_before_stop` directly before the stop, and `_aborted` if it
+fails. If a pooler cannot be paused, the mode `must` refuses the stop, and `try` only warns. `Step` lists the steps."""
 
 from __future__ import annotations
 
@@ -40,7 +41,7 @@ _RETRY_SECONDS = 3.0
 _POLL_SECONDS = 0.5
 _CANCEL_POLL_SECONDS = 0.05
 _ANNOUNCE_SECONDS = 0.5
-_REFUSAL_SECONDS = 60.0
+_REFUSAL_SECONDS = 60.0  # The member key shows a refusal for this long.
 _TRANSACTIONS = """
 SELECT pid, usename, EXTRACT(epoch FROM pg_catalog.clock_timestamp() - xact_start)::float8 AS age
 FROM pg_catalog.pg_stat_activity WHERE pid = ANY(%s) AND xact_start < pg_catalog.now() - %s * interval '1 s'
@@ -55,7 +56,7 @@ class Coordinator:
         self._context, self._participant = context, participant
         self._hold: _Hold | None = None
         self._preparing = False
-        self._refusal: tuple[float, str] | None = None
+        self._refusal: tuple[float, str] | None = None  # These are the Unix time and the reason of the last refusal.
         self.hooks = Hooks(prepare=self._prepare, before_stop=self._before_stop, aborted=self._aborted)
 
     def member_fields(self) -> dict[str, Any]:
@@ -75,7 +76,7 @@ class Coordinator:
         if not plan.planned or not configured or mode == "off" or not seconds or plan.outage == "permanent":
             return False
         must = mode == "must" and plan.may_refuse
-        with self._phase(plan, must=must):
+        with self._recording_refusals(plan, must=must):
             step = convert({"id": os.urandom(8).hex(), "seconds": seconds, "reason": plan.name}, Step)
             self._hold = _Hold(context, self._participant, plan, replace(step, drain=settings.drain), others, must=must)
             self._preparing = True
@@ -86,18 +87,18 @@ class Coordinator:
     def _before_stop(self, name: str) -> None:
         try:
             if (hold := self._hold) is not None:
-                with self._phase(hold.plan, must=hold.must):
+                with self._recording_refusals(hold.plan, must=hold.must):
                     hold.pause()
         finally:
             self._preparing = False
 
     @contextmanager
-    def _phase(self, plan: Plan, *, must: bool) -> Iterator[None]:
+    def _recording_refusals(self, plan: Plan, *, must: bool) -> Iterator[None]:
         """Record a refusal. In the mode `must`, any exception becomes one, because the clients may not be held."""
         try:
             yield
         except Refusal as refusal:
-            self._record(refusal)
+            self._record_refusal(refusal)
             raise
         except Exception as error:
             if not must:
@@ -106,10 +107,10 @@ class Coordinator:
             logger.exception(DEFECT)
             text = f"the poolers were not paused because of an unexpected {type(error).__name__}; see the leader's log"
             failure = _refusal(plan, text)
-            self._record(failure)
+            self._record_refusal(failure)
             raise failure from error
 
-    def _record(self, refusal: Refusal) -> None:
+    def _record_refusal(self, refusal: Refusal) -> None:
         self._refusal = round(time.time(), 3), str(refusal)
         self._participant.counts.update(refusals=1)
 
@@ -134,34 +135,34 @@ class _Hold:
         self._context, self._participant, self.plan, self._step, self.must = context, participant, plan, step, must
         self._others = others
         self._parties = [member for member in others if member.data.get(LOCAL_POOLERS)]
-        self._lost: dict[str, Result] = {}
+        self._failed_parties: dict[str, Result] = {}
         """The failure of each party that has missed a step. It is not asked again, and fails all later steps."""
-        self._reported: set[PoolerProblem] = set()
+        self._reported: set[PoolerProblem] = set()  # These problems were logged and tolerated.
         self.paused = False
 
     def prepare(self) -> None:
         """Start the holders, and check the poolers. Raises Refusal."""
-        self._check([problem for result in self._ask_parties("prepare") for problem in result.problems])
+        self._refuse_or_warn([problem for result in self._ask_parties("prepare") for problem in result.problems])
 
     def pause(self) -> None:
         """Pause all poolers. Raises Refusal. A daemon that is shutting down neither waits nor retries."""
         may_wait = self.plan.may_refuse
-        limit = Deadline(_LONG_TRANSACTION_SECONDS if may_wait else 0)
+        wait_limit = Deadline(_LONG_TRANSACTION_SECONDS if may_wait else 0)
         surveys = self._survey()
-        while not limit.passed and self._long_transactions(surveys):
+        while not wait_limit.passed and self._long_transactions(surveys):
             self._sleep(_POLL_SECONDS)
             surveys = self._survey()
-        problems = self._attempt(surveys, keep=not may_wait)
+        problems = self._try_to_pause(surveys, keep=not may_wait)  # `keep` leaves them paused despite problems.
         if problems and may_wait:
             logger.info("Trying again to pause the poolers in %g s: %s", _RETRY_SECONDS, "; ".join(map(str, problems)))
             self._ask_parties("resume")
             self._sleep(_RETRY_SECONDS)
             surveys = self._survey()
-            problems = self._attempt(surveys, keep=not self.must)
+            problems = self._try_to_pause(surveys, keep=not self.must)
         if problems:
             if self.must:
                 self._ask_parties("resume")
-            self._check([*problems, *self._long_transactions(surveys)])
+            self._refuse_or_warn([*problems, *self._long_transactions(surveys)])
         self.paused = True
 
     def cancel(self) -> None:
@@ -170,11 +171,11 @@ class _Hold:
         self._participant.carry_out(step)
         self._announce(step, self._parties)
 
-    def _attempt(self, surveys: Sequence[Result], *, keep: bool) -> list[PoolerProblem]:
-        """Announce the hold and pause the poolers. Return the problems that have not been accepted before."""
+    def _try_to_pause(self, surveys: Sequence[Result], *, keep: bool) -> list[PoolerProblem]:
+        """Announce the hold, so that each `Fallback` expects it, and pause the poolers. Return the new problems."""
         self._raise_if_cancelled()
-        step = replace(self._step, databases=surveys[0].databases)
-        pausing = [member for member in self._parties if member.name not in self._lost]
+        step = replace(self._step, databases=surveys[0].databases)  # The leader's survey has the shared poolers.
+        pausing = [member for member in self._parties if member.name not in self._failed_parties]
         self._announce(step, pausing, wait=TIMEOUT)
         self._participant.carry_out(step)
         self._announce(step, [member for member in self._others if member not in pausing])
@@ -183,7 +184,7 @@ class _Hold:
 
     def _survey(self) -> list[Result]:
         surveys = self._ask_parties("survey")
-        self._check([problem for result in surveys for problem in result.problems])
+        self._refuse_or_warn([problem for result in surveys for problem in result.problems])
         return surveys
 
     def _sleep(self, seconds: float) -> None:
@@ -197,7 +198,7 @@ class _Hold:
         if reason := self.plan.cancelled():
             raise Refusal(reason)
 
-    def _check(self, problems: Sequence[PoolerProblem]) -> None:
+    def _refuse_or_warn(self, problems: Sequence[PoolerProblem]) -> None:
         """Raise Refusal if the mode is `must` and a pooler cannot hold its clients. Otherwise log each problem once."""
         blocking = [problem for problem in problems if problem.blocks]
         if blocking and self.must:
@@ -236,8 +237,8 @@ class _Hold:
         step, results = replace(self._step, step=name, keep=keep), Future[list[Result]]()
 
         def ask(member: Member | None) -> Result:
-            if member is not None:
-                return self._lost.get(member.name) or self._ask_member(member, step)
+            if member is not None:  # None stands for this member.
+                return self._failed_parties.get(member.name) or self._ask_member(member, step)
             if name == "prepare":
                 return self._participant.prepare(step, on_resumed=self._report_end)
             return self._participant.carry_out(step) if self._context.settings().poolers else Result()
@@ -260,8 +261,8 @@ class _Hold:
             result = self._post(member, step, STEP_SECONDS + step.drain if step.step == "prepare" else None)
         except (ApiUnreachable, ValidationError) as error:
             text = f"the member did not carry out POST /hold: {error}"
-            self._lost[member.name] = Result((PoolerProblem(f"on {member.name}", text, "Check its daemon"),))
-            return self._lost[member.name]
+            self._failed_parties[member.name] = Result((PoolerProblem(f"on {member.name}", text, "Check its daemon"),))
+            return self._failed_parties[member.name]
         problems = tuple(replace(problem, pooler=f"{problem.pooler} on {member.name}") for problem in result.problems)
         backends = {f"{name} on {member.name}": pids for name, pids in result.backends.items()}
         return replace(result, problems=problems, backends=backends)
@@ -281,7 +282,7 @@ class _Hold:
                 thread.join(limit.remaining())
 
     def _report_end(self) -> None:
-        self._announce(replace(self._step, seconds=0), self._others)
+        self._announce(replace(self._step, seconds=0), self._others)  # With 0 seconds, the hold is over.
 
     def _post(self, member: Member, step: Step, timeout: float | None) -> Result:
         """Raises ApiUnreachable or ValidationError. The default timeout covers a pause and its withdrawal."""

@@ -39,48 +39,48 @@ _PROMOTION_SECONDS = 10.0
 """The DCS is polled this long for a new leader's promotion. Afterwards each cycle checks again."""
 _ROUTE_SECONDS = 5.0
 """The time that a load balancer gets to find the new primary."""
-_STALE_SECONDS = 1.0
+_STALE_SECONDS = 1.0  # After this time, a remaining connection to the failed primary counts as stuck.
 _COMMAND_SECONDS = 60.0
 _KILL_CLIENT_SINCE = (1, 24)
 
 
 class LeaderFollower:
-    """Compares the leader with the one for which it has last acted, whenever `wake` is called."""
+    """Acts when the leader changes. `wake` starts `_follow`, which starts `_update` for each affected pooler."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.participant = Participant(context, self.wake)
         self._lock = threading.Lock()
-        self._running = self._wanted = self._promoted = False
-        self._leader = ""
+        self._thread_runs = self._wake_pending = self._promoted = False
+        self._last_leader = ""
         self._reloaded: dict[Pooler, bytes | None] = {}
         """The `target` file at each pooler's last reload. Other poolers and the holder may write the same file."""
         self._templates: dict[Pooler, dict[str, str]] = {}
         """The databases of the template at each pooler's last reload."""
         self._written: set[str] = set()
         """The `target` files that this daemon has changed."""
-        self._reloading: dict[Pooler, threading.Lock] = {}
+        self._reload_locks: dict[Pooler, threading.Lock] = {}
         self._failures = LogOnce(logger)
 
     def after_promote(self) -> None:
-        self._promoted = True
+        self._promoted = True  # This member accepts clients, although its member key may not show that yet.
         self.wake()
 
     def wake(self) -> None:
         """Start a comparison on another thread, if there are poolers. This does not block."""
         if not self._context.settings().poolers:
-            self._leader, self._promoted = self._context.state.view.leader_name or self._leader, False
+            self._last_leader, self._promoted = self._context.state.view.leader_name or self._last_leader, False
             return
         with self._lock:
-            self._wanted = True
-            if not self._running:
-                self._running = try_start_thread("poolers", self._run) is not None
+            self._wake_pending = True
+            if not self._thread_runs:
+                self._thread_runs = try_start_thread("poolers", self._run) is not None
 
     def _run(self) -> None:
         while True:
             with self._lock:
-                self._running, self._wanted = self._wanted, False
-                if not self._running:
+                self._thread_runs, self._wake_pending = self._wake_pending, False
+                if not self._thread_runs:
                     return
             with log_and_continue, suppress(DcsError):
                 self._follow()
@@ -95,14 +95,15 @@ class LeaderFollower:
         leader = cluster.leader_name if cluster else None
         if cluster is None or leader is None or self.participant.fallback.holds_target:
             return
-        old, self._leader = self._leader, leader
+        old_leader, self._last_leader = self._last_leader, leader
         planned = time.monotonic() < self.participant.planned_until or context.state.dynamic(cluster).pause
-        failed_over = old not in ("", leader) and not planned and settings.after_failover != "off"
-        occasion = context.occasion(os.urandom(8).hex(), "failover", cluster, old)
+        failed_over = old_leader not in ("", leader) and not planned and settings.after_failover != "off"
+        occasion = context.occasion(os.urandom(8).hex(), "failover", cluster, old_leader)
         for pooler in settings.poolers:
             if pooler.target is not None:
                 self._write_target(pooler, member_addresses(cluster).get(leader))
         for pooler in settings.poolers:
+            # Only the leader redirects a shared pooler, which all members know from the dynamic configuration.
             redirect = failed_over and not pooler.mistake and (leader == context.name or not pooler.shared)
             if redirect or self._needs_reload(pooler):
                 try_start_thread("pooler", self._update, pooler, settings, occasion, redirect)
@@ -110,8 +111,8 @@ class LeaderFollower:
     def _is_current(self, settings: Settings) -> bool:
         """Return True if the loop's view shows nothing to do, so that the DCS need not be read."""
         view = self._context.state.view
-        primary = member_addresses(view).get(self._leader)
-        if view.leader_name != self._leader or primary is None:
+        primary = member_addresses(view).get(self._last_leader)
+        if view.leader_name != self._last_leader or primary is None:
             return view.leader_name is None
         return all(
             pooler.target is None or (target.is_current(pooler.target, primary) and not self._needs_reload(pooler))
@@ -163,12 +164,12 @@ class LeaderFollower:
     ) -> str:
         """Return what has failed, or ''."""
         try:
-            before = console.show("SERVERS") if redirect else []
+            old_rows = console.show("SERVERS") if redirect else []
             console.version()  # A pooler that hangs must not make threads queue for the lock.
-            with self._reloading.setdefault(pooler, threading.Lock()):
+            with self._reload_locks.setdefault(pooler, threading.Lock()):
                 if self._needs_reload(pooler):
                     self._reload(pooler, console, occasion.servers.members.get(occasion.servers.primary))
-            for text in _redirect(pooler, console, settings, occasion, before) if redirect else ():
+            for text in _redirect(pooler, console, settings, occasion, old_rows) if redirect else ():
                 logger.warning("%s", text)
                 self._context.state.note(done("freed a pool", reasons=(Reason(Code.POOLERS, text, warning=True),)))
         except QueryError as error:
@@ -187,7 +188,7 @@ class LeaderFollower:
         if not _routes_to(primary, template, console.databases()):
             console.reload()
         elif pooler.target.file in self._written and template != self._templates.get(pooler):
-            console.reload_when_quiet()
+            console.reload_when_quiet()  # The address is right, but the template has changed.
         self._reloaded[pooler], self._templates[pooler] = content, template
 
 
@@ -206,36 +207,36 @@ def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Oc
     messages: list[str] = []
     for _ in polls(_ROUTE_SECONDS, 5 * _POLL_SECONDS):
         databases = inspect(pooler, settings.passfile, occasion, settings.hold).databases
-        ours = [db for db in databases if db.routing and not db.paused and db.name not in handled]
-        for database in ours:
+        due = [db for db in databases if db.routing and not db.paused and db.name not in handled]
+        for database in due:
             handled.add(database.name)
             if database.routing != "target":  # RELOAD has the same effect
                 console.reconnect(database.name)
-        if ours and settings.after_failover == "free":
+        if due and settings.after_failover == "free":
             time.sleep(stale_at.remaining())
-            for database in ours:
-                stale = _stale(console, occasion, database.name, before)
-                if what := _free(pooler, settings.passfile, console, database.name, stale):
+            for database in due:
+                stale = _stale_connections(console, occasion, database.name, before)
+                if what := _free_pool(pooler, settings.passfile, console, database.name, stale):
                     messages.append(f"Pooler {pooler.name} disconnected {what} of database {database.name}, because "
                                     "its connections to the failed primary were stuck")  # fmt: skip
         if not any(db.unknown and db.name not in handled for db in databases):
-            break
+            break  # Only a database whose probes got no answer is worth another round.
     return messages
 
 
-def _stale(console: Console, occasion: Occasion, database: str, before: list[Any]) -> list[Any]:
+def _stale_connections(console: Console, occasion: Occasion, database: str, old_rows: list[Any]) -> list[Any]:
     """Return the server connections that have existed since the promotion, but do not lead to the new primary."""
-    earlier = {(row.ptr, row.connect_time) for row in before}
-    rows = [r for r in console.show("SERVERS") if r.database == database and (r.ptr, r.connect_time) in earlier]
+    old_keys = {(row.ptr, row.connect_time) for row in old_rows}
+    rows = [r for r in console.show("SERVERS") if r.database == database and (r.ptr, r.connect_time) in old_keys]
     if not rows:
         return []
     servers = occasion.servers
     with closing(connect(servers.members[servers.primary], servers.login)) as primary:
-        alive = {pid for (pid,) in primary.query("SELECT pid FROM pg_catalog.pg_stat_activity", timeout=TIMEOUT)}
-    return [row for row in rows if row.remote_pid not in alive]
+        primary_pids = {pid for (pid,) in primary.query("SELECT pid FROM pg_catalog.pg_stat_activity", timeout=TIMEOUT)}
+    return [row for row in rows if row.remote_pid not in primary_pids]
 
 
-def _free(pooler: Pooler, passfile: str, console: Console, database: str, stale: Sequence[Any]) -> str:
+def _free_pool(pooler: Pooler, passfile: str, console: Console, database: str, stale: Sequence[Any]) -> str:
     """Disconnect the clients that wait for stale connections. Return which clients those were, or ''.
 
     KILL disconnects every client, so it is used only if the stale connections keep other clients waiting. A connection
@@ -243,7 +244,7 @@ def _free(pooler: Pooler, passfile: str, console: Console, database: str, stale:
     if not stale:
         return ""
     if console.version() >= _KILL_CLIENT_SINCE and all(row.link for row in stale):
-        links = {row.link for row in stale}
+        links = {row.link for row in stale}  # `link` is the `ptr` of the client that uses a server connection.
         clients = [client for client in console.show("CLIENTS") if client.ptr in links]
         for client in clients:
             with suppress(QueryError):  # it may have disconnected meanwhile

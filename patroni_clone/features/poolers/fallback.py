@@ -33,20 +33,20 @@ _GIVE_UP_SECONDS = 600.0
 
 
 class _Saved(Struct):
-    until: float
+    until: float  # This is a Unix time, because it must survive a restart.
     step: Step
 
 
 class Fallback:
-    """Remembers each announced hold until it is reported to be over."""
+    """Remembers each hold from `announce` until `forget`. A thread resumes what is left at the hold's deadline."""
 
     def __init__(self, context: Context, on_expiry: Callable[[], None]) -> None:
         """`on_expiry` is called when a hold has expired, so that the `target` files are current before RESUME."""
         self._context, self._on_expiry = context, on_expiry
         self._changed = threading.Condition()
-        self._pending: dict[tuple[str, str], tuple[float, Step]] = {}
+        self._holds: dict[tuple[str, str], tuple[float, Step]] = {}
         """The monotonic deadline and the announcement, by pooler and database. A command has the database ''."""
-        self._running = False
+        self._thread_runs = False
         self._failures = LogOnce(logger)
 
     @property
@@ -54,24 +54,25 @@ class Fallback:
         """True while an announced hold lasts for a pooler with a `target` file."""
         names = {pooler.name for pooler in self._context.settings().poolers if pooler.target is not None}
         with self._changed:
-            return any(name in names and time.monotonic() < until for (name, _), (until, _) in self._pending.items())
+            return any(name in names and time.monotonic() < until for (name, _), (until, _) in self._holds.items())
 
     def announce(self, step: Step) -> None:
         """Expect the end of a hold. For each database, this replaces an earlier announcement."""
         until = time.monotonic() + step.seconds
-        known = {pooler.name for pooler in self._context.settings().poolers}
+        configured = {pooler.name for pooler in self._context.settings().poolers}
         with self._changed:
             for pooler, databases in step.databases.items():
-                self._pending |= {(pooler, name): (until, step) for name in databases or ("",) if pooler in known}
-            if self._pending and not self._running:
+                self._holds |= {(pooler, name): (until, step) for name in databases or ("",) if pooler in configured}
+            if self._holds and not self._thread_runs:
                 start_thread("hold fallback", self._run)
-                self._running = True
+                self._thread_runs = True
             self._changed.notify()
 
     def forget(self, hold_id: str, poolers: set[str]) -> None:
         """Note that a holder has resumed these poolers."""
         with self._changed:
-            self._pending = {k: v for k, v in self._pending.items() if v[1].id != hold_id or k[0] not in poolers}
+            ended = {key for key, (_, step) in self._holds.items() if step.id == hold_id and key[0] in poolers}
+            self._holds = {key: entry for key, entry in self._holds.items() if key not in ended}
             self._changed.notify()
 
     def save(self, step: Step) -> None:
@@ -87,8 +88,8 @@ class Fallback:
             if (text := self._note().read()) is not None:
                 self._note().remove()
                 saved = json.decode(text, type=_Saved)
-                if (left := saved.until - time.time()) > -_GIVE_UP_SECONDS:
-                    self.announce(replace(saved.step, seconds=min(left, saved.step.seconds)))
+                if (remaining := saved.until - time.time()) > -_GIVE_UP_SECONDS:
+                    self.announce(replace(saved.step, seconds=min(remaining, saved.step.seconds)))
 
     def _note(self) -> Note:
         return Note(self._context.server().data_dir, note_names.HOLD)
@@ -96,21 +97,21 @@ class Fallback:
     def _run(self) -> None:
         while True:
             with self._changed:
-                if not self._pending:
-                    self._running = False
+                if not self._holds:
+                    self._thread_runs = False
                     return
-                now, first = time.monotonic(), min(until for until, _ in self._pending.values())
-                if now < first:
-                    self._changed.wait(first - now)
+                now, earliest = time.monotonic(), min(until for until, _ in self._holds.values())
+                if now < earliest:
+                    self._changed.wait(earliest - now)
                     continue
             self._on_expiry()
-            time.sleep(max(0.0, first + _GRACE_SECONDS - time.monotonic()))
+            time.sleep(max(0.0, earliest + _GRACE_SECONDS - time.monotonic()))
             with self._changed:
-                due = [item for item in self._pending.items() if item[1][0] + _GRACE_SECONDS <= time.monotonic()]
-            if not all(map_in_parallel(lambda item: self._settle(*item), due, threads=64)):
+                due = [item for item in self._holds.items() if item[1][0] + _GRACE_SECONDS <= time.monotonic()]
+            if not all(map_in_parallel(lambda item: self._resume_and_forget(*item), due, threads=64)):
                 time.sleep(_REPEAT_SECONDS)
 
-    def _settle(self, key: tuple[str, str], entry: tuple[float, Step]) -> bool:
+    def _resume_and_forget(self, key: tuple[str, str], entry: tuple[float, Step]) -> bool:
         """Resume one database, and forget it. Return False if that must be repeated."""
         (name, database), (until, step) = key, entry
         pooler = next((pooler for pooler in self._context.settings().poolers if pooler.name == name), None)
@@ -118,11 +119,11 @@ class Fallback:
         if failure:
             text = "Pooler %s may still be paused: %s. Run: patronictl poolers --resume"
             self._failures.log(logging.ERROR, text, name, failure, topic=name, key=step.id)
-            if time.monotonic() < until + _GIVE_UP_SECONDS and database:
+            if time.monotonic() < until + _GIVE_UP_SECONDS and database:  # A pooler's command is not repeated.
                 return False
         with self._changed:
-            if self._pending.get(key) == entry:
-                del self._pending[key]
+            if self._holds.get(key) == entry:
+                del self._holds[key]
         return True
 
     def _resume(self, pooler: Pooler, database: str, step: Step) -> str:

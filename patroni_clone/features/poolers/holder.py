@@ -49,14 +49,14 @@ class Order(Struct, frozen=True):
 
 
 class Holder:
-    """Carries out the steps of one hold. A signal sets `terminated`, which resumes the poolers."""
+    """Carries out the steps `prepare`, `survey` and `pause`. A signal sets `terminated`, which ends the pause."""
 
     def __init__(self, order: Order) -> None:
         self._order, self._occasion = order, order.occasion
-        self._units: list[Unit] = []
-        self._chosen: list[Unit] = []
-        self._pauses: list[Pause] = []
-        self._started = ""
+        self._units: list[Unit] = []  # `prepare` finds these, and each `survey` chooses `_to_pause` among them.
+        self._to_pause: list[Unit] = []
+        self._pauses: list[Pause] = []  # There is a second one if the leader tries again.
+        self._old_start_time = ""  # The start time of the old primary distinguishes it from the new one.
         self._resets_clients = False
         self.terminated = False
 
@@ -64,16 +64,16 @@ class Holder:
         """Carry out steps until the hold is over. None means that the daemon has died."""
         idle_since = time.monotonic()
         while not self.terminated:
-            current = self._pauses[-1] if self._pauses and not self._pauses[-1].withdrawn else None
-            if current.finished if current else time.monotonic() > idle_since + _IDLE_SECONDS:
+            active = self._pauses[-1] if self._pauses and not self._pauses[-1].withdrawn else None
+            if active.finished if active else time.monotonic() > idle_since + _IDLE_SECONDS:
                 break
             try:
                 step = steps.get(timeout=_POLL_SECONDS)
             except queue.Empty:
                 continue
-            if step is None and current is not None:
-                current.accept_old_primary_from = time.monotonic() + _ORPHAN_SECONDS
-            elif step is None or not step.seconds:
+            if step is None and active is not None:  # The daemon has died, so the old primary may never stop.
+                active.accept_old_primary_from = time.monotonic() + _ORPHAN_SECONDS
+            elif step is None or not step.seconds:  # A step of 0 seconds ends the hold.
                 break
             else:
                 _send(self._carry_out(step))
@@ -103,26 +103,27 @@ class Holder:
             return self._survey()
         if step.step == "pause":
             return self._pause(step)
-        self.resume_all()
+        self.resume_all()  # The step is `resume`.
         return Result()
 
     def _prepare(self, step: Step) -> Result:
+        """Find the units. The `direct` ones need logins to the members, because no route shows the new primary."""
         order = self._order
         problems: list[PoolerProblem] = []
         inspections = map_in_parallel(
             lambda pooler: inspect(pooler, order.passfile, order.occasion, step.seconds), order.poolers, threads=64
         )
-        for pooler, found in zip(order.poolers, inspections, strict=True):
-            problems += found.problems
-            self._resets_clients |= found.resets_clients
-            if pooler.command and not found.problems:
+        for pooler, result in zip(order.poolers, inspections, strict=True):
+            problems += result.problems
+            self._resets_clients |= result.resets_clients
+            if pooler.command and not result.problems:
                 self._units.append(Unit(pooler, None, order.passfile))
-            for database in found.databases:
-                if found.can_hold(database):
+            for database in result.databases:
+                if result.can_hold(database):
                     self._units.append(Unit(pooler, database, order.passfile))
-                    self._started = self._started or database.started
-            if found.dedicated:
-                self._units.append(Unit(pooler, replace(found.databases[0], name=WHOLE), order.passfile))
+                    self._old_start_time = self._old_start_time or database.started
+            if result.dedicated:
+                self._units.append(Unit(pooler, replace(result.databases[0], name=WHOLE), order.passfile))
         direct = [unit for unit in self._units if unit.database is None or unit.database.routing != "probe"]
         if direct and (failure := self._check_members()):
             remedy = "In pg_hba, admit the user of postgresql.authentication.rewind or, if there is none, the superuser"
@@ -135,24 +136,24 @@ class Holder:
 
         A standby that was promoted by hand is left out of the search, because it would pass for the new primary."""
         servers, old = self._occasion.servers, self._occasion.old
-        found: dict[str, Identity] = {}
+        identities: dict[str, Identity] = {}
         failures: dict[str, str] = {}
 
         def probe(name: str) -> None:
             try:
-                found[name] = identify(servers.members[name], servers.login)
+                identities[name] = identify(servers.members[name], servers.login)
             except QueryError as error:
                 failures[name] = f"cannot log in to the server of {name}: {error}"
 
         map_in_parallel(probe, servers.members)
-        if old not in found:
+        if old not in identities:
             return failures.get(old, "the primary has not published its address")
-        self._started = found.pop(old).started
-        promoted = {name for name, server in found.items() if not server.in_recovery}
+        self._old_start_time = identities.pop(old).started
+        promoted = {name for name, server in identities.items() if not server.in_recovery}
         members = {name: address for name, address in servers.members.items() if name not in promoted}
         self._occasion = replace(self._occasion, servers=replace(servers, members=members))
         needs_standby = self._occasion.reason == "switchover"
-        return next(iter(failures.values()), "") if needs_standby and not found else ""
+        return next(iter(failures.values()), "") if needs_standby and not identities else ""
 
     def _survey(self) -> Result:
         """Open the session of each unit, and choose those to pause. A database that is already paused is left alone."""
@@ -167,7 +168,7 @@ class Holder:
             if unit.database is None:
                 return True
             try:
-                served[unit] = unit.console.prepare_pause(unit.database.name)
+                backend_pids[unit] = unit.console.prepare_pause(unit.database.name)
                 if unit.is_whole:
                     return not unit.console.is_paused(WHOLE)
                 row = unit.console.databases().get(unit.database.name)
@@ -176,21 +177,21 @@ class Holder:
                 return False
             return row is not None and not row.paused
 
-        served: dict[Unit, tuple[int, ...]] = {}
+        backend_pids: dict[Unit, tuple[int, ...]] = {}
         usable = map_in_parallel(survey, self._units, threads=64)
-        self._chosen = [unit for unit, chosen in zip(self._units, usable, strict=True) if chosen]
+        self._to_pause = [unit for unit, chosen in zip(self._units, usable, strict=True) if chosen]
         databases: dict[str, tuple[str, ...]] = {}
-        for unit in self._chosen:
+        for unit in self._to_pause:
             name = unit.pooler.name
             databases[name] = (*databases.get(name, ()), *([unit.database.name] if unit.database else ()))
-            backends[name] = (*backends.get(name, ()), *served.get(unit, ()))
+            backends[name] = (*backends.get(name, ()), *backend_pids.get(unit, ()))
         return Result(tuple(dict.fromkeys(problems)), databases, backends)
 
     def _pause(self, step: Step) -> Result:
-        if not self._chosen:
+        if not self._to_pause:
             return Result()
-        pause = Pause(self._chosen, self._occasion, self._started, step.seconds, step.drain)
-        self._chosen = []
+        pause = Pause(self._to_pause, self._occasion, self._old_start_time, step.seconds, step.drain)
+        self._to_pause = []
         self._pauses.append(pause)
         problems = pause.wait_until_drained()
         if problems and not step.keep:
@@ -207,10 +208,10 @@ def _send(message: Result | Outcome) -> None:
 
 def main() -> None:
     lines = os.fdopen(os.dup(sys.stdin.fileno()), "rb")  # a thread that reads sys.stdin would block the exit
-    first = lines.readline()
-    if not first:
+    order_line = lines.readline()
+    if not order_line:
         return
-    order = json.decode(first, type=Order)
+    order = json.decode(order_line, type=Order)
     holder, steps = Holder(order), queue.SimpleQueue[Step | None]()
 
     def read() -> None:

@@ -24,7 +24,7 @@ _LONGEST_LOGIN_RETRY = 1.0
 _WAIT_MARGIN = 5
 _PRIMARY, _UNREACHABLE = "the primary", "an address that this member cannot reach"
 _STANDBY_LEADER = "the standby leader"
-_ONLY_THERE = "an address that is valid only on the pooler's machine"
+_POOLER_LOCAL = "an address that is valid only on the pooler's machine"
 
 
 def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -> Inspection:
@@ -59,18 +59,18 @@ class _Inspector:
         self._problems: list[PoolerProblem] = []
 
     def run(self, seconds: float) -> Inspection:
-        rows, named = self._console.databases(), self._pooler.databases
-        for name in sorted(set(named or ()) - set(rows)):
+        rows, listed = self._console.databases(), self._pooler.databases
+        for name in sorted(set(listed or ()) - set(rows)):
             self._report(f"it has no database {name}", "Correct its `databases` in poolers.list")
-        rows = {name: row for name, row in rows.items() if named is None or name in named}
-        if self._pooler.via and named is None and len({(row.host, row.port) for row in rows.values()}) > 1:
+        rows = {name: row for name, row in rows.items() if listed is None or name in listed}
+        if self._pooler.via and listed is None and len({(row.host, row.port) for row in rows.values()}) > 1:
             self._report(
                 "its databases have different addresses", "In `databases`, list only those to which `via` applies"
             )
             rows = {}
         databases = self._classify(rows)
         self._check_databases(databases)
-        dedicated = {database.routing for database in databases} == {"target"} and named is None
+        dedicated = {database.routing for database in databases} == {"target"} and listed is None
         self._check_settings(seconds, dedicated=dedicated)
         several = self._before_hold and not self._console.uses_socket and self._console.reaches_several_processes()
         if several:
@@ -94,40 +94,41 @@ class _Inspector:
         self._problems.append(PoolerProblem(self._pooler.name, text, remedy, blocks))
 
     def _classify(self, rows: Mapping[str, Any]) -> tuple[Database, ...]:
+        """Return a `Database` for each row of SHOW DATABASES, with the `Routing` that its address allows."""
         generated = self._generated_databases()
-        session = {pool.database for pool in self._console.show("POOLS") if pool.pool_mode == "session"}
+        in_session_mode = {pool.database for pool in self._console.show("POOLS") if pool.pool_mode == "session"}
         addresses = list(dict.fromkeys(self._address(row) for row in rows.values()))
-        routes = dict(zip(addresses, map_in_parallel(self._trace, addresses), strict=True))
+        routes = dict(zip(addresses, map_in_parallel(self._probe_route, addresses), strict=True))
         databases = []
         for name, row in rows.items():
             address = self._address(row)
             leads_to, server = routes[address]
-            mode = "session" if name in session else row.pool_mode or self._config.get("pool_mode", "")
+            mode = "session" if name in in_session_mode else row.pool_mode or self._config.get("pool_mode", "")
             found = Database(name, mode, bool(row.paused), address.host, address.port, leads_to, unknown=server is None)
             if server is not None and leads_to in (_PRIMARY, _STANDBY_LEADER):
                 is_member = Address(row.host or "", row.port) in self._servers.members.values()
-                by_file = name in generated or ("*" in generated and is_member)
-                found = replace(found, routing="target" if by_file else "probe", started=server.started)
+                from_target = name in generated or ("*" in generated and is_member)
+                found = replace(found, routing="target" if from_target else "probe", started=server.started)
             elif leads_to == _UNREACHABLE and self._pooler.databases and not self._pooler.via:
                 found = replace(found, routing="delay")  # the operator has stated that it belongs to this cluster
             databases.append(found)
         return tuple(databases)
 
     def _address(self, row: Any) -> Address:
-        if self._pooler.via:
+        if self._pooler.via:  # The operator has named the address at which the members reach the pooler's servers.
             return Address(*split_host_port(self._pooler.via, 5432))
         return Address(row.host or "", row.port)
 
-    def _trace(self, address: Address) -> tuple[str, Identity | None]:
+    def _probe_route(self, address: Address) -> tuple[str, Identity | None]:
         """Return what an address leads to, in words and as the last server's answer."""
-        published = address in self._servers.members.values()
-        if not self._pooler.via and is_local(address.host) and not is_local(self._console.host) and not published:
-            return _ONLY_THERE, None
+        is_member = address in self._servers.members.values()
+        if not self._pooler.via and is_local(address.host) and not is_local(self._console.host) and not is_member:
+            return _POOLER_LOCAL, None
         try:
-            for _ in range(1 if published else IN_A_ROW):
+            for _ in range(1 if is_member else IN_A_ROW):  # Another address may be a load balancer's.
                 server = identify(address, self._servers.login)
-                remote = self._servers.standby_cluster and not server.in_recovery
-                if remote or server.system_identifier != self._servers.system_identifier:
+                is_remote_primary = self._servers.standby_cluster and not server.in_recovery
+                if is_remote_primary or server.system_identifier != self._servers.system_identifier:
                     return ANOTHER_CLUSTER, server
                 if server.in_recovery and not self._is_leader(server):
                     return "a standby", server
@@ -175,17 +176,16 @@ class _Inspector:
             elif not database.routing and database.unknown:
                 text = f"database {database.name} is not paused, because it routes to {database.leads_to} at {address}"
                 self._report(text, _remedy(database), blocks=False)
-            elif database.routing == "probe" and self._is_fixed(address):
+            elif database.routing == "probe" and self._is_one_member(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
                 remedy = "Route it through HAProxy, or define it in target.template"
                 self._report(text, remedy, blocks=self._moves_primary)
 
-    def _is_fixed(self, address: Address) -> bool:
+    def _is_one_member(self, address: Address) -> bool:
         return len(self._servers.members) > 1 and address in self._servers.members.values()
 
     def _check_settings(self, seconds: float, *, dedicated: bool) -> None:
         """Report the settings that impair a hold, but do not prevent it."""
-
         retry, wait = (parse_real(self._config.get(key)) or 0 for key in ("server_login_retry", "query_wait_timeout"))
         if retry > _LONGEST_LOGIN_RETRY:
             text = f"server_login_retry is {retry:g}, so clients may wait that long after a change of the primary"
@@ -220,7 +220,7 @@ class _Inspector:
 
 
 def _remedy(database: Database) -> str:
-    if database.leads_to in (_ONLY_THERE, _UNREACHABLE):
+    if database.leads_to in (_POOLER_LOCAL, _UNREACHABLE):
         return "Set `via` to an address at which the members reach the same servers"
     if database.unknown:
         return "If it belongs to this cluster, admit that login in pg_hba. Otherwise leave it out of poolers.list"

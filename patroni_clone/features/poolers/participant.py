@@ -33,10 +33,10 @@ class Participant:
         self.fallback = Fallback(context, wake)
         self._lock = threading.Lock()
         self._holder: HolderProcess | None = None
-        self._poolers: set[str] = set()
-        self._surveyed: Mapping[str, tuple[str, ...]] = {}
+        self._holder_poolers: set[str] = set()
+        self._surveyed_databases: Mapping[str, tuple[str, ...]] = {}
         self._on_resumed: Callable[[], None] = lambda: None
-        self.hold: Hold | None = None
+        self.hold: Hold | None = None  # The member key publishes this.
         self.counts: Counter[str] = Counter()
         self.planned_until = -inf
         """Until this monotonic time, a change of the leader is taken to be the announced one."""
@@ -52,24 +52,24 @@ class Participant:
             return Result()
         order = Order(poolers, settings.passfile, context.occasion(step.id, step.reason), context.server().data_dir)
         with self._lock:
-            self._poolers, self._surveyed = {pooler.name for pooler in poolers}, {}
+            self._holder_poolers, self._surveyed_databases = {pooler.name for pooler in poolers}, {}
             self._on_resumed = on_resumed or (lambda: None)
             try:
                 self._holder = HolderProcess(order, self._holder_exited)
             except HolderError as error:
                 return self._failure(str(error))
-        return self._ask(step)
+        return self._ask_holder(step)
 
     def carry_out(self, step: Step) -> Result:
         if step.step == "prepare":
             return self.prepare(step)
         if step.step not in ("announce", "cancel"):
-            return self._ask(step)
+            return self._ask_holder(step)
         if step.step == "cancel":
             self._cancel(step.id)
-        elif step.seconds:
-            self._expect(step)
-        else:
+        elif step.seconds:  # The step announces a pause.
+            self._expect_pause(step)
+        else:  # The leader announces that it has resumed the shared poolers.
             self.fallback.forget(step.id, {pooler.name for pooler in self._context.settings().poolers if pooler.shared})
             self._hold_ended()
         return Result()
@@ -80,22 +80,22 @@ class Participant:
         if (holder := self._holder) and holder.occasion.id == hold_id:
             holder.end()
 
-    def _expect(self, step: Step) -> None:
+    def _expect_pause(self, step: Step) -> None:
         """Prepare for a pause that may never be ended by its holder. This precedes the pause, so no client waits."""
         self.planned_until = time.monotonic() + step.seconds
         shared = {pooler.name for pooler in self._context.settings().poolers if pooler.shared}
-        own = self._surveyed if self._holder and self._holder.occasion.id == step.id else {}
-        step = replace(step, databases={**{k: v for k, v in step.databases.items() if k in shared}, **own})
+        surveyed = self._surveyed_databases if self._holder and self._holder.occasion.id == step.id else {}
+        step = replace(step, databases={**{k: v for k, v in step.databases.items() if k in shared}, **surveyed})
         self.fallback.announce(step)
-        if own:
+        if surveyed:
             self.fallback.save(step)
             now = round(time.time(), 1)
-            self.hold = Hold(step.reason, tuple(sorted(own)), now, now + step.seconds)
+            self.hold = Hold(step.reason, tuple(sorted(surveyed)), now, now + step.seconds)
             with log_and_continue:
                 self._context.state.touch()
             self._context.state.wake()  # `explain` uses the view of the last cycle
 
-    def _ask(self, step: Step) -> Result:
+    def _ask_holder(self, step: Step) -> Result:
         holder = self._holder
         if holder is None or holder.occasion.id != step.id:
             return self._failure("no holder process runs for this hold")
@@ -104,27 +104,27 @@ class Participant:
         except HolderError as error:
             return self._failure(str(error))
         if step.step == "survey":
-            self._surveyed = result.databases
+            self._surveyed_databases = result.databases
         return result
 
     def _failure(self, text: str) -> Result:
-        return Result(tuple(PoolerProblem(name, text) for name in sorted(self._poolers)))
+        return Result(tuple(PoolerProblem(name, text) for name in sorted(self._holder_poolers)))
 
     def _holder_exited(self, holder: HolderProcess, outcome: Outcome | None) -> None:
         occasion = holder.occasion
         with self._lock:
-            current = self._holder is holder
-            if current:
+            is_current = self._holder is holder  # `prepare` may have started another one.
+            if is_current:
                 self._holder = None
         if outcome is None:
             logger.error("The holder process has died. The members resume its poolers when the hold expires")
             return
         names = {pooler.name for pooler in self._context.settings().poolers}
         self.fallback.forget(occasion.id, names - set(outcome.stuck))
-        if current and self.hold is not None and self.hold.seconds is None:
+        if is_current and self.hold is not None and self.hold.seconds is None:
             self.hold = replace(self.hold, seconds=outcome.seconds)
             self._context.state.wake()
-        if current and not outcome.stuck:
+        if is_current and not outcome.stuck:
             self._on_resumed()
         self._hold_ended()
         if outcome.poolers:
@@ -145,7 +145,7 @@ class Participant:
             text += ". Those that use the virtual IP address lose their connections when it moves"
         if outcome.has_sessions:
             text += ". In session mode only new sessions wait, and a stop of the primary ends the open ones"
-        bad = outcome.expired or outcome.resets_clients or bool(outcome.stuck)
-        (logger.warning if bad else logger.info)("%s", text)
-        reasons = (Reason(Code.POOLERS, text, value=outcome.seconds, warning=bad),)
+        is_warning = outcome.expired or outcome.resets_clients or bool(outcome.stuck)
+        (logger.warning if is_warning else logger.info)("%s", text)
+        reasons = (Reason(Code.POOLERS, text, value=outcome.seconds, warning=is_warning),)
         self._context.state.note(done("held the clients", reasons=reasons))

@@ -56,17 +56,17 @@ class Pause:
 
     def __init__(self, units: Sequence[Unit], occasion: Occasion, started: str, seconds: float, drain: float) -> None:
         """`started` is the start time of the old primary."""
-        self.units, self._occasion, self._started, self._drain = units, occasion, started, drain
+        self.units, self._occasion, self._old_start_time, self._drain = units, occasion, started, drain
         self._began, self._deadline = time.monotonic(), Deadline(seconds)
         self.withdrawn = self.expired = False
-        self.seconds = 0.0
-        self.accept_old_primary_from = inf
+        self.seconds = 0.0  # This is the longest time for which a unit was paused.
+        self.accept_old_primary_from = inf  # From this monotonic time on, the old primary counts as a new one.
         self._new_primary, self._promoted_at = "", inf
-        self._routes: set[Address] = set()
+        self._ready_routes: set[Address] = set()  # These addresses lead to the new primary.
         self._reload_lock = threading.Lock()
         self._failures = dict.fromkeys(units, "it has not confirmed the pause")
         """Why each unit is not paused, or ''."""
-        self._drained = {unit: threading.Event() for unit in units}
+        self._drained = {unit: threading.Event() for unit in units}  # A failed PAUSE sets its event too.
         self._threads = [start_thread("pause", self._run, unit) for unit in units]
 
     def wait_until_drained(self) -> tuple[PoolerProblem, ...]:
@@ -98,23 +98,23 @@ class Pause:
     def _is_new_primary(self, server: Identity) -> bool:
         # A major upgrade changes the system identifier, but the addresses were verified before it.
         occasion = self._occasion
-        ours = occasion.reason == "upgrade" or server.system_identifier == occasion.servers.system_identifier
-        new = server.started != self._started or time.monotonic() >= self.accept_old_primary_from
-        return ours and new and not server.in_recovery
+        same_cluster = occasion.reason == "upgrade" or server.system_identifier == occasion.servers.system_identifier
+        is_new = server.started != self._old_start_time or time.monotonic() >= self.accept_old_primary_from
+        return same_cluster and is_new and not server.in_recovery
 
     def _is_over(self) -> bool:
         return self.withdrawn or self._deadline.passed
 
     def _watch_route(self, address: Address) -> None:
         if wait_for_server(address, self._occasion.servers.login, self._is_new_primary, self._is_over, balanced=True):
-            self._routes.add(address)
+            self._ready_routes.add(address)
 
     def _watch_member(self, name: str) -> None:
-        def give_up() -> bool:
+        def should_stop() -> bool:
             return self._is_over() or bool(self._new_primary)
 
         servers = self._occasion.servers
-        if wait_for_server(servers.members[name], servers.login, self._is_new_primary, give_up, balanced=False):
+        if wait_for_server(servers.members[name], servers.login, self._is_new_primary, should_stop, balanced=False):
             self._new_primary, self._promoted_at = name, time.monotonic()
 
     # ---------------------------------------------------------------- the thread of a unit
@@ -124,7 +124,7 @@ class Pause:
         try:
             self._pause(unit)
             self._drained[unit].set()
-            wait_until(lambda: self._is_over() or self._is_ready(unit), None, _POLL_SECONDS)
+            wait_until(lambda: self._is_over() or self._may_resume(unit), None, _POLL_SECONDS)
             self.expired |= self._deadline.passed
         finally:
             self._resume(unit)
@@ -137,8 +137,8 @@ class Pause:
         else:
             failure = failure_of(partial(unit.console.pause, unit.database.name, self._drain))
             if failure:
-                late = time.monotonic() >= self._began + self._drain
-                why = f"did not become idle within {self._drain:g} s" if late else f"was not paused: {failure}"
+                timed_out = time.monotonic() >= self._began + self._drain
+                why = f"did not become idle within {self._drain:g} s" if timed_out else f"was not paused: {failure}"
                 failure = f"database {unit.database.name} {why}"
         self._failures[unit] = failure
 
@@ -157,14 +157,14 @@ class Pause:
         failure = failure_of(partial(unit.console.pause, WHOLE, max(limit.remaining(), TIMEOUT / 2)))
         return failure and f"it was not paused: {failure}"
 
-    def _is_ready(self, unit: Unit) -> bool:
+    def _may_resume(self, unit: Unit) -> bool:
         database = unit.database
         if unit.is_whole:
             return not any(other.paused for other in self._databases_of(unit))
-        if database is None:
+        if database is None:  # The pooler has a command. See `messages.Routing` for the other cases.
             return bool(self._new_primary)
         if database.routing == "probe":
-            return Address(database.host, database.port) in self._routes
+            return Address(database.host, database.port) in self._ready_routes
         if database.routing == "delay":
             return time.monotonic() >= self._promoted_at + _ROUTE_SECONDS
         return bool(self._new_primary) and self._retarget(unit, database)
@@ -192,8 +192,8 @@ class Pause:
 
     def _resume(self, unit: Unit) -> None:
         def release() -> str:
-            new = self._new_primary or (self._occasion.old if self.withdrawn else "")
-            return run_event(unit.pooler.command, "release", self._variables(new), TIMEOUT)
+            primary = self._new_primary or (self._occasion.old if self.withdrawn else "")
+            return run_event(unit.pooler.command, "release", self._variables(primary), TIMEOUT)
 
         if unit.database is None:
             failure = repeat_for(self._deadline.remaining(), release)

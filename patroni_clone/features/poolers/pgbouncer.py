@@ -47,27 +47,27 @@ class Console:
     """A session that is opened on demand. Its commands raise QueryError, at the latest after their timeout."""
 
     def __init__(self, pooler: Pooler, passfile: str) -> None:
-        self._given = parse_conninfo(pooler.conn)
+        self._conninfo = parse_conninfo(pooler.conn)
         self._passfile = passfile
         self._connection = Connection(self._conn_kwargs, APPLICATION, "console", any_encoding=True)
-        self._pausing = Connection(self._conn_kwargs, APPLICATION, "console", any_encoding=True)
+        self._pause_session = Connection(self._conn_kwargs, APPLICATION, "console", any_encoding=True)
         """PAUSE has its own session, because a timeout closes it, and a new login may need the paused database."""
         self._pause_may_block = False
         """True if PAUSE may never return, because it also waits for sessions, even those of other paused databases."""
 
     def _conn_kwargs(self) -> dict[str, Any]:
-        if self._given is None:
+        if self._conninfo is None:
             raise QueryError("conn is not a valid connection string")
         fixed = {"dbname": "pgbouncer", "cursor_factory": NamedTupleCursor}
-        return {"port": 6432, "passfile": self._passfile, **self._given, **fixed}
+        return {"port": 6432, "passfile": self._passfile, **self._conninfo, **fixed}
 
     @property
     def host(self) -> str:
-        return (self._given or {}).get("host") or (self._given or {}).get("hostaddr") or ""
+        return (self._conninfo or {}).get("host") or (self._conninfo or {}).get("hostaddr") or ""
 
     @property
     def user(self) -> str:
-        return (self._given or {}).get("user") or getpass.getuser()
+        return (self._conninfo or {}).get("user") or getpass.getuser()
 
     @property
     def uses_socket(self) -> bool:
@@ -113,7 +113,7 @@ class Console:
 
     def prepare_pause(self, database: str) -> tuple[int, ...]:
         """Open the session for `pause`, and return the pids of the database's backends that it will wait for."""
-        config: list[Any] = self._pausing.query("SHOW CONFIG", timeout=TIMEOUT)
+        config: list[Any] = self._pause_session.query("SHOW CONFIG", timeout=TIMEOUT)
         modes = {row.value for row in config if row.key == "pool_mode"}
         modes.update(row.pool_mode for row in (*self.databases().values(), *self.show("POOLS")))
         servers = self.show("SERVERS")
@@ -136,14 +136,14 @@ class Console:
         self._wait_for_logins(database)
         limit = Deadline(timeout)
         try:
-            wait = min(_POLL_SECONDS, timeout) if self._pause_may_block else timeout
-            self._pausing.query(_statement("PAUSE", database), timeout=wait)
+            reply_timeout = min(_POLL_SECONDS, timeout) if self._pause_may_block else timeout
+            self._pause_session.query(_statement("PAUSE", database), timeout=reply_timeout)
         except QueryError as error:
             if error.sqlstate and (_PAUSED_AS_A_WHOLE in str(error) or self.is_paused_as_a_whole()):
                 return
-            if error.sqlstate or not self._pause_may_block:
+            if error.sqlstate or not self._pause_may_block:  # Only an answer of PgBouncer has an SQLSTATE.
                 raise
-            self._wait_until_idle(database, limit)
+            self._wait_until_idle(database, limit)  # The short timeout has passed as expected, so the result is polled.
             return
         if database != WHOLE and not self._may_be_paused(database):
             raise QueryError("another client has resumed it")
@@ -237,7 +237,7 @@ class Console:
         self._connection.query(f"KILL_CLIENT {client_id:d}", timeout=TIMEOUT)
 
     def close(self) -> None:
-        self._pausing.close()
+        self._pause_session.close()
         self._connection.close()
 
     def _run(self, command: str, database: str) -> None:

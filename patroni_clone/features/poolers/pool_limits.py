@@ -44,7 +44,7 @@ class PoolLimits:
 
     def adjust(self, used: int, limit: int, members: int) -> None:
         """Apply the limits. The primary has `used` of its `limit` of connections. Raises OSError or QueryError."""
-        current = self.console.config()
+        current = self.console.config()  # These are the values in effect, and `configured` has those of the file.
         configured = {key: value.strip() for key, value in target.definitions(current["conffile"]).items()}
         if not configured.get("default_pool_size", "").isdecimal():
             return  # The operator has replaced the file.
@@ -55,7 +55,7 @@ class PoolLimits:
             self._end_stalls(pools, current)
         else:
             self._limit_pools(pools, current, configured, used, limit, members)
-            self._end_stalls(pools if used < limit else (), current)
+            self._end_stalls(pools if used < limit else (), current)  # On a full primary, no pool counts as stalled.
         self._shorten_reset(current)
 
     def _limit_clients(self, pools: Sequence[Any], current: Settings, configured: Settings, spare: int) -> None:
@@ -78,27 +78,27 @@ class PoolLimits:
         self, pools: Sequence[Any], current: Settings, configured: Settings, used: int, limit: int, members: int
     ) -> None:
         """Shrink the pools while the primary has few free connections, and let them grow again afterwards."""
-        before, full = int(current["default_pool_size"]), int(configured["default_pool_size"])
-        if (size := _pool_size(pools, before, full, used, limit, members)) != before:
+        old_size, max_size = int(current["default_pool_size"]), int(configured["default_pool_size"])
+        if (size := _pool_size(pools, old_size, max_size, used, limit, members)) != old_size:
             self.console.set("default_pool_size", str(size))
-            if before == full:
+            if old_size == max_size:
                 text = "The pools were reduced to %d connections each, because %d of the primary's %d are in use. %s"
                 logger.warning(text, size, used, limit, "Raise max_connections, or lower --pool-size")
         # A pool closes only its idle surplus, and a busy one has none. RECONNECT could disconnect waiting clients.
-        surplus = size < full and any(_connections(pool) > size for pool in pools)
-        if surplus != (current["server_lifetime"] == _SHORT_LIFETIME):
-            usual = configured.get("server_lifetime", _DEFAULT_LIFETIME)
-            self.console.set("server_lifetime", _SHORT_LIFETIME if surplus else usual)
+        oversized = size < max_size and any(_connections(pool) > size for pool in pools)
+        if oversized != (current["server_lifetime"] == _SHORT_LIFETIME):
+            usual_lifetime = configured.get("server_lifetime", _DEFAULT_LIFETIME)
+            self.console.set("server_lifetime", _SHORT_LIFETIME if oversized else usual_lifetime)
             # A pool that becomes empty after a refused login disconnects its clients, so it must log in before that.
-            self.console.set("min_pool_size", "2" if surplus else configured.get("min_pool_size", "0"))
+            self.console.set("min_pool_size", "2" if oversized else configured.get("min_pool_size", "0"))
 
     def _shorten_reset(self, current: Settings) -> None:
         """Remove the slow guard from the reset if this PgBouncer does not track search_path.
 
         The file keeps the guard, because a package update can bring a version that needs it."""
-        reset, found = _SEARCH_PATH_GUARD.subn("", current["server_reset_query"] or "")
+        reset, removed = _SEARCH_PATH_GUARD.subn("", current["server_reset_query"] or "")
         tracked = "search_path" in (current.get("track_extra_parameters") or "").lower()
-        if found and not tracked and self.console.version() < _GUARDED_SINCE:
+        if removed and not tracked and self.console.version() < _GUARDED_SINCE:
             self.console.set("server_reset_query", reset)
 
     def _end_stalls(self, pools: Sequence[Any], current: Settings) -> None:
@@ -109,9 +109,9 @@ class PoolLimits:
         waits = {(pool.database, pool.user): pool.maxwait for pool in pools}
         if current["pool_mode"] != "session":  # The user that looks up the passwords may wait for its own limit.
             pools = [pool for pool in pools if not _connections(pool) and pool.user != current["auth_user"]]
-        earlier = self._waiting
+        last_counts = self._waiting
         self._waiting = {(pool.database, pool.user): _connections(pool) for pool in pools if pool.cl_waiting}
-        stalled = {key for key, count in self._waiting.items() if key in earlier and count <= earlier[key]}
+        stalled = {key for key, count in self._waiting.items() if key in last_counts and count <= last_counts[key]}
         timeout = _STALLED_SECONDS + max((wait for key, wait in waits.items() if key not in stalled), default=0)
         if not (overdue := [key for key in stalled if waits[key] >= timeout]):
             return
@@ -131,12 +131,13 @@ def _connections(pool: Any) -> int:
     return int(pool.sv_active + pool.sv_idle + pool.sv_used + pool.sv_tested)
 
 
-def _pool_size(pools: Sequence[Any], current: int, full: int, used: int, limit: int, members: int) -> int:
-    """Return the largest size up to `full` that leaves the reserve free.
+def _pool_size(pools: Sequence[Any], current: int, max_size: int, used: int, limit: int, members: int) -> int:
+    """Return the largest size up to `max_size` that leaves the reserve free.
 
     All poolers share the spare connections. Direct clients cannot push a pooler below its equal share."""
     spare = limit - _RESERVE - used
     budget = max(sum(map(_connections, pools)) + min(spare, spare // members), (limit - _RESERVE) // members)
     demands = [_connections(pool) + pool.cl_waiting for pool in pools]
-    size = next((size for size in range(full, 1, -1) if sum(min(size, demand) for demand in demands) <= budget), 1)
-    return min(full, max(size, current)) if spare >= 0 else min(full, size, current)
+    size = next((size for size in range(max_size, 1, -1) if sum(min(size, demand) for demand in demands) <= budget), 1)
+    # The pools do not shrink while the reserve is free, and do not grow while it is in use.
+    return min(max_size, max(size, current)) if spare >= 0 else min(max_size, size, current)

@@ -106,7 +106,7 @@ def wait_for_server(
     """Probe an address until `accept` is true for its server. Return False as soon as `give_up` is true.
 
     If the address is `balanced`, each connection may reach another server, so several must agree."""
-    timeout, accepted = _FIRST_TIMEOUT, 0
+    timeout, in_a_row = _FIRST_TIMEOUT, 0
     with closing(connect(address, login)) as connection:
         while not give_up():
             began, server = time.monotonic(), None
@@ -115,12 +115,12 @@ def wait_for_server(
             except QueryError:
                 if time.monotonic() - began >= timeout:
                     timeout = min(1.5 * timeout, TIMEOUT)
-            accepted = accepted + 1 if server is not None and accept(server) else 0
-            if accepted >= (IN_A_ROW if balanced else 1):
+            in_a_row = in_a_row + 1 if server is not None and accept(server) else 0
+            if in_a_row >= (IN_A_ROW if balanced else 1):
                 return True
             # A session with the old primary is kept, because new ones would load the server that is about to stop.
-            if balanced and server is not None and (accepted or server.in_recovery):
+            if balanced and server is not None and (in_a_row or server.in_recovery):
                 connection.close()
-            if not accepted:
+            if not in_a_row:
                 time.sleep(_INTERVAL)
     return False
