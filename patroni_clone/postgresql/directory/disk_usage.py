@@ -64,26 +64,26 @@ class CloneSpace:
 
     def __init__(self, data_dir: str, needed: int) -> None:
         self._data_dir, self._disks = data_dir, disks_of(data_dir)
-        present = _usage(data_dir, wal=False)
-        if not self._disks:
+        current_usage = _usage(data_dir, wal=False)
+        if not self._disks:  # The data directory does not exist, so the clone goes to the disk of its parent.
             self._disks = disks_of(os.path.dirname(data_dir))
-            present = dict.fromkeys(self._disks, 0)
-        self._wanted, total = dict.fromkeys(self._disks, _WAL_BYTES), sum(present.values())
-        for number, (device, size) in enumerate(present.items()):
-            share = size / total if total else float(not number)
-            self._wanted[device] = int((needed or total) * share * _SPACE_FACTOR)
+            current_usage = dict.fromkeys(self._disks, 0)
+        self._needed_on, total = dict.fromkeys(self._disks, _WAL_BYTES), sum(current_usage.values())
+        for index, (device, size) in enumerate(current_usage.items()):
+            share = size / total if total else float(not index)  # Without current data, the first disk gets all.
+            self._needed_on[device] = int((needed or total) * share * _SPACE_FACTOR)
 
     def problem(self, without: Iterable[str] = (), *, reserve: bool = False) -> str:
         """Return why the clone would not fit after the deletion of the directories `without`, or ''.
 
         With `reserve`, it must leave so much free that the current data can stay beside it."""
-        freed, kept = list(map(_usage, without)), size_of(self._data_dir) if reserve else 0
+        freed, kept_size = list(map(_usage, without)), size_of(self._data_dir) if reserve else 0
         for device, directory in self._disks.items():
             try:
                 disk = disk_space(directory)
             except OSError as error:
                 return f"the free space of {directory} is not known: {error}"
-            wanted = self._wanted[device] + (disk.reserve_beside(kept) if reserve else 0)
+            wanted = self._needed_on[device] + (disk.reserve_beside(kept_size) if reserve else 0)
             free = disk.free + sum(usage.get(device, 0) for usage in freed)
             if free < wanted:
                 needs = "and the disk's reserve need" if reserve else "needs"
@@ -95,7 +95,7 @@ class CloneSpace:
         return os.stat(directory).st_dev in self._disks
 
     def leaves(self, size: int, directory: str) -> bool:
-        """Return True if `size` bytes fit in `directory` once the clone has replaced the data. Raises OSError."""
+        """Return True if `size` more bytes fit in `directory` once the clone has replaced the data. Raises OSError."""
         device, disk = os.stat(directory).st_dev, disk_space(directory)
-        growth = size + self._wanted.get(device, 0) - _usage(self._data_dir).get(device, 0)
+        growth = size + self._needed_on.get(device, 0) - _usage(self._data_dir).get(device, 0)
         return disk.free - growth >= disk.reserve_beside(size)

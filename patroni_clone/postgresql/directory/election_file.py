@@ -1,4 +1,4 @@
-"""Stores the `ElectionNote` in the file `<data_dir>.election`."""
+"""Stores the `ElectionNote` in `<data_dir>.election`: the cluster's state when this member last saw a primary."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .sidecar_notes import Note
 logger = logging.getLogger(__name__)
 
 _CLOSE_SECONDS = 5.0
-_HEADER = re.compile(r"\d+\.-?\d+ ")
+_HEADER = re.compile(r"\d+\.-?\d+ ")  # The file's first line has the `data_identity` and the scope.
 
 
 class ElectionFile:
@@ -30,7 +30,7 @@ class ElectionFile:
         self._pool = WorkerPool("election-note", 1, 1, rare=True)
         self._problems = LogOnce(logger)
         self._changed = threading.Condition()
-        self._wanted = self._handled = ""
+        self._submitted_text = self._finished_text = ""  # They are equal when no write is outstanding.
 
     def _header(self) -> str:
         identity = data_identity(self._data_dir())
@@ -41,11 +41,11 @@ class ElectionFile:
         note = Note(self._data_dir(), note_names.ELECTION)
         header, _, text = (note.read() or "").rpartition("\n")
         if not (_HEADER.match(header) and text) and self._header() and note.exists():
-            return "damaged"
-        return text if header and header == self._header() else ""
+            return "damaged"  # Any text that cannot be parsed would do.
+        return text if header and header == self._header() else ""  # Another header belongs to other data or scope.
 
     def write(self, text: str) -> None:
-        self._wanted = text
+        self._submitted_text = text
         self._pool.submit(self._save)  # If the queue is full, the waiting job writes this text.
 
     def close(self) -> None:
@@ -54,13 +54,13 @@ class ElectionFile:
         A write to a hung disk prevents the process from exiting. That also keeps the data directory claimed, so the
         write cannot replace a later daemon's note."""
         with self._changed:
-            if not self._changed.wait_for(lambda: self._handled == self._wanted, _CLOSE_SECONDS):
+            if not self._changed.wait_for(lambda: self._finished_text == self._submitted_text, _CLOSE_SECONDS):
                 path = Note(self._data_dir(), note_names.ELECTION).path
                 logger.warning("%s is still being written. The daemon may not exit until its disk responds", path)
         self._pool.close()
 
     def _save(self) -> None:
-        text, note = self._wanted, Note(self._data_dir(), note_names.ELECTION)
+        text, note = self._submitted_text, Note(self._data_dir(), note_names.ELECTION)
         try:
             if header := self._header():  # The data may be missing only because their volume is not mounted.
                 note.write(f"{header}\n{text}")
@@ -68,5 +68,5 @@ class ElectionFile:
         except OSError as error:
             self._problems.log(logging.WARNING, "Could not write %s: %s", note.path, error.strerror)
         with self._changed:
-            self._handled = text
+            self._finished_text = text
             self._changed.notify_all()

@@ -41,7 +41,7 @@ from .tablespace_use import missing_tablespace
 logger = logging.getLogger(__name__)
 
 _PROGRAMS = frozenset(("postgres", "postmaster", "edb-postgres", "pg_basebackup"))
-_HALF = "half-a-copy."  # prefix for a directory of an incomplete tablespace
+_INCOMPLETE_PREFIX = "half-a-copy."  # prefix for a directory of an incomplete tablespace
 ASIDE = ".failed"  # suffix for a renamed WAL directory
 
 
@@ -50,7 +50,7 @@ class _Record(Struct, frozen=True):
 
     since: float
     identities: dict[str, tuple[int, int | None]]
-    boot: str = ""
+    boot: str = ""  # the kernel's boot ID; device numbers are comparable only within one boot
 
 
 class ExternalDirs:
@@ -60,7 +60,7 @@ class ExternalDirs:
         """`programs` has any other names that the server and pg_basebackup have on this machine."""
         self._data_dir, self._programs = data_dir, programs
         self._note = Note(data_dir, note_names.TABLESPACES)
-        self._own: _Record | None = None
+        self._own_record: _Record | None = None
         """The record of the backup that this object has begun. The note on disk is for a later daemon."""
         self._began = 0.0  # its start by the monotonic clock, because the wall clock may be stepped
 
@@ -68,14 +68,14 @@ class ExternalDirs:
         """Record that a backup will fill those of these directories that are empty now."""
         self._began = time.monotonic()
         empty = [path for path in paths if not os.path.isdir(path) or not os.listdir(path)]
-        self._own = _Record(time.time(), {path: _identity(path) for path in empty}, _boot())
-        self._write(self._own)
+        self._own_record = _Record(time.time(), {path: _identity(path) for path in empty}, _boot())
+        self._write(self._own_record)
 
     def drop(self, path: str) -> None:
         """Forget a directory that another program has filled in the meantime."""
         record = self._read()
         record = replace(record, identities={other: each for other, each in record.identities.items() if other != path})
-        self._own = record if self._own is not None else None
+        self._own_record = record if self._own_record is not None else None
         self._write(record)
 
     def empty(self) -> None:
@@ -94,8 +94,8 @@ class ExternalDirs:
                     path,
                 )
             elif (
-                self._own is not None
-                or any(map(_is_tablespace, os.listdir(path)))
+                self._own_record is not None  # This daemon's own backup has written the files.
+                or any(map(_is_tablespace, os.listdir(path)))  # Only WAL is worth renaming.
                 or not _put_aside(path, self._data_dir)
             ):
                 logger.info("Emptying %s, because an earlier base backup did not complete there", path)
@@ -103,7 +103,7 @@ class ExternalDirs:
 
     def end(self) -> None:
         """Release the directories and remove the note."""
-        self._own = None
+        self._own_record = None
         self._note.remove()
 
     def settle(self) -> None:
@@ -115,14 +115,14 @@ class ExternalDirs:
         """
         record = self._read()
         try:
-            made = os.stat(control_path(self._data_dir)).st_ctime
+            data_created = os.stat(control_path(self._data_dir)).st_ctime
         except (FileNotFoundError, NotADirectoryError):
             return  # there are no other data
-        for path, identity in record.identities.items() if made < record.since else ():
-            half = [name for name in os.listdir(path) if _is_tablespace(name)] if os.path.isdir(path) else []
-            for name in half if half and _filled_by_backup(path, record, identity, self._programs) else ():
+        for path, identity in record.identities.items() if data_created < record.since else ():
+            incomplete = [name for name in os.listdir(path) if _is_tablespace(name)] if os.path.isdir(path) else []
+            for name in incomplete if incomplete and _filled_by_backup(path, record, identity, self._programs) else ():
                 logger.warning("Renaming an incomplete base backup in %s. Check that its file system is mounted", path)
-                rename(os.path.join(path, name), os.path.join(path, f"{_HALF}{name}"))
+                rename(os.path.join(path, name), os.path.join(path, f"{_INCOMPLETE_PREFIX}{name}"))
         self.end()
 
     def spare(self, *, complete: bool) -> None:
@@ -133,11 +133,11 @@ class ExternalDirs:
         record = self._read()
         directories = {os.path.realpath(path): identity for path, identity in record.identities.items()}
         for link, target in linked_directories(self._data_dir).items():
-            earlier = self._own is None and target in directories and os.path.basename(link) in WAL_LINKS  # see `empty`
+            earlier_wal = self._own_record is None and target in directories and os.path.basename(link) in WAL_LINKS
             try:
                 if (
-                    earlier
-                    or (complete and target not in directories)
+                    earlier_wal  # `empty` renames the WAL of an earlier daemon's backup instead.
+                    or (complete and target not in directories)  # It was not empty when the backup began.
                     or not _filled_by_backup(target, record, directories.get(target), self._programs)
                 ):
                     remove_link(link)
@@ -148,18 +148,19 @@ class ExternalDirs:
         if not record.identities:
             self._note.remove()
             return
-        devices, numbers = ({path: each[part] for path, each in record.identities.items()} for part in (0, 1))
-        content = {"since": record.since, "devices": devices, "numbers": numbers, "boot": record.boot}
+        devices, inodes = ({path: each[part] for path, each in record.identities.items()} for part in (0, 1))
+        content = {"since": record.since, "devices": devices, "numbers": inodes, "boot": record.boot}
         self._note.write(json.dumps(content))
 
     def _read(self) -> _Record:
-        if self._own is not None:
-            began = time.time() - time.monotonic() + self._began
-            return replace(self._own, since=min(self._own.since, began))
+        """Return the record of this object's backup, or else the one in the note."""
+        if self._own_record is not None:
+            began = time.time() - time.monotonic() + self._began  # This is the start by the present wall clock.
+            return replace(self._own_record, since=min(self._own_record.since, began))
         try:
             noted = json.loads(self._note.read() or "{}")
-            numbers = dict(noted.get("numbers") or {})  # like `boot`, missing in the notes of earlier releases
-            directories = {path: (device, numbers.get(path)) for path, device in dict(noted.get("devices", {})).items()}
+            inodes = dict(noted.get("numbers") or {})  # like `boot`, missing in the notes of earlier releases
+            directories = {path: (device, inodes.get(path)) for path, device in dict(noted.get("devices", {})).items()}
             return _Record(float(noted.get("since", 0.0)), directories, str(noted.get("boot") or _boot()))
         except (AttributeError, TypeError, ValueError):
             return _Record(math.inf, {})  # an unreadable note proves nothing
@@ -217,16 +218,16 @@ def _links(data_dir: str, timeout: float) -> Collection[str] | None:
 
 
 def _filled_by_backup(
-    path: str, record: _Record, before: tuple[int, int | None] | None, programs: Collection[str]
+    path: str, record: _Record, identity: tuple[int, int | None] | None, programs: Collection[str]
 ) -> bool:
     """Return True if a directory is still the same one, has only files of the backup, and is unused by any server.
 
     One member's configuration may have been copied for another. The device number is ignored after a reboot, which may
     change it.
     """
-    if before is not None:
-        device, number = _identity(path)
-        if (device != before[0] and record.boot == _boot()) or before[1] not in (None, number):
+    if identity is not None:  # It has the device and the inode, if any, from the start of the backup.
+        device, inode = _identity(path)
+        if (device != identity[0] and record.boot == _boot()) or identity[1] not in (None, inode):
             return False
     return _written_since(path, record.since - 1) and not user_of(path, programs)
 

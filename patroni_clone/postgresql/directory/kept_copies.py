@@ -2,6 +2,10 @@
 
 It is renamed to `<data_dir>.kept-<time>`. An external WAL directory and tablespaces get the same suffix. The table in
 `rules/startup/reason_to_keep.py` states what happens if there is no disk space for it.
+
+A kept directory is *protected*, or else *expendable*, which means that it may be deleted for disk space. An *interim*
+copy is protected until the primary has reached its position; see `Disposal`. If a directory cannot be kept, the WAL
+that the primary lacks is saved in `<data_dir>.saved-wal-<time>`.
 """
 
 from __future__ import annotations
@@ -105,13 +109,13 @@ def _is_from_rebuild(path: str) -> bool:
     return _read_label(path).reason == UNCOMPARED
 
 
-def _is_for_page(path: str) -> bool:
+def _has_good_page(path: str) -> bool:
     return GOOD_PAGE in _read_label(path).reason
 
 
 def keeps_good_page(data_dir: str) -> bool:
     """Return True if data were kept for a damaged page in the past week. The present data were cloned afterwards."""
-    return any(_is_for_page(path) and time.time() < _kept_at(path) + 7 * _DAY for path in kept_directories(data_dir))
+    return any(_has_good_page(path) and time.time() < _kept_at(path) + 7 * _DAY for path in kept_directories(data_dir))
 
 
 def _is_from_rewind(path: str) -> bool:
@@ -187,16 +191,16 @@ class Keeper:
         if disposal.discard:
             return ""
         space = CloneSpace(self._data_dir, needed)
-        if keep and self._must_keep(disposal) and os.path.lexists(self._data_dir):
-            reserve, older = self._needs_reserve(disposal), self._yielding_to(keep, disposal)
-            problem = space.problem(older, reserve=reserve)
-            if problem and (staying := [path for path in _copies_and_wal(self._data_dir) if path not in older]):
+        if keep and self._must_keep(disposal) and os.path.lexists(self._data_dir):  # The old data must stay.
+            reserve, deletable = self._needs_reserve(disposal), self._deletable_for(keep, disposal)
+            problem = space.problem(deletable, reserve=reserve)
+            if problem and (staying := [path for path in _copies_and_wal(self._data_dir) if path not in deletable]):
                 problem += f". This member also keeps {', '.join(staying)}, which may have the only copy of some data"
             problem = problem or _rename_problem(self._data_dir)
             return problem and self._refusal_message(keep, problem, disposal)
-        if not keep and (problem := _removal_problem(self._data_dir)):
+        if not keep and (problem := _removal_problem(self._data_dir)):  # The data are unneeded, but not removable.
             return problem
-        if blocking := self._blocking_copies(space):
+        if blocking := self._blocking_copies(space):  # Only older copies can still be in the way.
             return (
                 f"A new base backup does not fit beside {', '.join(blocking)}, which may have the only copy of some "
                 f"data. Free disk space, move these data to another disk, or delete them with {_DISCARD}"
@@ -211,12 +215,12 @@ class Keeper:
         """
         path = self._data_dir
         if disposal.discard:
-            for older in self._blocking_copies(CloneSpace(path, needed)):
-                self._delete(older, f"An operator ran {_DISCARD}.")
-        if not os.path.lexists(path) or not keep:
+            for blocking in self._blocking_copies(CloneSpace(path, needed)):
+                self._delete(blocking, f"An operator ran {_DISCARD}.")
+        if not os.path.lexists(path) or not keep:  # There is nothing worth keeping.
             return self._remove()
         if not self._count and not disposal.superseded_at:
-            return self._give_up(keep, f"{_SETTING}.count is 0")
+            return self._remove_instead_of_keeping(keep, f"{_SETTING}.count is 0")
         space = CloneSpace(path, needed)
         problem = f"an operator ran {_DISCARD}" if disposal.discard else self._keep(keep, space, disposal)
         if not problem:
@@ -225,17 +229,17 @@ class Keeper:
         if self._must_keep(disposal):
             logger.error("%s", self._refusal_message(keep, problem, disposal))
             return False
-        with _freeing_space:
+        with _freeing_space:  # The data cannot be kept and may be deleted, so at least their WAL is saved.
             self._save_wal(keep, space, disposal)
-            return self._give_up(keep, problem)
+            return self._remove_instead_of_keeping(keep, problem)
 
     def _must_keep(self, disposal: Disposal) -> bool:
         """Return True if the clone is refused when the data cannot be kept. Otherwise they are then deleted."""
-        if disposal.superseded_at:
+        if disposal.superseded_at:  # An interim copy is always required.
             return True
         if disposal.discard or not self._count:
             return False
-        return not disposal.expendable if self._required is None else self._required
+        return not disposal.expendable if self._required is None else self._required  # The setting wins if it is set.
 
     def _needs_reserve(self, disposal: Disposal) -> bool:
         """Return True if the data are kept only where the disk's reserve stays free.
@@ -255,19 +259,19 @@ class Keeper:
 
     def _blocking_copies(self, space: CloneSpace) -> list[str]:
         """Return the fewest protected copies, in the usual order, whose deletion lets the clone fit."""
-        leaving = [self._data_dir, *self._deletable()]
-        protected = [path for path in _copies_and_wal(self._data_dir) if path not in leaving]
+        deleted_anyway = [self._data_dir, *self._deletable()]
+        protected = [path for path in _copies_and_wal(self._data_dir) if path not in deleted_anyway]
         choices = (protected[:number] for number in range(len(protected) + 1) if protected)
-        return next((choice for choice in choices if not space.problem([*leaving, *choice])), [])
+        return next((choice for choice in choices if not space.problem([*deleted_anyway, *choice])), [])
 
     def _keep(self, reason: str, space: CloneSpace, disposal: Disposal) -> str:
         """Rename the data directory if the clone fits beside it. Return why that was not possible, or ''."""
-        reserve, older = self._needs_reserve(disposal), self._yielding_to(reason, disposal)
-        if problem := space.problem(older, reserve=reserve):
+        reserve, deletable = self._needs_reserve(disposal), self._deletable_for(reason, disposal)
+        if problem := space.problem(deletable, reserve=reserve):
             return problem
         suffix = self._new_suffix(_COPY)
-        while older and space.problem(reserve=reserve):
-            self._delete(older.pop(0), "A new base backup needed the disk space.")
+        while deletable and space.problem(reserve=reserve):
+            self._delete(deletable.pop(0), "A new base backup needed the disk space.")
         if problem := removal.rename_aside(self._data_dir, suffix):
             return problem
         write_label(
@@ -330,12 +334,12 @@ class Keeper:
                 if reason:
                     write_label(str(path), reason, expendable=True)
             unsaved = self._budget.copy(files, path, Share.DIVERGED, space, link=link)
-            if not any(path.glob("[0-9A-F]*")):
+            if not any(path.glob("[0-9A-F]*")):  # No WAL file was saved.
                 with contextlib.suppress(OSError):
                     removal.remove_tree(str(path), self._data_dir)
         return unsaved
 
-    def _give_up(self, keep: str, cause: str) -> bool:
+    def _remove_instead_of_keeping(self, keep: str, cause: str) -> bool:
         size = size_of(self._data_dir)
         logger.warning("Removing %s although %s, because %s", self._data_dir, keep, cause)
         removed = self._remove()
@@ -345,7 +349,7 @@ class Keeper:
         return removed
 
     def _remove(self) -> bool:
-        """Remove the directory, beginning with pg_control, so that it never looks like a usable database cluster."""
+        """Remove the directory, pg_control first so that it never looks usable. With `keep_data`, the files stay."""
         if self._keep_data:
             try:
                 reuse.give_up(self._data_dir)
@@ -363,14 +367,14 @@ class Keeper:
     # ------------------------------------------------------------------------------------ the kept directories
 
     def _expendable(self) -> list[str]:
-        return [each.path for each in self.listing(lambda path: 0) if each.expendable]
+        return [each.path for each in self.listing(lambda path: 0) if each.expendable]  # No size is needed.
 
     def _deletable(self) -> list[str]:
         return [path for path in self._expendable() if not runs_in(path)]
 
-    def _yielding_to(self, reason: str, disposal: Disposal) -> list[str]:
+    def _deletable_for(self, reason: str, disposal: Disposal) -> list[str]:
         """Return the directories that may be deleted in order to keep the current data."""
-        rebuilding = reason == UNCOMPARED or disposal.superseded_at
+        rebuilding = reason == UNCOMPARED or disposal.superseded_at  # A rebuild displaces only rebuilds.
         return [path for path in self._deletable() if not rebuilding or _is_from_rebuild(path)]
 
     def listing(self, measure: Callable[[str], int] = size_of) -> list[KeptDirectory]:
@@ -411,7 +415,7 @@ class Keeper:
         """Yield the deletions that are due, the least valuable data first. The disks are measured again after each."""
         data_dir, interim, expendable = self._data_dir, bool(self._interim()), self._expendable()
         for_rollback = replaced_version.removable(data_dir, BEFORE)
-        given_up = self._inventory.without_rollback
+        given_up = self._inventory.without_rollback  # the system identifier of a cluster that needs no rollback
         if given_up and noted_place(data_dir, BEFORE) and given_up == read_head(data_dir).system_identifier:
             yield partial(self._delete_replaced, BEFORE, "The rollback of the major upgrade was given up.")
         # These are mostly hard links, which free little. The upgrade removes them once the new server has started.
@@ -433,11 +437,11 @@ class Keeper:
 
     def _must_yield_space(self, path: str, *, only_if_full: bool) -> bool:
         """Return True if a disk needs the space of this directory. `only_if_full` requires a nearly full disk."""
-        listed = {each.path: each.size for each in self._inventory.kept}  # Measuring takes too long for every second.
+        sizes = {each.path: each.size for each in self._inventory.kept}  # Measuring takes too long for every second.
         try:
             if not (os.path.isdir(path) and is_short_of_space(path)):
                 return False
-            size = 0 if only_if_full else listed.get(path) or size_of(path)
+            size = 0 if only_if_full else sizes.get(path) or size_of(path)
             return needs_space_of(path, size) and not runs_in(path)
         except OSError:
             return False
@@ -479,16 +483,16 @@ class Keeper:
         for kind in (_COPY, _WAL):
             paths = _stamped(self._data_dir, kind)
             # A copy never displaces one that is more likely to have the only copy of some data.
-            worth = {
-                p: (p not in expendable, not _is_for_page(p), not _is_from_rebuild(p), _is_from_rewind(p))
+            worth = {  # The tuples compare from the left, and the greater one is worth more.
+                p: (p not in expendable, not _has_good_page(p), not _is_from_rebuild(p), _is_from_rewind(p))
                 for p in paths
             }
             for index, path in enumerate(paths):
-                newer = {other for other in paths[:index] if worth[other] >= worth[path]}
+                displacing = {other for other in paths[:index] if worth[other] >= worth[path]}
                 expires = self.expiry(_kept_at(path))
                 if expires is not None and time.time() >= expires:
                     self._delete(path, f"It had expired, because {_SETTING}.days is {self.days}.")
-                elif path not in interim and len(newer - interim.keys()) >= self._count:
+                elif path not in interim and len(displacing - interim.keys()) >= self._count:
                     self._delete(path, f"It exceeded {_SETTING}.count, which is {self._count}.")
 
     def _delete(self, path: str, why: str) -> bool:

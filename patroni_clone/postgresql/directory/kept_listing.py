@@ -27,7 +27,7 @@ class KeptListing:
     """Measures a directory only when it appears or its entries change, because it may contain millions of files."""
 
     def __init__(self) -> None:
-        self._sizes: dict[str, tuple[int, int]] = {}
+        self._sizes: dict[str, tuple[int, int]] = {}  # maps a path to its mtime and its size
 
     def read(self, settings: PgSettings) -> tuple[KeptDirectory, ...]:
         keeper, data_dir = Keeper(settings), settings.data_dir

@@ -12,7 +12,7 @@ from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
 
-_VALID = re.compile(r"(failed|foreign) (\d+\.-?\d+)?")
+_VALID = re.compile(r"(failed|foreign) (\d+\.-?\d+)?")  # the verdict, and the `data_identity` to which it applies
 
 
 def data_identity(data_dir: str) -> str:

@@ -28,6 +28,7 @@ WAL = "pg_wal"
 
 
 def _current(data_dir: str) -> dict[str, str]:
+    """Map the relative paths of the links that lead out of the data directory to their targets."""
     targets = {os.path.relpath(p, data_dir): os.path.realpath(p) for p in link_paths(data_dir) if os.path.islink(p)}
     return {name: target for name, target in targets.items() if not inside(target, os.path.realpath(data_dir))}
 
@@ -39,7 +40,7 @@ def remember(data_dir: str) -> None:
     """
     links, half_removed = _current(data_dir), not os.path.exists(control_path(data_dir))
     for name, target in remembered(data_dir).items():
-        if half_removed or KEPT_SUFFIX.sub("", links.get(name, "")) == target:
+        if half_removed or KEPT_SUFFIX.sub("", links.get(name, "")) == target:  # The link was removed or redirected.
             links[name] = target
     _record(data_dir, links)
 
@@ -47,10 +48,10 @@ def remember(data_dir: str) -> None:
 @contextmanager
 def remembering_occupied(data_dir: str) -> Iterator[None]:
     """Record the locations in which the removal of a failed clone leaves files, so that the next one can avoid them."""
-    before = _current(data_dir)
+    former = _current(data_dir)
     yield
-    if left := other_files.occupied(before.values(), data_dir):
-        _record(data_dir, {name: target for name, target in before.items() if target in left} | remembered(data_dir))
+    if left := other_files.occupied(former.values(), data_dir):
+        _record(data_dir, {name: target for name, target in former.items() if target in left} | remembered(data_dir))
 
 
 def _record(data_dir: str, links: dict[str, str]) -> None:
@@ -130,7 +131,7 @@ def restore(data_dir: str, *, reused: bool) -> list[str]:
 
 def _move_wal(wal: str, target: str, reused: bool) -> None:
     """Move the WAL and link to it. The files stay in `wal` until they are safely in `target`. Raises OSError."""
-    if user := entries_of(target) and user_of(target):
+    if user := entries_of(target) and user_of(target):  # An empty directory has no user.
         raise OSError(f"the server in {user} uses it")
     data_dir = os.path.dirname(wal)
     if reused:

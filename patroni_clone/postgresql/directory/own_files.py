@@ -25,8 +25,8 @@ from .sidecar_notes import Note
 logger = logging.getLogger(__name__)
 
 _SUFFIXES = (".conf", ".crt", ".key", ".crl", ".pem", ".keytab")
-_GENERATED = ("postgresql.conf", "recovery.conf")
-_DATA = re.compile(r"base|global|log|pitr|pg_(?!hba|ident)\w+")
+_GENERATED = ("postgresql.conf", "recovery.conf")  # The daemon writes these itself.
+_DATA = re.compile(r"base|global|log|pitr|pg_(?!hba|ident)\w+")  # the subdirectories that are not searched
 _REFERENCE = re.compile(r"""(?:@|^\s*include(?:_if_exists)?[\s=]+)["']?([^\s"',\0]+)""", re.MULTILINE)
 
 

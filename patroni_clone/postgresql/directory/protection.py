@@ -66,8 +66,9 @@ def kept_beside(data_dir: str) -> list[str]:
         suffixes = (entry.removeprefix(name) for entry in _names(parent) if entry.startswith(name))
         found = [os.path.join(parent, name + suffix) for suffix in suffixes if KEPT_SUFFIX.match(suffix)]
     if Note(data_dir, note_names.BEFORE).exists():
-        before = noted_place(data_dir, note_names.BEFORE) or os.path.join(parent, f"{name}.replaced")
-        found.append(before if os.path.lexists(before) else f"{before.removesuffix('.replaced')}.new")  # in a rollback
+        for_rollback = noted_place(data_dir, note_names.BEFORE) or os.path.join(parent, f"{name}.replaced")
+        # A rollback that has begun has renamed these data from `.replaced` to `.new`.
+        found.append(for_rollback if os.path.lexists(for_rollback) else f"{for_rollback.removesuffix('.replaced')}.new")
     return found
 
 
@@ -79,7 +80,7 @@ class Protection:
 
         Raises OSError if a live directory cannot be read."""
         self._trees: dict[_Inode, str] = {}  # Everything below these directories is in use.
-        self._wal: dict[_Inode, str] = {}
+        self._wal: dict[_Inode, str] = {}  # In these directories, only the WAL files are in use.
         self._parents: dict[_Inode, str] = {}  # These directories contain something that is in use.
         self._unreadable: list[ProtectedError] = []
         self._live = live = list(live)
@@ -93,6 +94,7 @@ class Protection:
                 self._add(kept)
 
     def _add(self, data_dir: str) -> None:
+        """Record the directories that a data directory uses, or that it cannot be read."""
         try:
             self._claim(self._trees, data_dir, data_dir)
             for name in WAL_LINKS:
@@ -110,8 +112,9 @@ class Protection:
             self._unreadable.append(ProtectedError(text))
 
     def _claim(self, table: dict[_Inode, str], path: str, data_dir: str) -> None:
+        """Enter `path` in `table`, and enter it and all directories above it in `_parents`."""
         with contextlib.suppress(*_MISSING):
-            inodes = _lineage(path)
+            inodes = _inodes_to_root(path)
             table[inodes[0]] = data_dir
             self._parents.update(dict.fromkeys(inodes, data_dir))
 
@@ -123,12 +126,12 @@ class Protection:
     def user(self, path: str) -> str:
         """Return a data directory that would lose files if `path` were removed, or ''. Raises OSError."""
         try:
-            own, *above = _lineage(path)
+            inode, *ancestors = _inodes_to_root(path)
         except _MISSING:
             return ""
-        users = [self._parents.get(own), *map(self._trees.get, above)]
+        users = [self._parents.get(inode), *map(self._trees.get, ancestors)]  # `path` contains used data, or is in it.
         if _WAL_ENTRY.fullmatch(name := os.path.basename(path)) or name.startswith(_TEMPORARY):
-            users.append(self._wal.get(above[0]))
+            users.append(self._wal.get(ancestors[0]))
         return next(filter(None, users), "")
 
     def require_unused(self, path: str) -> None:
@@ -142,7 +145,7 @@ class Protection:
             raise ProtectedError(f"a PostgreSQL server is running in {path}. Stop it with pg_ctl")
 
 
-def _lineage(path: str) -> list[_Inode]:
+def _inodes_to_root(path: str) -> list[_Inode]:
     """Return the inode to which a path leads, followed by those of its parent directories."""
     found = map(os.stat, (path, *map(str, Path(os.path.realpath(path)).parents)))
     return [(each.st_dev, each.st_ino) for each in found]

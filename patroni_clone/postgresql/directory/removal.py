@@ -4,7 +4,7 @@ The callers decide whether data are still needed, and `protection` determines wh
 function may be repeated after an interruption.
 
 The data directory itself may be a symbolic link to a larger disk. That link stays, and the next clone goes into its
-target.
+target. Elsewhere, a *target* is a linked WAL directory or tablespace. `kept_copies.py` defines *kept* directories.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ...system.files import fsync_directory, replacing
 from ..server.controldata import control_path, version_text
 from ..server.syncfs import update_free_space
 from .protection import KEPT_SUFFIX, WAL_LINKS, Protection, kept_beside, tablespace_entries, wal_entries
-from .rewind_marker import unmark
+from .rewind_marker import unmark  # It removes the marker of an interrupted pg_rewind.
 from .sidecar_notes import stamp
 
 logger = logging.getLogger(__name__)
@@ -68,7 +68,7 @@ def _own_entries(data_dir: str, target: str) -> list[str]:
         return wal_entries(target)
     version = version_text(data_dir)
     found = tablespace_entries(target, version)
-    return found if version or len(found) == 1 else []
+    return found if version or len(found) == 1 else []  # Without PG_VERSION, only a single entry is unambiguous.
 
 
 def entries_of(path: str) -> list[str]:
@@ -131,7 +131,7 @@ def remove_renamed(path: str, data_dir: str = "") -> None:
         return
     original, suffix = os.path.splitext(path)
     protection, real = check_removal(path, [data_dir or original]), os.path.realpath(path)
-    if os.path.isdir(real) and real.endswith(suffix):
+    if os.path.isdir(real) and real.endswith(suffix):  # If a link leads elsewhere, only the link is removed.
         # A server that the daemon does not know may use a target that has not been renamed.
         links = {
             link: to for link, to in linked_directories(real).items() if to.endswith(suffix) or KEPT_SUFFIX.search(to)
@@ -169,7 +169,7 @@ def _move_shared_targets(data_dir: str) -> None:
             if not KEPT_SUFFIX.search(target := os.path.realpath(link)):
                 with contextlib.ExitStack() as undo:
                     _rename_target(kept, link, target, target + os.path.splitext(kept)[1], undo)
-                    undo.pop_all()
+                    undo.pop_all()  # The rename has succeeded, so nothing is undone.
 
 
 def _remove_cluster(path: str, links: dict[str, str], protection: Protection, *, with_targets: bool = False) -> None:
@@ -197,7 +197,7 @@ def _remove_entries(directory: str, names: list[str], protection: Protection) ->
     if not names:
         return
     protection.require_complete()
-    if user := _user(directory, names, protection):
+    if user := _user_of_entries(directory, names, protection):
         logger.warning("The files in %s are not removed, because %s uses them", directory, user)
         return
     for name in names:
@@ -206,15 +206,14 @@ def _remove_entries(directory: str, names: list[str], protection: Protection) ->
         logger.info("%s still contains files that did not belong to the removed data, such as %s", directory, others[0])
 
 
-def _user(directory: str, names: list[str], protection: Protection) -> str:
+def _user_of_entries(directory: str, names: list[str], protection: Protection) -> str:
     return next(filter(None, (protection.user(os.path.join(directory, name)) for name in names)), "")
 
 
 def empty_tablespace(data_dir: str, path: str) -> None:
     """Remove a stopped server's files from one of its tablespaces. Raises OSError."""
-    if version := version_text(
-        data_dir
-    ):  # Otherwise its files went with its data directory, and the rest is not its own.
+    # Without PG_VERSION, its files went with its data directory, and the rest is not its own.
+    if version := version_text(data_dir):
         _remove_entries(path, tablespace_entries(path, version), Protection((), data_dir))
 
 
@@ -270,13 +269,13 @@ def empty_directory(path: str) -> None:
             break
         entry = os.path.join(path, name)
         if name == "global" and os.path.isdir(entry) and not os.path.islink(entry):
-            empty_directory(entry)
+            empty_directory(entry)  # The recursion removes pg_control.old last.
         try:
             if name != _LOST_AND_FOUND or os.access(entry, os.R_OK):
                 _remove(entry)
         except PermissionError as error:
             errors.append(error)
-            shutil.rmtree(entry, ignore_errors=True)
+            shutil.rmtree(entry, ignore_errors=True)  # This removes whatever the permissions allow.
     if errors:
         raise errors[0]
 
@@ -416,11 +415,11 @@ def rename_aside(path: str, suffix: str) -> str:
         protection = Protection((), path)
         with contextlib.ExitStack() as undo:
             for link, target in linked_directories(path).items():
-                shared = KEPT_SUFFIX.search(target) and _user(target, _own_entries(path, target), protection)
+                shared = KEPT_SUFFIX.search(target) and _user_of_entries(target, _own_entries(path, target), protection)
                 if not target.endswith(suffix) and not shared:
                     _rename_target(path, link, target, f"{target}{suffix}", undo)
             _rename_directory(path, suffix, undo)
-            undo.pop_all()
+            undo.pop_all()  # All renames have succeeded, so nothing is undone.
     except OSError as error:
         return f"it could not be renamed to {path}{suffix}: {error}"
     unmark(path)
@@ -459,18 +458,18 @@ def undo_interrupted(data_dir: str) -> None:
     PostgreSQL would otherwise start without the tablespace. Raises OSError.
     """
     _repair_linked(data_dir)
-    spaces = os.path.join(data_dir, "pg_tblspc")
+    tablespaces = os.path.join(data_dir, "pg_tblspc")
     links = [os.path.join(data_dir, name) for name in WAL_LINKS]
     with contextlib.suppress(FileNotFoundError):
-        links += [os.path.join(spaces, name) for name in os.listdir(spaces) if name.isdigit()]
+        links += [os.path.join(tablespaces, name) for name in os.listdir(tablespaces) if name.isdigit()]
     for link in links:
-        if not (os.path.islink(f"{link}.new") and os.path.islink(link)):
+        if not (os.path.islink(f"{link}.new") and os.path.islink(link)):  # `_rename_target` was not interrupted.
             continue
-        new, target = os.readlink(f"{link}.new"), os.path.realpath(link)
-        if os.path.isdir(new):
-            logger.warning("Moving %s back to %s, because an earlier rename was interrupted", new, target)
+        renamed, target = os.readlink(f"{link}.new"), os.path.realpath(link)
+        if os.path.isdir(renamed):
+            logger.warning("Moving %s back to %s, because an earlier rename was interrupted", renamed, target)
             os.makedirs(target, 0o700, exist_ok=True)
-            _merge(new, target)
+            _merge(renamed, target)
         os.unlink(f"{link}.new")
 
 
@@ -500,17 +499,19 @@ def _merge(source: str, target: str) -> None:
 
 
 def _rename_target(data_dir: str, link: str, target: str, new: str, undo: contextlib.ExitStack) -> None:
-    """Move this data directory's part of a link target to `new`, and redirect the link. `undo` can revert that."""
+    """Move this data directory's part of a link target to `new`, and redirect the link. `undo` can revert that.
+
+    `<link>.new` points to `new` before anything is moved, so that `undo_interrupted` finds the files after a crash."""
     # The removal of an earlier `.failed` directory leaves the files that are not PostgreSQL's.
     if os.path.isdir(new) and (
         wal_entries(new) + tablespace_entries(new) if new.endswith(".failed") else os.listdir(new)
     ):
         raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), new)
-    own = _own_entries(data_dir, target) if os.path.isdir(new) else own_part(data_dir, target)
+    own_entries = _own_entries(data_dir, target) if os.path.isdir(new) else own_part(data_dir, target)
     _create_link(f"{link}.new", new)
     fsync_directory(os.path.dirname(link))  # the target's disk could otherwise record its rename first
     undo.callback(remove_file, f"{link}.new")
-    if own is None:
+    if own_entries is None:  # The target has no other files, so it is renamed as a whole.
         mode = os.stat(target).st_mode & 0o777
         os.rename(target, new)
         undo.callback(os.rename, new, target)
@@ -518,12 +519,12 @@ def _rename_target(data_dir: str, link: str, target: str, new: str, undo: contex
     else:
         os.makedirs(new, 0o700, exist_ok=True)
         undo.callback(_remove_if_empty, new)
-        for name in own:
+        for name in own_entries:
             os.rename(os.path.join(target, name), os.path.join(new, name))
             undo.callback(os.rename, os.path.join(new, name), os.path.join(target, name))
     fsync_directory(new)
     os.replace(f"{link}.new", link)
-    undo.callback(os.replace, f"{link}.new", link)
+    undo.callback(os.replace, f"{link}.new", link)  # Callbacks run in reverse, so the next one creates this link.
     undo.callback(_create_link, f"{link}.new", target)
 
 

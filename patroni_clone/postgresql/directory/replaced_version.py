@@ -40,8 +40,8 @@ def is_obsolete(path: str) -> bool:
 def removable(data_dir: str, note: str) -> str:
     """Return the directory that a note names, or '' if an operator or an unfinished conversion may be using it."""
     path = noted_place(data_dir, note)
-    unused = path and (is_obsolete(path) or not (os.path.lexists(path) or os.path.lexists(_in_rollback(path))))
-    return path if unused and not upgrading(data_dir) else ""
+    is_unused = path and (is_obsolete(path) or not (os.path.lexists(path) or os.path.lexists(_in_rollback(path))))
+    return path if is_unused and not upgrading(data_dir) else ""
 
 
 def _in_rollback(path: str) -> str:
@@ -63,7 +63,7 @@ def remove(data_dir: str, note: str) -> tuple[str, int]:
         path = noted_place(data_dir, note)
         if not path or (note == BEFORE and not removable(data_dir, note)):
             return "", 0
-        if note == BEFORE:
+        if note == BEFORE:  # The rollback must be ruled out before the first file is removed.
             try:
                 release(data_dir)
             except OSError:  # Some file systems need space even for a rename.

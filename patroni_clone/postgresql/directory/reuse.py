@@ -1,8 +1,12 @@
 """Leaves the files of a replaced data directory to a replica method with `keep_data`, which restores only differences.
 
-Such files count as an unfinished clone, and no server starts on them. A marker inside the directory distinguishes them
-from a database cluster that an operator has put there. The marker identifies the pg_control file, so any other
-pg_control invalidates it.
+Three things together distinguish such files from a database cluster that an operator has put there:
+
+* The *note* beside the directory (`unfinished.py`) declares the files an unfinished clone, so no server starts on them.
+* The *ctime of pg_control* must not be older than the note. Otherwise the daemon assumes that a volume with valid data
+  was mounted late, and ignores the note. This module therefore touches pg_control after the note has been written.
+* The *marker* inside the directory lets the next clone reuse the files instead of moving them aside. It contains the
+  inode and ctime of pg_control, so it is written last, and any later change of pg_control invalidates it.
 """
 
 from __future__ import annotations
@@ -22,48 +26,47 @@ from .removal import invalidate, linked_directories
 
 logger = logging.getLogger(__name__)
 
-_MARK = "patroni.reusable"
+_MARKER = "patroni.reusable"
 _CHUNK_BYTES = 1 << 28
 
 
-def _control_state(data_dir: str) -> str:
+def _control_fingerprint(data_dir: str) -> str:
     found = os.stat(control_path(data_dir))
     return f"{found.st_ino}.{found.st_ctime_ns}"
 
 
 def is_marked(data_dir: str) -> bool:
     try:
-        with open(os.path.join(data_dir, _MARK), encoding="ascii", errors="replace") as stream:
-            return stream.read() == _control_state(data_dir)
+        with open(os.path.join(data_dir, _MARKER), encoding="ascii", errors="replace") as stream:
+            return stream.read() == _control_fingerprint(data_dir)
     except OSError:
         return False
 
 
 def mark(data_dir: str) -> None:
-    """Mark the files as reusable. Without the mark they are moved aside instead, so errors are ignored."""
+    """Write the marker. Errors are ignored, because files without it are only moved aside instead of reused."""
     with contextlib.suppress(OSError):
-        os.utime(
-            control_path(data_dir)
-        )  # a pg_control that is older than the note in `unfinished` would count as valid
-        with open(os.path.join(data_dir, _MARK), "w", encoding="ascii") as stream:
-            stream.write(_control_state(data_dir))
+        os.utime(control_path(data_dir))  # This makes pg_control newer than the note.
+        with open(os.path.join(data_dir, _MARKER), "w", encoding="ascii") as stream:
+            stream.write(_control_fingerprint(data_dir))
 
 
 def unmark(data_dir: str) -> None:
     with contextlib.suppress(OSError):
-        os.unlink(os.path.join(data_dir, _MARK))
+        os.unlink(os.path.join(data_dir, _MARKER))
 
 
 def give_up(data_dir: str) -> None:
-    """Turn the data directory of a stopped server into an unfinished clone. Raises OSError."""
+    """Declare a stopped server's data unusable, but leave the files for the replica method. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(os.path.join(data_dir, "postmaster.pid"))  # pgBackRest refuses a directory that has one
     with contextlib.suppress(FileNotFoundError):
+        # `emptying` only allows a note for a directory that still has files. It deletes nothing.
         if unfinished.begin(data_dir, Unfinished.COPY, emptying=True):
-            os.utime(control_path(data_dir))
+            os.utime(control_path(data_dir))  # This repeats the touch in `mark`, which would ignore an error.
             mark(data_dir)
         else:
-            invalidate(data_dir)  # nothing else would keep the next daemon from starting it
+            invalidate(data_dir)  # Without a note, only the removal of pg_control keeps a server from starting.
             if os.path.lexists(control_path(data_dir)):
                 raise OSError(f"{control_path(data_dir)} cannot be removed")
     logger.info("The files in %s are left in place for the replica method, which has keep_data", data_dir)
@@ -76,16 +79,16 @@ def copy_back(data_dir: str, suffix: str, cancelled: Callable[[], bool]) -> None
     """
     kept = f"{data_dir}{suffix}"
     logger.info("Copying %s to %s for the replica method, which has keep_data", kept, data_dir)
-    noted = unfinished.begin(data_dir, Unfinished.COPY)
-    links = {link: target for link, target in linked_directories(kept).items() if target.endswith(suffix)}
-    wal = [os.path.join(kept, name) for name in WAL_LINKS]
-    skipped = {control_path(kept), os.path.join(kept, "postmaster.pid"), *wal, *linked_directories(kept)}
-    _copy_tree(kept, data_dir, skipped, cancelled)
-    for link, target in links.items():
+    has_note = unfinished.begin(data_dir, Unfinished.COPY)
+    renamed_links = {link: target for link, target in linked_directories(kept).items() if target.endswith(suffix)}
+    wal_paths = [os.path.join(kept, name) for name in WAL_LINKS]
+    skipped = {control_path(kept), os.path.join(kept, "postmaster.pid"), *wal_paths, *linked_directories(kept)}
+    _copy_tree(kept, data_dir, skipped, cancelled)  # pg_control is skipped, so that no server starts on a partial copy.
+    for link, target in renamed_links.items():  # External directories were renamed with the same suffix.
         os.symlink(target.removesuffix(suffix), os.path.join(data_dir, os.path.relpath(link, kept)))
-        if link not in wal:
+        if link not in wal_paths:
             _copy_tree(target, target.removesuffix(suffix), set(), cancelled)
-    if noted and os.path.exists(control_path(kept)):
+    if has_note and os.path.exists(control_path(kept)):  # Without a note, a pg_control would make the copy look valid.
         _copy_file(control_path(kept), control_path(data_dir), cancelled)
         mark(data_dir)
 

@@ -19,7 +19,7 @@ from . import note_names
 
 logger = logging.getLogger(__name__)
 
-_NOT_HERE = (errno.EACCES, errno.EPERM, errno.EROFS)
+_NOT_WRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS)
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
@@ -49,7 +49,7 @@ class Note:
         except FileNotFoundError:
             return self._in_attribute()
         except OSError:
-            return self._in_attribute() if os.path.isdir(self.path) else ""
+            return self._in_attribute() if os.path.isdir(self.path) else ""  # A directory of that name is no note.
 
     def _in_attribute(self) -> str | None:
         try:
@@ -64,7 +64,7 @@ class Note:
             os.makedirs(os.path.dirname(self.path) or ".", exist_ok=True)
             write_atomically(self.path, text, mode=0o600)
         except OSError as error:
-            if error.errno not in _NOT_HERE:
+            if error.errno not in _NOT_WRITABLE:
                 raise
             try:
                 os.setxattr(self._data_dir, self._attribute, text.encode())
@@ -110,19 +110,19 @@ class Note:
             logger.error("%s could not be removed: %s. Remove it manually", self, error)
 
     def older_than(self, path: str) -> bool:
-        """Return True if `path` existed before the note, or if that cannot be determined.
+        """Return True if `path` is older than the note (not the reverse) by its ctime, or if that is unknown.
 
         This applies only to a note in a file. An attribute always belongs to the directory on which it is found.
         """
         try:
-            noted = os.stat(self.path).st_mtime
+            note_time = os.stat(self.path).st_mtime
         except OSError:
             return self._in_attribute() is None
         try:
-            changed, now = os.stat(path).st_ctime, time.time() + 1
+            path_time, now = os.stat(path).st_ctime, time.time() + 1
             # A time in the future comes from a clock that was correct. If the note is also in the future, only the
             # current clock is wrong.
-            return changed < noted - 1 or changed > now >= noted
+            return path_time < note_time - 1 or path_time > now >= note_time
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
@@ -135,6 +135,7 @@ def upgrading(data_dir: str) -> bool:
     An operator's text file of that name, such as a script, does not count."""
     note = Note(data_dir, note_names.UPGRADE)
     text = (note.read() or "").strip()
+    # The daemon writes a JSON object. Damage leaves an empty file, a part of the object, zeros or undecodable bytes.
     return note.exists() and (text[:1] in ("", "{") or any(mark in text for mark in ('"new_dir"', "\0", "\ufffd")))
 
 

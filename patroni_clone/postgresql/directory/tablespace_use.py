@@ -37,14 +37,14 @@ def record_tablespaces(data_dir: str) -> set[str]:
     if os.path.exists(os.path.join(data_dir, "tablespace_map")):
         return set()  # a restored backup, whose links the server replaces
     path = os.path.join(data_dir, _RECORD)
-    known = set(read_or_empty(path).split())
-    used = set(known)
+    recorded = set(read_or_empty(path).split())
+    used = set(recorded)
     with contextlib.suppress(OSError):
         with os.scandir(os.path.join(data_dir, "pg_tblspc")) as entries:
             links = [entry.name for entry in entries if entry.is_symlink()]
         directories = {oid: _own_directory(data_dir, oid) for oid in filter(str.isdigit, links)}
-        used = {oid for oid, found in directories.items() if (_has_rows(found) if found else oid in known)}
-        if used != known:
+        used = {oid for oid, own in directories.items() if (_has_rows(own) if own else oid in recorded)}
+        if used != recorded:
             write_atomically(path, "".join(f"{oid}\n" for oid in sorted(used)), mode=file_mode(path, data_dir))
     return used
 

@@ -1,7 +1,8 @@
 """Records beside the data directory that a clone or a bootstrap has begun, so that an interrupted one starts over.
 
 That loses nothing: an incomplete clone is never the only copy of any data, and no client has written to an incomplete
-cluster.
+cluster. The record is the *note* `<data_dir>.unfinished`, which contains an `Unfinished` value. A note about a clone or
+bootstrap applies only to a pg_control that was created after it; see `Note.older_than`.
 """
 
 from __future__ import annotations
@@ -50,8 +51,8 @@ def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
     if text is None:
         return None
     if text.strip() == Unfinished.KEY:
-        return Unfinished.KEY
-    if note.older_than(control_path(data_dir)):
+        return Unfinished.KEY  # The data are valid, whatever their age.
+    if note.older_than(control_path(data_dir)):  # Despite the name, this means that pg_control predates the note.
         logger.warning("%s does not belong to the database cluster in %s and is ignored", note, data_dir)
         return None
     kind = Unfinished.BOOTSTRAP if text.strip() == Unfinished.BOOTSTRAP else Unfinished.COPY
@@ -68,9 +69,9 @@ def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
             *(kind, data_dir, note, kind),
         )
         return kind
-    if kind is Unfinished.COPY:
+    if kind is Unfinished.COPY:  # The clone has left no data, so there is nothing to clean up.
         return None
-    begin(data_dir, Unfinished.KEY)  # data that appear from now on are valid
+    begin(data_dir, Unfinished.KEY)  # The bootstrap has left at most the DCS key. Data that appear later are valid.
     return Unfinished.KEY
 
 
@@ -113,15 +114,15 @@ def copied_along(cluster: str) -> bool:
 
 
 def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
-    """Write the note before the empty data directory is filled, or before an abandoned one is emptied (`emptying`).
+    """Write the note before the data directory is filled or emptied. Return False if it was not written.
 
-    Return False if the note was not written, for example because there is no place for it.
-    """
+    The directory must be empty, so that valid data are never declared incomplete by mistake. `emptying` skips that
+    check, for a caller that is discarding the files or changing the kind of the note. It deletes nothing."""
     if not emptying and inspect(data_dir)[0] is not DataDir.EMPTY:
         return False
     note = _note(data_dir)
     try:
-        note.write_or_leave_empty(kind) if kind is Unfinished.COPY else note.write(kind)
+        note.write_or_leave_empty(kind) if kind is Unfinished.COPY else note.write(kind)  # An empty note means COPY.
         return True
     except OSError as error:
         logger.info(
