@@ -29,15 +29,15 @@ def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
     try:
         timeline = int(labels["Latest checkpoint's TimeLineID"])
         position = parse_lsn(labels["Latest checkpoint location"])
-        now, history, identifier, end = identify(conn, with_history=True, limits=settings.limits)
+        source_timeline, history, identifier, end = identify(conn, with_history=True, limits=settings.limits)
     except (KeyError, ValueError, QueryError):
         return ""
     if labels.get("Database system identifier", identifier) != identifier:
         return "it belongs to another cluster (the system identifiers differ)"
-    if timeline >= now and _is_standby(conn):
+    if timeline >= source_timeline and _is_standby(conn):
         return ""  # a standby leader reports its replay position, which may be delayed by hours
-    source = RemotePosition(now, False, parse_history(history, f"history of timeline {now}"))
-    limit = end if timeline == now else source.switchpoint(timeline)
+    source = RemotePosition(source_timeline, False, parse_history(history, f"history of timeline {source_timeline}"))
+    limit = end if timeline == source_timeline else source.switchpoint(timeline)
     if limit is None:
         return f"it is from timeline {timeline}, which is not in the leader's timeline history"
     if position > limit:

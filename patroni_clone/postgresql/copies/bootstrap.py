@@ -51,7 +51,10 @@ _ENDLESS = (
 
 
 class Bootstrapper:
-    """Runs once, on the member that won the race to initialize the cluster. No callback runs until it has finished."""
+    """Runs once, on the member that won the race to initialize the cluster. No callback runs until it has finished.
+
+    The loop calls `bootstrap`, and `post_bootstrap` once the server is a running primary. In between, it calls
+    `continue_restore` if a restored server needs higher limits."""
 
     def __init__(
         self, runtime: ServerRuntime, configuration: Configuration, starter: Starter, follower: Follower
@@ -60,21 +63,21 @@ class Bootstrapper:
         self.configuration = configuration
         self.starter = starter
         self.follower = follower
-        self._custom = False
-        self._endless = False  # the restored server is a standby without a recovery target
-        self._raised: Mapping[str, int] = {}  # the limits for which the restore was last restarted
+        self._has_custom_method = False
+        self._recovers_forever = False  # the restored server is a standby without a recovery target
+        self._raised_limits: Mapping[str, int] = {}  # the limits for which the restore was last restarted
 
     # -- the data directory
 
     def bootstrap(self, task: CriticalTask | None = None) -> bool:
-        """See `Server.bootstrap`."""
-        self.runtime.bootstrapping, self._raised = True, {}
+        """Run initdb or the user's method, and start the server. Return False, and log why, if that fails."""
+        self.runtime.bootstrapping, self._raised_limits = True, {}
         rewind_marker.unmark(self.runtime.settings.data_dir)  # left over from an earlier data directory
         section = self.runtime.settings.bootstrap
         method = section.get(str(section.get("method") or "initdb"))
-        self._custom = isinstance(method, Mapping) and bool(method.get("command"))
+        self._has_custom_method = isinstance(method, Mapping) and bool(method.get("command"))
         try:
-            if self._custom and method:
+            if self._has_custom_method and method:
                 return self._custom_method(method) and self._start(method, task)
             return self._initdb() and self._start_while_flushing(task)
         except (ConfigError, OSError, ValueError) as error:
@@ -167,35 +170,35 @@ class Bootstrapper:
 
     def _start(self, method: Mapping[str, Any], task: CriticalTask | None) -> bool:
         configuration = self.configuration
-        standby: dict[str, str] | None = None
-        if self._custom:
-            wanted = method.get("recovery_conf")
+        recovery_values: dict[str, str] | None = None
+        if self._has_custom_method:
+            recovery_conf = method.get("recovery_conf")
             keep = bool(method.get("keep_existing_recovery_conf"))
-            if isinstance(wanted, Mapping) and wanted:
-                standby = recovery.recovery_values(wanted, self.runtime.major)
+            if isinstance(recovery_conf, Mapping) and recovery_conf:
+                recovery_values = recovery.recovery_values(recovery_conf, self.runtime.major)
             elif not keep:
                 recovery.remove_signals(self.runtime.settings)
-            action = (standby or {}).get("recovery_target_action")
-            configuration.trusting = True
+            action = (recovery_values or {}).get("recovery_target_action")
+            configuration.trusting = True  # The restored passwords are unknown, so pg_hba.conf trusts the daemon.
             configuration.keep_recovery = keep
-            effective = recovery.restore_settings(self.runtime.settings, standby, keep=keep)
+            effective = recovery.restore_settings(self.runtime.settings, recovery_values, keep=keep)
             at_target = recovery.target_action(effective)
             # Without hot_standby, the WAL may need higher limits than are configured, but a pause becomes a shutdown.
             configuration.hot_standby = "pause" in (action, at_target) or not (keep or action == "promote")
-            self._endless = not at_target and is_true(effective.get("standby_mode"))
+            self._recovers_forever = not at_target and is_true(effective.get("standby_mode"))
             if at_target in _AT_TARGET:
                 logger.warning("%s", _AT_TARGET[at_target])
-        result = self.starter.start(Role.PRIMARY, standby, timeout=None, task=task, callback=None)
-        return result is not StartResult.FAILED or (self._custom and self.continue_restore(task))
+        result = self.starter.start(Role.PRIMARY, recovery_values, timeout=None, task=task, callback=None)
+        return result is not StartResult.FAILED or (self._has_custom_method and self.continue_restore(task))
 
     def continue_restore(self, task: CriticalTask | None) -> bool:
-        """See `Server.continue_restore`."""
+        """Restart a restored server with the higher limits that its WAL requires. Return True if it has started."""
         runtime, configuration = self.runtime, self.configuration
         while not runtime.commands.cancelled:
             needed = wal_limits.too_low(configuration.written, read_control_data(runtime.settings))
-            if not needed or needed == self._raised:
+            if not needed or needed == self._raised_limits:  # The same limits would fail again.
                 break
-            self._raised = needed
+            self._raised_limits = needed
             logger.warning(
                 "Restarting PostgreSQL to continue the restore, because the WAL requires at least %s",
                 ", ".join(f"{name}={value}" for name, value in needed.items()),
@@ -211,12 +214,12 @@ class Bootstrapper:
         """Return what the operator must do before the bootstrap can go on, or ''."""
         if not self.configuration.trusting or not server.postmaster_alive or server.in_recovery is False:
             return ""
-        return _PAUSED if server.held_by_operator else _ENDLESS if self._endless else ""
+        return _PAUSED if server.held_by_operator else _ENDLESS if self._recovers_forever else ""
 
     # -- roles and the user's script
 
     def post_bootstrap(self) -> bool:
-        """See `Server.post_bootstrap`."""
+        """Create the roles, run the user's script, and apply the final configuration. Return False after an error."""
         runtime, settings = self.runtime, self.runtime.settings
         try:
             superuser = roles.superuser_statement(settings)
@@ -226,7 +229,7 @@ class Bootstrapper:
                 return False
             others = [*roles.needed_statements(settings, runtime.major), *self._application_roles()]
             roles.execute_silently(runtime.conn_kwargs(), others)
-            if not (self._finish_custom() if self._custom else runtime.after_initdb()):
+            if not (self._finish_custom() if self._has_custom_method else runtime.after_initdb()):
                 return False
         except (QueryError, ValueError) as error:
             logger.error("The roles of the new cluster could not be created: %s", error)
@@ -242,8 +245,8 @@ class Bootstrapper:
         Patroni 4 ignores that section, so nothing in it may fail the bootstrap or change the daemon's own logins.
         """
         settings, users = self.runtime.settings, self.runtime.settings.bootstrap.get("users")
-        own = {login.username for login in (settings.superuser, settings.replication, settings.rewind)}
-        wanted, left_out = roles.usable_users(users if isinstance(users, Mapping) else {}, own)
+        daemon_logins = {login.username for login in (settings.superuser, settings.replication, settings.rewind)}
+        wanted, left_out = roles.usable_users(users if isinstance(users, Mapping) else {}, daemon_logins)
         for sentence in left_out:
             logger.warning("%s", sentence)
         if wanted:
@@ -282,7 +285,7 @@ class Bootstrapper:
         files = configuration.files
         try:
             recovery.remove_signals(settings)
-            if not settings.pg_hba and files.hba_is_ours():
+            if not settings.pg_hba and files.hba_is_ours():  # The saved file replaces the trusting one.
                 os.unlink(files.hba)
                 files.restore_backups()
         except OSError as error:

@@ -1,4 +1,8 @@
-"""Creates the data directory of a standby, with pg_basebackup or the user's replica creation methods."""
+"""Creates the data directory of a standby, with pg_basebackup or the user's replica creation methods.
+
+`ReplicaBuilder.create` tries the methods in order, and clears the directory between attempts. It removes only what an
+attempt has created. A pg_control from before the first attempt is *foreign*, and ends the clone; see `_is_foreign`.
+"""
 
 from __future__ import annotations
 
@@ -46,13 +50,13 @@ DEBIANS_COPY = "/usr/share/patroni/pg_clonecluster_patroni"
 """A wrapper for pg_basebackup in Debian's Patroni package. Every configuration generated with that package uses it."""
 _TRIES = 2  # later cycles deal with a longer outage of the source
 _CLOCK_SECONDS = 0.05  # a file's timestamp may be this much earlier than its creation
-_REFUSED = (
+_REFUSED = (  # the options of pg_basebackup that the user must not set
     *("pgdata", "format", "wal-method", "xlog-method", "gzip", "version", "dbname", "host", "port", "username"),
     "password",
 )
 _CONTROL_KEYS = frozenset(("no_params", "no_leader", "keep_data"))
 _OWN_ERROR = re.compile(r"^pg_basebackup: error: (.*)", re.MULTILINE)
-_LEFTOVER = re.compile(r'directory "([^"]+)" exists but is not empty')
+_NOT_EMPTY = re.compile(r'directory "([^"]+)" exists but is not empty')
 
 
 class ReplicaBuilder:
@@ -71,7 +75,7 @@ class ReplicaBuilder:
         self._commands = commands
         self._publish = publish
         self._began: tuple[float, float] | None = None  # wall-clock and monotonic time of the first attempt
-        self._refused = False
+        self._refused = False  # The data directory must not be cleared, so no further method is tried.
         self._releases_wal = False  # the running method lets the source's slots advance
         self.relocated: list[str] = []
         """Messages about WAL and tablespaces that the new data directory has elsewhere than the previous one."""
@@ -104,34 +108,34 @@ class ReplicaBuilder:
             if method == BASEBACKUP:
                 assert source  # `_methods` omits pg_basebackup without one.
                 # Once a standby cluster exists, its leader needs the slot on the remote server.
-                done = self._basebackup(source, with_slot=creating and self._releases_wal)
+                succeeded = self._basebackup(source, with_slot=creating and self._releases_wal)
             else:
-                done = self._try_custom_method(method, source)
-            if done and not major_version(self._settings.data_dir):
+                succeeded = self._try_custom_method(method, source)
+            if succeeded and not major_version(self._settings.data_dir):
                 logger.error(
                     "%s succeeded, but there is no database cluster in %s (no readable PG_VERSION)",
                     *(method, self._settings.data_dir),
                 )
-            elif done and method != BASEBACKUP and (old := self._other_version(source)):
+            elif succeeded and method != BASEBACKUP and (old_version := self._mismatched_version(source)):
                 logger.error(
                     "%s restored data of PostgreSQL %s from before an upgrade, so the restored data are removed",
                     method,
-                    old,
+                    old_version,
                 )
                 if not self._clear():
                     return False
-            elif done and method != BASEBACKUP and (why := self._backup_problem(source)):
+            elif succeeded and method != BASEBACKUP and (why := self._backup_problem(source)):
                 logger.error("The backup that %s restored cannot be used, because %s. Take a new backup", method, why)
                 if not self._clear():
                     return False
-            elif done:
+            elif succeeded:
                 self._finish(method, source, reused=reused)
                 logger.info("replica has been created using %s", method)
                 return True
         if self._began and not self.keeps_data(source):
             # The files of an interrupted method could make every attempt fail. An operator's copy of the data stays.
-            copies = glob.glob(".*/global/pg_control", root_dir=data_dir)
-            remove_hidden(data_dir, keep=[path.partition("/")[0] for path in copies])
+            hidden_clusters = glob.glob(".*/global/pg_control", root_dir=data_dir)
+            remove_hidden(data_dir, keep=[path.partition("/")[0] for path in hidden_clusters])
         return False
 
     def _finish(self, method: str, source: Upstream | None, *, reused: bool) -> None:
@@ -154,9 +158,10 @@ class ReplicaBuilder:
         files.complete_copy()
         remove_trigger_file(self._settings)
         mark_copied_wal_archived(self._settings)
-        unmark(data_dir)
+        unmark(data_dir)  # This removes the marker of an interrupted pg_rewind.
 
     def _methods(self, source: Upstream | None, basebackup_only: bool) -> tuple[str, ...]:
+        """Return the methods to try, in order. Without a source, only those with `no_leader` remain."""
         methods = self._settings.create_replica_methods
         if source and source.remote and source.create_replica_methods:
             methods = source.create_replica_methods
@@ -192,6 +197,7 @@ class ReplicaBuilder:
     # -- pg_basebackup
 
     def _basebackup(self, source: Upstream, *, with_slot: bool = False) -> bool:
+        """Run pg_basebackup up to `_TRIES` times. If it fails because of the slot, start over without one."""
         if source.remote and not source.conn_kwargs.get("host"):
             logger.error(
                 "pg_basebackup needs an address. Set standby_cluster.host, or name another method in "
@@ -206,11 +212,11 @@ class ReplicaBuilder:
         conn |= keepalives(self._settings)
         argv = [self._settings.program("pg_basebackup"), "--pgdata=.", "-X", "stream", "--no-password"]
         argv += ["--progress", "--verbose", f"--dbname={public_conninfo(conn)}", *arguments]
-        modern = program_version(self._settings, "postgres") >= pg.BASEBACKUP_NO_SYNC
-        syncing = modern and not {"--no-sync", "--nosync"} & set(arguments)
-        if syncing:
+        has_no_sync = program_version(self._settings, "postgres") >= pg.BASEBACKUP_NO_SYNC
+        flushes_later = has_no_sync and not {"--no-sync", "--nosync"} & set(arguments)
+        if flushes_later:
             argv.append("--no-sync")  # see make_durable
-        if modern:
+        if has_no_sync:
             argv.append("--no-clean")  # it would also empty a WAL directory that was mounted in the meantime
         external = TablespaceCopies(self._settings, source, arguments)
         what = f"pg_basebackup from {source.name}"
@@ -221,21 +227,21 @@ class ReplicaBuilder:
             if attempt and not self._await_retry(watch):
                 break
             if not self._discard_attempt(external) or not external.prepare():
-                self._give_up(external)
+                self._release_external(external)
                 return False
             slot = (
                 prepare_slot(self._settings, source) if with_slot and source.slot_name and not has_slot_option else []
             )
             done = self._run_inside(argv + slot, conn, what, watch)
-            on_disk = not (done.ok and syncing) or self._flush(source)
+            on_disk = not (done.ok and flushes_later) or self._flush(source)
             if done.ok and on_disk and not self._commands.cancelled:
                 unstage(self._settings.data_dir)
                 external.done()
                 return True
             if self._commands.cancelled or not on_disk:
                 break
-            if full := _LEFTOVER.search(done.stderr):
-                external.disown(full[1])
+            if not_empty := _NOT_EMPTY.search(done.stderr):
+                external.disown(not_empty[1])
             if "No space left on device" in done.stderr:
                 external.free_disk_space()
             error = _OWN_ERROR.search(done.stderr)
@@ -244,14 +250,14 @@ class ReplicaBuilder:
             if slot_failed := bool(slot) and str(source.slot_name) in done.stderr:
                 break
         self._discard_attempt(external)
-        self._give_up(external)
+        self._release_external(external)
         return self._basebackup(source) if slot_failed else False
 
     def _await_retry(self, watch: SourceWatch) -> bool:
         """Wait before another attempt. Return False if the source is down, because the loop may know a better one."""
         return not watch.gave_up and self._commands.pause(self._settings.limits.basebackup_retry) and watch.responds()
 
-    def _give_up(self, external: TablespaceCopies) -> None:
+    def _release_external(self, external: TablespaceCopies) -> None:
         if self._refused:
             external.settle()
         else:
@@ -277,7 +283,7 @@ class ReplicaBuilder:
         that may contain the only copy of some commits.
         """
         path = self._settings.data_dir
-        made = not os.path.isdir(path)
+        is_new = not os.path.isdir(path)
         try:
             os.makedirs(path, 0o700, exist_ok=True)
             directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -293,7 +299,7 @@ class ReplicaBuilder:
                     "",
                     f"{path} was replaced by another directory during the base backup. Was its volume mounted late?",
                 )
-            if done.ok and made:
+            if done.ok and is_new:
                 os.chmod(path, os.stat(os.path.join(path, "base")).st_mode & 0o777)  # the source's mode
             return done
         except OSError as error:
@@ -303,7 +309,7 @@ class ReplicaBuilder:
 
     def _basebackup_options(self) -> list[str]:
         arguments, problems = user_options(self._settings.basebackup_options, _REFUSED, "pg_basebackup", numbers=False)
-        kept = []
+        accepted = []
         for argument in arguments:
             if argument.startswith("--compress") and not self._may_compress(argument):
                 problems.append(
@@ -311,17 +317,17 @@ class ReplicaBuilder:
                     "compression"
                 )
             else:
-                kept.append(argument)
+                accepted.append(argument)
         for problem in problems:
             logger.error("postgresql.basebackup: %s. The option is ignored", problem)
-        return kept
+        return accepted
 
     def _may_compress(self, argument: str) -> bool:
         return program_version(self._settings, "pg_basebackup") >= pg.SERVER_COMPRESSION and argument.startswith(
             "--compress=server"
         )
 
-    def _other_version(self, source: Upstream | None) -> str:
+    def _mismatched_version(self, source: Upstream | None) -> str:
         """Return the major version of the restored data if it differs from that of the programs, or else ''.
 
         If the source has the version of the data, the result is '' too, because then the local programs are wrong, not
@@ -355,7 +361,7 @@ class ReplicaBuilder:
             f"{done.code}: {quote}"
         )
         output = done.stderr
-        leftover = _LEFTOVER.search(output)
+        not_empty = _NOT_EMPTY.search(output)
         if "no pg_hba.conf entry" in output:
             text += (
                 f". Add a line like `host replication {user} <address of this member> scram-sha-256` to "
@@ -371,8 +377,8 @@ class ReplicaBuilder:
             )
         elif "checksum verification fail" in output or "checksum error" in output:
             text += f". Repair the damaged page on {source.name}. The log of its PostgreSQL server names the file"
-        elif leftover:
-            text += f". {self._remedy_for_files_in(leftover[1])}"
+        elif not_empty:
+            text += f". {self._remedy_for_files_in(not_empty[1])}"
         elif "all replication slots are in use" in output or "max_wal_senders" in output:
             text += ". Raise max_wal_senders or max_replication_slots in the dynamic configuration"
         return text
@@ -418,7 +424,7 @@ class ReplicaBuilder:
             return False
         argv += self._method_arguments(section, script_conninfo(conn))
         found_files = os.path.exists(os.path.join(self._settings.data_dir, "PG_VERSION"))
-        hidden = glob.glob(".*", root_dir=self._settings.data_dir)
+        hidden_before = glob.glob(".*", root_dir=self._settings.data_dir)
         watch = SourceWatch(self._settings, source, method) if source else None
         done = self._run(argv, conn, method, watch, script=Script(self._umask, echo=True))
         if not done.ok:
@@ -428,9 +434,9 @@ class ReplicaBuilder:
             logger.error("%s: %s", text, done.tail() or SEE_OUTPUT, extra={"remark": text})
             if not keep_data:
                 if self._clear(keep_empty=True):
-                    remove_hidden(self._settings.data_dir, keep=hidden)
+                    remove_hidden(self._settings.data_dir, keep=hidden_before)
             elif not self._is_foreign():
-                reuse.mark(self._settings.data_dir)
+                reuse.mark(self._settings.data_dir)  # The next attempt restores over the files of this one.
         return done.ok
 
     # -- the data directory before and after an attempt
@@ -513,8 +519,8 @@ class ReplicaBuilder:
         # old clock, or shortly before now, by the new one.
         wall, monotonic = self._began
         elapsed, now = time.monotonic() - monotonic + _CLOCK_SECONDS, time.time()
-        made = control.st_ctime
-        return not (wall - _CLOCK_SECONDS <= made <= wall + elapsed or now - elapsed <= made <= now + _CLOCK_SECONDS)
+        ctime = control.st_ctime
+        return not (wall - _CLOCK_SECONDS <= ctime <= wall + elapsed or now - elapsed <= ctime <= now + _CLOCK_SECONDS)
 
     def left_files(self) -> bool:
         """Return True if a failed method with `keep_data` has left files, which only the next attempt can use."""

@@ -22,12 +22,12 @@ logger = logging.getLogger(__name__)
 
 def divergence_point(timeline: int, history: tuple[HistoryLine, ...], primary: RemotePosition) -> HistoryLine | None:
     """Return the local timeline and position at which the primary's history differs, or None if it does not."""
-    begin = 0
+    begin = 0  # where the current line's timeline began
     for line in history:
-        if line.timeline == primary.timeline:
+        if line.timeline == primary.timeline:  # The primary is still on a timeline that this server has left.
             return HistoryLine(line.timeline, line.lsn)
-        if (shared := primary.switchpoint(line.timeline) or begin) != line.lsn:
-            return HistoryLine(line.timeline, min(shared, line.lsn))
+        if (primary_end := primary.switchpoint(line.timeline) or begin) != line.lsn:
+            return HistoryLine(line.timeline, min(primary_end, line.lsn))  # They left it at different positions.
         begin = line.lsn
     return None if timeline == primary.timeline else HistoryLine(timeline, primary.switchpoint(timeline) or begin)
 

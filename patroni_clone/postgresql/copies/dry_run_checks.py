@@ -66,13 +66,13 @@ def missing_space(data_dir: str, output: str) -> str:
     """
     plan = _PLAN.search(output)
     free = shutil.disk_usage(data_dir).free
-    if not plan or free >= int(plan[1]) * _MB:
+    if not plan or free >= int(plan[1]) * _MB:  # Group 1 is the amount to copy, and group 2 the source's total.
         return ""
-    have = _size(data_dir)
-    if have is None or free >= int(plan[2]) * _MB - have:
+    local = _size(data_dir)
+    if local is None or free >= int(plan[2]) * _MB - local:
         return ""
     return (
-        f"the leader has {plan[2]} MB of files, {data_dir} has {have // _MB} MB, and only {free // _MB} MB are free "
+        f"the leader has {plan[2]} MB of files, {data_dir} has {local // _MB} MB, and only {free // _MB} MB are free "
         "there. Free disk space, or enlarge the disk"
     )
 

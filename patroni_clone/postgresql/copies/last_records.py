@@ -22,7 +22,7 @@ def checkpoint_end(settings: PgSettings, timeline: int, checkpoint: int) -> int:
     found = _END_OF_WAL.search(errors[0]) if len(errors) == 1 else None
     if len(records) != 1 or not found or parse_lsn(records[0]) != checkpoint or parse_lsn(found[1]) != checkpoint:
         return 0
-    return parse_lsn(found[2])
+    return parse_lsn(found[2])  # The next record would begin here, but is invalid.
 
 
 def last_received_record(settings: PgSettings, timeline: int, start: int) -> int:

@@ -38,9 +38,9 @@ from .source_sessions import open_session
 
 logger = logging.getLogger(__name__)
 
-_BYTES = 256  # enough for the last record's checksum or timestamp
+_COMPARED_BYTES = 256  # enough for the last record's checksum or timestamp
 _HEADER_BYTES = 24  # the size of a record header, which contains the checksum
-_SECONDS = 5.0
+_QUERY_SECONDS = 5.0
 _PAGE_HEADER_BYTES, _SEGMENT_HEADER_BYTES = 24, 40
 _MOST_IDLE_RECORDS = 500
 
@@ -82,33 +82,33 @@ def same_wal(
     end, size = local.checkpoint_end or local.lsn, control.segment_size
     if local.timeline != remote.timeline:
         end = min(end, remote.switchpoint(local.timeline) or 0)
-    elif 0 < remote.position < end:
+    elif 0 < remote.position < end:  # On the same timeline, this server has more WAL than the source.
         return False
     if not size or not end:
         return None
-    first = (end - 1) // size * size
-    start = max(first, end - _BYTES)
-    start -= start % control.number("WAL block size")
-    mine = os.path.join(settings.wal_dir, _segment(start, local.timeline, local.history, size))
-    theirs = f"{os.path.basename(settings.wal_dir)}/{_segment(start, remote.timeline, remote.history, size)}"
-    sql = f"SELECT pg_catalog.pg_read_binary_file('{theirs}', {start - first}, {end - start}, true)"
+    segment_begin = (end - 1) // size * size
+    start = max(segment_begin, end - _COMPARED_BYTES)
+    start -= start % control.number("WAL block size")  # The page header shows whether the page is current.
+    local_path = os.path.join(settings.wal_dir, _segment(start, local.timeline, local.history, size))
+    remote_path = f"{os.path.basename(settings.wal_dir)}/{_segment(start, remote.timeline, remote.history, size)}"
+    sql = f"SELECT pg_catalog.pg_read_binary_file('{remote_path}', {start - segment_begin}, {end - start}, true)"
     try:
-        with open(mine, "rb") as file, open_session(conn) as session:
-            file.seek(start - first)
-            here, there = file.read(end - start), session.query(sql, timeout=_SECONDS)[0][0]
+        with open(local_path, "rb") as file, open_session(conn) as session:
+            file.seek(start - segment_begin)
+            here, there = file.read(end - start), session.query(sql, timeout=_QUERY_SECONDS)[0][0]
     except (OSError, QueryError) as error:
         level = logging.INFO if local.was_primary else logging.DEBUG  # a standby may be compared in every cycle
         logger.log(level, "The end of the local WAL could not be compared with the leader's: %s", error)
         return None
     if there is None or any(is_unreadable(page, start, size) for page in (here, bytes(there))):
         return None  # Each server may encrypt the same WAL with a key of its own.
-    if not local.was_primary and not (_is_page(here, start) and _is_page(bytes(there), start)):
+    if not local.was_primary and not (_is_page(here, start) and _is_page(bytes(there), start)):  # A page is recycled.
         return None
     if here != bytes(there) and _both_idle(settings, conn, control, local, remote):
         return True
-    if here != bytes(there) and not local.was_primary and _has_later_copy(mine):
+    if here != bytes(there) and not local.was_primary and _has_later_copy(local_path):
         # Recovery prefers the later timeline's copy, so this one may end before the replayed position.
-        last = last_received_record(settings, timeline_of(os.path.basename(mine)), start)
+        last = last_received_record(settings, timeline_of(os.path.basename(local_path)), start)
         return bytes(there).startswith(here[: last + _HEADER_BYTES - start]) if last else None
     return here == bytes(there)
 
@@ -131,15 +131,15 @@ def _both_idle(
     def theirs(lsn: int) -> bytes:
         path = f"{os.path.basename(settings.wal_dir)}/{_segment(lsn, remote.timeline, remote.history, size)}"
         sql = f"SELECT pg_catalog.pg_read_binary_file('{path}', {lsn % size}, {block}, true)"
-        return bytes(session.query(sql, timeout=_SECONDS)[0][0] or b"")
+        return bytes(session.query(sql, timeout=_QUERY_SECONDS)[0][0] or b"")
 
     try:
         if not _is_idle(mine, begin, end, size, block, may_prune=True):
             return False
         with open_session(conn) as session:
-            before = range((begin - _BYTES) // block * block, begin, block)
-            same_origin = all(mine(lsn)[: begin - lsn] == theirs(lsn)[: begin - lsn] for lsn in before)
-            may_prune = bool(session.query(_PRUNING_IS_HARMLESS, timeout=_SECONDS)[0][0])
+            pages_before = range((begin - _COMPARED_BYTES) // block * block, begin, block)
+            same_origin = all(mine(lsn)[: begin - lsn] == theirs(lsn)[: begin - lsn] for lsn in pages_before)
+            may_prune = bool(session.query(_PRUNING_IS_HARMLESS, timeout=_QUERY_SECONDS)[0][0])
             idle = (_is_idle(wal, begin, end, size, block, may_prune=may_prune) for wal in (mine, theirs))
             return same_origin and all(idle)
     except (OSError, QueryError) as error:
@@ -164,12 +164,12 @@ def _is_idle(read_page: Callable[[int], bytes], lsn: int, end: int, size: int, b
         return content
 
     for _ in range(_MOST_IDLE_RECORDS):
-        length, info, manager = struct.unpack_from("=I12xBB", read(_HEADER_BYTES))
+        length, info, manager = struct.unpack_from("=I12xBB", read(_HEADER_BYTES))  # These are fields of XLogRecord.
         kind = (manager, info & 0xF0)
         if length < _HEADER_BYTES or not (kind in _IDLE_RECORDS or (may_prune and kind == _PRUNE)):
             return False
         read(length - _HEADER_BYTES)
-        lsn += -lsn % (size if kind == _SWITCH else 8)
+        lsn += -lsn % (size if kind == _SWITCH else 8)  # A switch pads the segment, and other records align to 8.
         if lsn >= end:
             return lsn == end and kind == _SHUTDOWN
     return False

@@ -51,7 +51,7 @@ class MissingWal:
             rows = {row.name: row.setting or "" for row in recovery_conf_rows(self._settings)}
             return rows.get("restore_command") or str(self._settings.recovery_conf.get("restore_command") or "")
         value = value_after_restart(self._settings, "restore_command")
-        return "" if value == "?" else value
+        return "" if value == "?" else value  # `value_after_restart` returns "?" if it cannot determine the value.
 
     def restore_commands(self) -> list[str]:
         """Return the commands to try, this member's own archive first.
@@ -72,12 +72,12 @@ class MissingWal:
             return False
         data_dir, directory = self._settings.data_dir, self._settings.wal_dir
         size = read_control_data(self._settings).segment_size
-        last = max(all_segments(directory), default=segment)
+        newest = max(all_segments(directory), default=segment)
         position = segment_start(segment, size)
         while size:
             position += size
             name = segment_name(timeline_of(segment), position, size)
-            if without_timeline(name) >= without_timeline(last) or os.path.exists(os.path.join(directory, name)):
+            if without_timeline(name) >= without_timeline(newest) or os.path.exists(os.path.join(directory, name)):
                 break
             if not run_command(command, data_dir, name, self._commands).ok:
                 break
@@ -86,10 +86,10 @@ class MissingWal:
     def options(self) -> list[str]:
         """Return the options that let pg_rewind fetch segments itself: from 13, or 15 with a separate config_dir."""
         version = program_version(self._settings, "pg_rewind")
-        apart = os.path.realpath(self._settings.config_dir) != os.path.realpath(self._settings.data_dir)
-        if version < pg.REWIND_RESTORES_WAL or (apart and version < pg.REWIND_CONFIG_FILE):
+        has_config_dir = os.path.realpath(self._settings.config_dir) != os.path.realpath(self._settings.data_dir)
+        if version < pg.REWIND_RESTORES_WAL or (has_config_dir and version < pg.REWIND_CONFIG_FILE):
             return []
-        config_file = [f"--config-file={self._settings.postgresql_conf}"] if apart else []
+        config_file = [f"--config-file={self._settings.postgresql_conf}"] if has_config_dir else []
         return ["--restore-target-wal", *config_file]
 
     def from_archive(self, segment: str, restore_command: str) -> bool:
@@ -107,9 +107,9 @@ class MissingWal:
         """
         control = read_control_data(self._settings)
         size, directory = control.segment_size, self._settings.wal_dir
-        last, timeline = control.number("Latest checkpoint's TimeLineID"), timeline_of(segment)
-        end = common_wal(local_history(directory, last), last, theirs).get(timeline, 0)
-        if not size or segment >= segment_name(timeline, end, size):
+        local_timeline, timeline = control.number("Latest checkpoint's TimeLineID"), timeline_of(segment)
+        common_end = common_wal(local_history(directory, local_timeline), local_timeline, theirs).get(timeline, 0)
+        if not size or segment >= segment_name(timeline, common_end, size):  # Only a wholly shared segment is safe.
             return False
         path = os.path.join(directory, segment)
         name = f"{os.path.basename(directory)}/{segment}"

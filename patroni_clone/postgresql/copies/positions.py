@@ -37,17 +37,17 @@ def local_position(
     A running server is queried through `replication_kwargs`. For a stopped one, pg_control decides. `logged` has
     the warnings that were already logged, and is updated.
     """
-    if marked(settings.data_dir):
+    if marked(settings.data_dir):  # A pg_rewind was interrupted.
         return LocalPosition(0, 0, damaged=True)
     if snapshot.running and snapshot.in_recovery:
         timeline = _replayed_timeline(settings, control, replication_kwargs, logged)
         if not timeline:
             return None
-        more = snapshot.replaying or snapshot.receive_lsn > snapshot.replay_lsn
+        unreplayed = snapshot.replaying or snapshot.receive_lsn > snapshot.replay_lsn
         return LocalPosition(
-            timeline, snapshot.replay_lsn, history=local_history(settings.wal_dir, timeline), unreplayed=more
+            timeline, snapshot.replay_lsn, history=local_history(settings.wal_dir, timeline), unreplayed=unreplayed
         )
-    if snapshot.postmaster_alive and not snapshot.starting:
+    if snapshot.postmaster_alive and not snapshot.starting:  # Its pg_control may be outdated.
         return None
     return _stopped_position(settings, control)
 
@@ -67,19 +67,20 @@ def _replayed_timeline(
     except QueryError as error:
         lowest = max(control.number(name) for name in TIMELINE_LABELS)
         highest = newest_segment(settings.wal_dir)
-        known = lowest if lowest == highest else 0
+        match = lowest if lowest == highest else 0
         text = f"The local server did not report its timeline over a replication connection: {error}"
         if text not in logged:
             logged.add(text)
-            found = (
-                f"According to its files, the timeline is {known}." if known else "pg_rewind cannot run until it does."
+            effect = (
+                f"According to its files, the timeline is {match}." if match else "pg_rewind cannot run until it does."
             )
             hint = f"Add a replication rule for the server's own address to {access_rules_of('this member')}"
-            logger.warning("%s. %s %s", text.rstrip("."), found, hint)
-        return known
+            logger.warning("%s. %s %s", text.rstrip("."), effect, hint)
+        return match
 
 
 def _stopped_position(settings: PgSettings, control: ControlData) -> LocalPosition | None:
+    """Return the position from the files, or None. A standby's lacks any WAL that it has not replayed yet."""
     labels = control.labels
     if not newest_segment(settings.wal_dir):
         return None  # its file system is not mounted
@@ -132,7 +133,7 @@ def remote_position(settings: PgSettings, source: Upstream) -> RemotePosition | 
 def same_wal(
     settings: PgSettings, source: Upstream, local: LocalPosition, remote: RemotePosition, *, stopped: bool = True
 ) -> bool | None:
-    """See `lineage.same_wal`."""
+    """Return True if the source has this server's last WAL, or None if that is unknown; see `lineage.same_wal`."""
     if stopped and not local.was_primary:
         local = lineage.received_position(settings, local)
     if not stopped and local.timeline == remote.timeline and local.lsn > remote.position:

@@ -80,7 +80,7 @@ _CHECKPOINT_SECONDS = 300.0  # the default checkpoint_timeout; a busy primary ma
 _CHECKSUMS_ON = 1
 _TRIES = 2
 _SEGMENT_ROUNDS = 200  # pg_rewind reports one missing segment per run; this allows 3 GB of WAL
-_REFUSED = (
+_REFUSED_OPTIONS = (
     *("target-pgdata", "source-pgdata", "source-server", "write-recovery-conf", "dry-run", "restore-target-wal"),
     *("config-file", "no-ensure-shutdown", "version", "help"),
 )
@@ -160,20 +160,20 @@ class Rewinder:
                 return result
         return RewindResult.RETRY if self._interrupted else RewindResult.FAILED
 
-    def _copy(self, source: Upstream, origin: str, diverged: DivergedWal) -> RewindResult | None:
+    def _copy(self, source: Upstream, history_id: str, diverged: DivergedWal) -> RewindResult | None:
         """Do a dry run, then the real run with the marker set. None means to try again; see `_handle_failure`."""
         data_dir = self._settings.data_dir
-        repeated = marked(data_dir)
+        resuming = marked(data_dir)  # An earlier pg_rewind has already begun to change the files.
         control = read_control_data(self._settings)
         state = control.state
-        if repeated and state not in _CLEAN:
+        if resuming and state not in _CLEAN:
             return self._finish_interrupted() if was_completed(data_dir, control) else self._not_repeatable()
-        if not state:
+        if not state:  # pg_control could not be read.
             return RewindResult.RETRY
         allowed = self._check_privilege(source)
         if allowed is not RewindResult.OK:
             return allowed
-        behind = not repeated and self._behind_its_timeline(control)
+        behind = not resuming and self._behind_its_timeline(control)
         if behind and not crash_recovery(self._settings, self._commands):
             return RewindResult.RETRY
         planned, archives = 0, self._archives()
@@ -182,16 +182,16 @@ class Rewinder:
             if not done.ok:
                 return self._handle_failure(source, done)
             if _SAME_TIMELINE in done.stdout + done.stderr:
-                return self._same_timeline(source, repeated)
-            if full := dry_run_checks.missing_space(data_dir, done.stderr):
-                logger.error("pg_rewind is postponed: %s", full)
+                return self._same_timeline(source, resuming)
+            if space_problem := dry_run_checks.missing_space(data_dir, done.stderr):
+                logger.error("pg_rewind is postponed: %s", space_problem)
                 return RewindResult.RETRY
             planned = dry_run_checks.planned_bytes(done.stderr)
-        if not repeated:
+        if not resuming:
             diverged.save(self._budget, planned)
             save_unarchived(self._settings, self._budget, planned)
         try:
-            mark(data_dir, origin)
+            mark(data_dir, history_id)
         except OSError as error:
             logger.error(
                 "pg_rewind cannot run, because its marker file %s cannot be written: %s. Give the daemon's OS user "
@@ -203,14 +203,14 @@ class Rewinder:
         with preserved_log(self._settings), held_open(self._settings):
             done = self._run(source, archives)
         same_timeline = done.ok and _SAME_TIMELINE in done.stdout + done.stderr
-        if not repeated and (same_timeline or (not done.ok and dry_run_checks.changed_nothing(done))):
-            unmark(data_dir)
+        if not resuming and (same_timeline or (not done.ok and dry_run_checks.changed_nothing(done))):
+            unmark(data_dir)  # pg_rewind has changed no file, so the data are still consistent.
         else:
             diverged.report_discarded(self._inventory)
         if not done.ok:
             return self._handle_failure(source, done)
         if same_timeline:
-            return self._same_timeline(source, repeated)
+            return self._same_timeline(source, resuming)
         logger.info("pg_rewind from %s has succeeded", source.name)
         result = self._finish()
         generate_wal(rewind_conn(self._settings, source), self._settings.limits)
@@ -259,9 +259,9 @@ class Rewinder:
         if not read_control_data(self._settings).state:
             logger.error("pg_control is damaged, so %s can no longer be rewound", self._settings.data_dir)
             return RewindResult.FAILED
-        replaceable = self._settings.remove_on_rewind_failure or self._settings.remove_on_diverged_timelines
-        self._interrupted = dry_run_checks.was_interrupted(done) and not replaceable
-        if self._commands.cancelled or ("No space left on device" in done.stderr and not replaceable):
+        may_clone = self._settings.remove_on_rewind_failure or self._settings.remove_on_diverged_timelines
+        self._interrupted = dry_run_checks.was_interrupted(done) and not may_clone
+        if self._commands.cancelled or ("No space left on device" in done.stderr and not may_clone):
             return RewindResult.RETRY
         try:
             with open_session(rewind_conn(self._settings, source)) as session:
@@ -295,9 +295,9 @@ class Rewinder:
         )
         return RewindResult.FAILED
 
-    def _same_timeline(self, source: Upstream, repeated: bool) -> RewindResult:
+    def _same_timeline(self, source: Upstream, resuming: bool) -> RewindResult:
         """Compare the histories after pg_rewind, which compares only timeline numbers, has found nothing to do."""
-        if repeated:
+        if resuming:
             return self._not_repeatable()
         remote = remote_position(self._settings, source)
         if remote is None or remote.in_recovery:
@@ -356,15 +356,15 @@ class Rewinder:
         """Run pg_rewind, and repeat it for as long as it lacks a segment that can be fetched."""
         conn, options = rewind_conn(self._settings, source), archives.options
         wal = MissingWal(self._settings, self._commands)
-        arguments, problems = user_options(self._settings.rewind_options, _REFUSED, "pg_rewind", numbers=False)
+        arguments, problems = user_options(self._settings.rewind_options, _REFUSED_OPTIONS, "pg_rewind", numbers=False)
         for problem in problems:
             logger.error("postgresql.rewind: %s. The option is ignored", problem)
-        text = public_conninfo({key: value for key, value in conn.items() if key != "connect_timeout"})
+        conninfo = public_conninfo({key: value for key, value in conn.items() if key != "connect_timeout"})
         argv = [self._settings.program("pg_rewind"), *options, "-D", self._settings.data_dir]
-        argv += ["--source-server", text, "--progress", *arguments, *(["--dry-run"] if dry_run else [])]
+        argv += ["--source-server", conninfo, "--progress", *arguments, *(["--dry-run"] if dry_run else [])]
         major = major_version(self._settings.data_dir)
-        syncing = not dry_run and "--no-sync" not in arguments and major >= pg.REWIND_NO_SYNC
-        if syncing:
+        flushes_later = not dry_run and "--no-sync" not in arguments and major >= pg.REWIND_NO_SYNC
+        if flushes_later:
             argv.append("--no-sync")  # see prepare_flush
         fetched: set[str] = set()
         reader = ProgressReader(
@@ -373,14 +373,14 @@ class Rewinder:
         watch = SourceWatch(self._settings, source, f"pg_rewind from {source.name}")
         hooks = OutputHooks(reader.line, dry_run_checks.is_plan_line if dry_run else None, watch)
         with contextlib.closing(reader), secret_environment(conn) as secrets, contextlib.ExitStack() as cleanup:
-            flush = prepare_flush(self._settings, cleanup) if syncing else None
+            flush = prepare_flush(self._settings, cleanup) if flushes_later else None
             env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
             for _ in range(_SEGMENT_ROUNDS):
                 done = self._commands.run(argv, env=env, c_locale=True, hooks=hooks)
                 segment = missing_segment(done.stderr)
                 if done.ok or not segment or segment in fetched:
                     break
-                archived = not options and wal.fetch(segment, archives.commands)
+                archived = not options and wal.fetch(segment, archives.commands)  # Else pg_rewind has tried it.
                 if not archived and not wal.from_leader(segment, source.name, conn, self._source_history):
                     break
                 fetched.add(segment)
@@ -407,7 +407,7 @@ class Rewinder:
                 shutil.rmtree(os.path.join(directory, name), ignore_errors=True)
 
 
-_usable: set[str] = set()
+_usable_programs: set[str] = set()
 
 
 def rewind_support(settings: PgSettings, control: ControlData) -> RewindSupport:
@@ -433,18 +433,18 @@ def _program_problem(program: str) -> RewindSupport | None:
     Only a success is cached. A failure on a busy machine may be temporary, and a member that cannot be rewound is
     reinitialized or stays diverged.
     """
-    if program in _usable:
+    if program in _usable_programs:
         return None
     done = run_tool([program, "--help"])
     if done.ok:
-        _usable.add(program)
+        _usable_programs.add(program)
         return None
     ran = done.code is not None and done.code > 0
-    known = ran or shutil.which(program) is None
-    return RewindSupport(False, f"pg_rewind does not run: {done.tail() or f'exit code {done.code}'}", known)
+    is_certain = ran or shutil.which(program) is None
+    return RewindSupport(False, f"pg_rewind does not run: {done.tail() or f'exit code {done.code}'}", is_certain)
 
 
 def _origin(remote: RemotePosition) -> str:
     """Return the string that identifies the target history in the marker."""
-    before = [f"{line.timeline}:{format_lsn(line.lsn)}" for line in remote.history]
-    return f"timeline {remote.timeline} after {' '.join(before) or 'none'}\n"
+    switchpoints = [f"{line.timeline}:{format_lsn(line.lsn)}" for line in remote.history]
+    return f"timeline {remote.timeline} after {' '.join(switchpoints) or 'none'}\n"

@@ -74,9 +74,9 @@ def _restore(settings: PgSettings, directory: str, held: dict[str, BinaryIO], ot
         for path in _files(directory).keys() - others:
             os.unlink(path)
         for path, file in held.items():
-            before = os.fstat(file.fileno())
-            with file, open(os.open(path, os.O_WRONLY | os.O_CREAT, before.st_mode & 0o777), "wb") as copy:
+            original = os.fstat(file.fileno())
+            with file, open(os.open(path, os.O_WRONLY | os.O_CREAT, original.st_mode & 0o777), "wb") as copy:
                 shutil.copyfileobj(file, copy)
-            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+            os.utime(path, ns=(original.st_atime_ns, original.st_mtime_ns))
     except OSError as error:
         logger.warning("The server's log files in %s could not be restored after pg_rewind: %s", directory, error)

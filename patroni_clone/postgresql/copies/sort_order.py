@@ -75,7 +75,7 @@ def compare(source: Login, local: Login) -> Comparison:
         except QueryError as error:
             result.error = f"database {database}: {error}"
             continue
-        orders = {collation: order for collation, _, order, _ in here}
+        orders = {collation: order for collation, _, order, _ in here}  # Rows: OID, name, order, relfilenode.
         other = [(name, last or 0) for collation, name, order, last in there if orders.get(collation, order) != order]
         result.differences += [f'"{name}" in database {database}' for name, _ in other]
         if newest := max((last for _, last in other), default=0):

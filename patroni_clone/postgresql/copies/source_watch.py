@@ -45,28 +45,29 @@ class SourceWatch:
 
     def __init__(self, settings: PgSettings, source: Upstream, what: str) -> None:
         self._settings, self._source, self._what = settings, source, what
-        self._output = (0, 0)  # the pid of the program, and the size of its output
-        self._progress_at = self._alive_at = self._probed_at = self._reported_at = 0.0
+        self._last_output = (0, 0)  # the pid of the program, and the size of its output
+        self._progress_at = self._responded_at = self._probed_at = self._reported_at = 0.0  # monotonic times
         self.gave_up = False
         """True if a program was terminated because the source did not respond."""
 
     def __call__(self, pid: int, output_size: int) -> str:
+        """Return why the program must be terminated, or ''. The source is probed only while the output stands still."""
         now, name = time.monotonic(), self._source.name
-        if self._output != (pid, output_size):
-            self._output = pid, output_size
-            self._progress_at = self._alive_at = self._probed_at = self._reported_at = now
+        if self._last_output != (pid, output_size):
+            self._last_output = pid, output_size
+            self._progress_at = self._responded_at = self._probed_at = self._reported_at = now
         if now < self._probed_at + self._settings.limits.source_probe_interval:
             return ""
-        answered_before, self._probed_at = self._alive_at >= self._probed_at, now
+        answered_before, self._probed_at = self._responded_at >= self._probed_at, now
         if not self._is_connected(pid):
-            self._alive_at = now
+            self._responded_at = now
         elif self.responds():
-            self._alive_at = now
+            self._responded_at = now
             self._report_silence(now)
-        elif time.monotonic() - self._alive_at >= _timeout(self._settings):
+        elif time.monotonic() - self._responded_at >= _timeout(self._settings):
             self.gave_up = True
-            return f"{name} has not responded for {time.monotonic() - self._alive_at:.0f} seconds"
-        elif answered_before:
+            return f"{name} has not responded for {time.monotonic() - self._responded_at:.0f} seconds"
+        elif answered_before:  # Only the first probe of an outage is logged.
             logger.warning(
                 "%s is waiting for %s, which does not respond. It is terminated if that lasts for %g seconds",
                 *(self._what, name, _timeout(self._settings)),

@@ -52,6 +52,7 @@ def previous_locations(settings: PgSettings, source: Upstream, arguments: Sequen
         return options
     for location, oid in locations:
         path = previous.get(f"pg_tblspc/{oid}")
+        # A directory that has other files needs a mapping even to itself, so that `staged` can redirect it.
         if path and (os.path.realpath(location) != path or not _is_empty(path)) and location not in _mapping(arguments):
             options.append(_mapping_option(location, path))
     return options
@@ -132,14 +133,14 @@ class TablespaceCopies:
         self._mapping = _mapping(arguments)
         self._programs = [os.path.basename(settings.program(name)) for name in ("postgres", "pg_basebackup")]
         self._external = ExternalDirs(settings.data_dir, self._programs)
-        self._all_known = False
+        self._source_listed_all = False
         waldir = next((a.partition("=")[2] for a in reversed(arguments) if a.startswith("--waldir=")), "")
         # pg_basebackup refuses a relative path.
         self._waldir = os.path.normpath(waldir) if os.path.isabs(waldir) else ""
 
     def spare(self) -> None:
-        """See `ExternalDirs.spare`."""
-        self._external.spare(complete=self._all_known)
+        """Unlink the directories that the backup has not filled, so that they survive its removal."""
+        self._external.spare(complete=self._source_listed_all)
 
     def prepare(self) -> bool:
         """Remove the leftovers of an earlier attempt, and record which directories the next one will fill.
@@ -148,8 +149,8 @@ class TablespaceCopies:
         """
         with _warn_on_error("The tablespaces of an earlier base backup could not be emptied"):
             self._external.empty()
-            full = bool(self._waldir) and os.path.isdir(self._waldir) and bool(os.listdir(self._waldir))
-            if full and (user := user_of(self._waldir, self._programs)):
+            occupied = bool(self._waldir) and os.path.isdir(self._waldir) and bool(os.listdir(self._waldir))
+            if occupied and (user := user_of(self._waldir, self._programs)):
                 text = "The server in %s keeps its WAL in %s. Give this member another waldir in postgresql.basebackup"
                 logger.error(text, user, self._waldir)
                 return False
@@ -188,10 +189,10 @@ class TablespaceCopies:
     def _tablespace_directories(self) -> list[str]:
         if not self._source.conn_kwargs.get("host"):
             return sorted(self._mapping.values())
-        self._all_known = False
+        self._source_listed_all = False
         try:
             directories = [location for location, _ in _locations(self._settings, self._source)]
-            self._all_known = True
+            self._source_listed_all = True
         except QueryError as error:
             logger.debug("%s did not report its tablespaces: %s", self._source.name, error)
             return sorted(self._mapping.values())
