@@ -62,7 +62,7 @@ class _Checkpointer:
         with suppress(psutil.Error, AttributeError):  # A kernel may lack I/O counters.
             written = psutil.Process(self._pid).io_counters().write_chars
         if self._process is None or self._process.state not in "ST" or written is None or written != self._written:
-            self._written, self._worked_at = written, now
+            self._written, self._worked_at = written, now  # Only the states S (asleep) and T (suspended) are idle.
         return now - self._worked_at
 
     @property

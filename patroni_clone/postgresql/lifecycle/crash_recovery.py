@@ -88,7 +88,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     options = {"config_file": settings.postgresql_conf, **postmaster_options(settings.data_dir)}
     # The file may still name the directory's location before a move.
     options.update(data_directory=os.path.abspath(settings.data_dir))
-    options.update(archive_mode="on", archive_command="false", lc_messages="C")
+    options.update(archive_mode="on", archive_command="false", lc_messages="C")  # Unarchived WAL then stays.
     argv = [settings.program("postgres"), "--single", "-D", settings.data_dir]
     for name, value in options.items():
         argv += ["-c", f"{name}={value}"]

@@ -53,8 +53,8 @@ def unblock_promotion(runtime: ServerRuntime) -> None:
 
 
 def enforce_waiver(runtime: ServerRuntime) -> None:
-    """Give up an archive that hangs, and interrupt a `recovery_end_command` that does, if the waiver allows that."""
-    if runtime.waiver is Waiver.NONE:
+    """Give up a hung archive, and interrupt a hung `recovery_end_command`, if the server has every commit."""
+    if runtime.waiver is Waiver.NONE:  # The archive may have commits that this server lacks.
         return
     limits = runtime.settings.limits
     if not runtime.without_archive and running_commands(runtime, limits.needless_restore_command):
@@ -95,7 +95,7 @@ class RestoreWatch:
             for shell, command in running_commands(runtime, timeout * _LATER_SHARE).items():
                 if not self._can_stream(conninfo, command) or runtime.role is Role.PROMOTED:
                     return  # The archive may now have the only copy of the last commits.
-                if _interrupt(shell) and command not in seen:
+                if _interrupt(shell) and command not in seen:  # A request for a new file is progress.
                     seen.add(command)
                     deadline = Deadline(limit)
             time.sleep(_POLL_SECONDS)
@@ -128,7 +128,7 @@ def _interrupt(shell: psutil.Process) -> bool:
     def kill_children() -> bool:
         try:
             command = shell.cmdline()[-1]
-            if as_configured(command) != command:
+            if as_configured(command) != command:  # The command has the wrapper.
                 kill_all(shell.children(recursive=True))
         except (psutil.Error, IndexError):
             return True

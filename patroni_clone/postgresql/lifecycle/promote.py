@@ -41,7 +41,7 @@ _RESUME = "SELECT pg_catalog.pg_wal_replay_resume() WHERE pg_catalog.pg_is_in_re
 
 
 def promote(runtime: ServerRuntime, wait_seconds: float, task: CriticalTask | None, attempt: PromotionAttempt) -> bool:
-    """See `Server.promote`."""
+    """Request the promotion, and return True once it has begun. A thread waits for it beyond `wait_seconds`."""
     if runtime.role in PRIMARY_ROLES:
         return True
     if problem := _pre_promote(runtime):
@@ -82,11 +82,11 @@ def _await_end(runtime: ServerRuntime, wait_seconds: float, attempt: PromotionAt
         runtime.set_role(Role.PRIMARY, only_from=Role.PROMOTED)
         attempt.end()
         return True
-    alive = promoted is not None and promoted.alive
-    if alive and runtime.role is Role.PROMOTED:
+    is_alive = promoted is not None and promoted.alive
+    if is_alive and runtime.role is Role.PROMOTED:
         return False
-    attempt.end(running=alive and runtime.role is Role.PRIMARY)
-    if not (alive or runtime.killed or runtime.state in (PgState.STOPPING, PgState.STOPPED)):
+    attempt.end(running=is_alive and runtime.role is Role.PRIMARY)
+    if not (is_alive or runtime.killed or runtime.state in (PgState.STOPPING, PgState.STOPPED)):
         attempt.server_exited()
     return True
 
@@ -100,11 +100,11 @@ def _request_promotion(runtime: ServerRuntime) -> str:
     state = controldata.read_head(data_dir).state
     if postmaster is None or postmaster.single_user or state != "in archive recovery":
         return f"there is no running standby (the state in pg_control is '{state}')"
-    runtime.promoted, seconds = postmaster, runtime.settings.limits.promote_file
-    if written := runtime.storing_wal.acquire(timeout=seconds):  # No later write to `pg_wal` begins.
+    runtime.promoted, seconds = postmaster, runtime.settings.limits.promote_file  # `wal_tail.store` checks this.
+    if wal_is_stored := runtime.storing_wal.acquire(timeout=seconds):  # No later write to `pg_wal` begins.
         runtime.storing_wal.release()
     try:
-        if not written or not _create_promote_file(data_dir, seconds):
+        if not wal_is_stored or not _create_promote_file(data_dir, seconds):
             return "the disk of its data directory does not respond"
         postmaster.signal(signal.SIGUSR1)
     except (OSError, RuntimeError) as error:
@@ -119,20 +119,20 @@ def _create_promote_file(data_dir: str, timeout: float) -> bool:
     A separate thread creates it, because that never returns if the disk hangs. The loop would then keep renewing the
     leader lock for a server that is not promoted. That thread also removes a file that it has created too late.
     """
-    made, wanted, errors = Event(), SimpleQueue[bool](), list[OSError]()
+    created, still_wanted, errors = Event(), SimpleQueue[bool](), list[OSError]()
 
     def make() -> None:
         try:
             os.close(os.open(os.path.join(data_dir, _PROMOTE_FILE), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
         except OSError as error:
             errors.append(error)
-        made.set()
-        if not wanted.get():
+        created.set()
+        if not still_wanted.get():
             withdraw(data_dir)
 
     start_thread("order", make)
-    in_time = made.wait(timeout)
-    wanted.put(in_time)
+    in_time = created.wait(timeout)
+    still_wanted.put(in_time)
     if not in_time:
         return False
     if errors:
@@ -170,17 +170,17 @@ def _await_production(runtime: ServerRuntime, wait_seconds: float) -> bool:
     Whatever delays the promotion needlessly is removed, because the cluster accepts no writes until then.
     """
     began, promoted = time.monotonic(), runtime.postmaster()
-    pause, next_check, replayed = _WAKE_SECONDS, _CONFLICT_SECONDS, -1
+    next_wake, next_check, replayed = _WAKE_SECONDS, _CONFLICT_SECONDS, -1
     while controldata.read_head(runtime.settings.data_dir).state != "in production":
         postmaster, waited = runtime.postmaster(), time.monotonic() - began
         if postmaster is None or postmaster is not promoted or waited >= wait_seconds:
             return False
         if runtime.role is not Role.PROMOTED:
             return False  # it was demoted meanwhile
-        if waited >= pause:
+        if waited >= next_wake:
             # A standby that was connecting to the old primary would first sleep for wal_retrieve_retry_interval.
             conflicts.wake_startup_process(runtime)
-            pause *= 2
+            next_wake *= 2
         hung_restore.unblock_promotion(runtime)
         if waited >= next_check:
             replayed = _terminate_conflicts(runtime, replayed)
@@ -204,22 +204,22 @@ def end_slot_sync(postmaster: Postmaster) -> None:
                 child.terminate()
 
 
-def _terminate_conflicts(runtime: ServerRuntime, before: int) -> int:
+def _terminate_conflicts(runtime: ServerRuntime, previous_lsn: int) -> int:
     """Terminate the queries that block the replay, and return the replay LSN. `before` is the previous result.
 
     Even after a promotion request, the replay waits for them as long as `max_standby_streaming_delay` allows.
     """
     lsn = "pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), '0/0')::bigint"
     if runtime.known_major < pg.BACKEND_TYPES:
-        return before  # pg_stat_activity does not show the startup process
+        return previous_lsn  # pg_stat_activity does not show the startup process
     try:
         if runtime.known_major < pg.PROMOTION_ENDS_PAUSE:
             runtime.heartbeat.query(_RESUME, timeout=_QUERY_SECONDS)
         [(replayed,)] = runtime.heartbeat.query(f"SELECT {lsn}", timeout=_QUERY_SECONDS)
     except QueryError as error:
         logger.debug("Could not query the promoted server for sessions that block its replay: %s", error)
-        return before
-    stalled = runtime.known_major < pg.ALL_CONFLICT_WAIT_EVENTS and replayed == before
+        return previous_lsn
+    stalled = runtime.known_major < pg.ALL_CONFLICT_WAIT_EVENTS and replayed == previous_lsn
     if ended := conflicts.end_blocking_queries(runtime, stalled=stalled):
         logger.warning("Terminated %d sessions, because their queries blocked the promotion", ended)
     return int(replayed or 0)

@@ -28,7 +28,7 @@ class PromotionAttempt:
         self, configuration: Configuration, before: ServerSnapshot, logged_error: Callable[[], str] = lambda: ""
     ) -> None:
         self._configuration, self._runtime = configuration, configuration.runtime
-        self._before, self._logged_error = before, logged_error
+        self._standby, self._logged_error = before, logged_error
 
     def begin(self) -> None:
         """Restrict `restore_command` to history files, which show the timelines in use, if the waiver allows that.
@@ -50,7 +50,7 @@ class PromotionAttempt:
 
     def failed(self, why: str) -> None:
         """Publish the error until a primary has begun a later timeline. It must not contain a script's output."""
-        self._runtime.failed_promotion_timeline = self._before.timeline
+        self._runtime.failed_promotion_timeline = self._standby.timeline
         self._runtime.remarks.put(_TOPIC, f"The promotion has failed: {why}")
 
     def server_exited(self) -> None:
@@ -62,7 +62,7 @@ class PromotionAttempt:
         self.failed(why)
 
     def _wrong_size(self) -> str:
-        settings, before = self._runtime.settings, self._before
+        settings, before = self._runtime.settings, self._standby
         size = 0 if self._runtime.disk_silent() else controldata.read_control_data(settings).segment_size
         if not size or before.position <= size:
             return ""

@@ -78,12 +78,12 @@ class ReplicationMonitor:
         self._lock = threading.Lock()
         self._suspects: set[int] = set()  # the pids of replication processes whose packets are not acknowledged
         self._upstream_at = 0
-        self._behind = False  # the walreceiver is silent, although the upstream has more WAL
+        self._falls_behind = False  # the walreceiver is silent, although the upstream has more WAL
         self._lost = False  # the standby is not streaming
         self._receiver: tuple[int, int] | None = None  # pid, pidfd
         self._received_since = self._report_at = 0.0
-        self._accepted = False  # the upstream has sent something to the watched walreceiver
-        self._retry_seconds, self._wake_at = MIN_RETRY_SECONDS, 0.0
+        self._has_received = False  # the upstream has sent something to the watched walreceiver
+        self._retry_seconds, self._next_reconnect_at = MIN_RETRY_SECONDS, 0.0
         self._fast_until = 0.0
         self._connecting: int | None = None  # pid of a walreceiver that was seen before it was streaming
         self._closed = False
@@ -118,13 +118,13 @@ class ReplicationMonitor:
             suspects.add(int(receiver["pid"]))
         with self._lock:
             self._suspects |= {pid for pid in suspects if unacknowledged(pid)}
-            self._behind = streaming and silent and self._upstream_at > snapshot.receive_lsn
+            self._falls_behind = streaming and silent and self._upstream_at > snapshot.receive_lsn
             self._lost = bool(snapshot.in_recovery) and not streaming
             watched = self._receiver
             if streaming:
                 self._watch(int(receiver["pid"]))
-                self._accepted = self._accepted or bool(receiver.get("heard"))
-            has_work = bool(self._suspects) or self._behind or self._lost or self._receiver is not watched
+                self._has_received = self._has_received or bool(receiver.get("heard"))
+            has_work = bool(self._suspects) or self._falls_behind or self._lost or self._receiver is not watched
         if has_work:
             self._wake_thread()
 
@@ -140,7 +140,7 @@ class ReplicationMonitor:
         self._unwatch()
         with contextlib.suppress(OSError):  # The kernel may lack pidfds.
             self._receiver = pid, pidfd.open_process(pid)
-        self._received_since, self._accepted = time.monotonic(), False
+        self._received_since, self._has_received = time.monotonic(), False
 
     def _unwatch(self) -> None:
         if self._receiver is not None:
@@ -152,7 +152,7 @@ class ReplicationMonitor:
     def _run(self) -> None:
         while not self._closed:
             with self._lock:
-                busy = bool(self._suspects) or self._behind or self._lost
+                busy = bool(self._suspects) or self._falls_behind or self._lost
                 watched = self._receiver
             poller = select.poll()
             poller.register(self._wake_read, select.POLLIN)
@@ -162,15 +162,15 @@ class ReplicationMonitor:
             ready = {fd for fd, _ in poller.poll(pause * 1000 if busy else None)}
             if self._wake_read in ready:
                 os.read(self._wake_read, 4096)
-            if watched is not None and watched[1] in ready:
+            if watched is not None and watched[1] in ready:  # The pidfd shows that the walreceiver has exited.
                 with self._lock:
                     if self._receiver is watched:  # a new one may be watched already
                         self._unwatch()
-                        self._lost, self._behind = True, False
+                        self._lost, self._falls_behind = True, False
                         self._fast_until = time.monotonic() + FAST_PERIOD_SECONDS
                         steady_at = self._received_since + self._runtime.settings.limits.steady_walreceiver
-                        if self._accepted or time.monotonic() >= steady_at:
-                            self._retry_seconds, self._wake_at, self._report_at = MIN_RETRY_SECONDS, 0.0, 0.0
+                        if self._has_received or time.monotonic() >= steady_at:
+                            self._retry_seconds, self._next_reconnect_at, self._report_at = MIN_RETRY_SECONDS, 0.0, 0.0
                 continue  # a failover may need the CPU now
             try:
                 self._check()
@@ -184,30 +184,31 @@ class ReplicationMonitor:
 
     def _check(self) -> None:
         with self._lock:
-            suspects, behind, lost, watched = set(self._suspects), self._behind, self._lost, self._receiver
+            suspects, behind, lost, watched = set(self._suspects), self._falls_behind, self._lost, self._receiver
         for pid in suspects:
-            count = unacknowledged(pid)
-            if count >= UNACKNOWLEDGED:
+            retransmissions = unacknowledged(pid)
+            if retransmissions >= UNACKNOWLEDGED:
                 self._terminate(pid, "the remote host no longer acknowledges TCP packets")
-            if not 0 < count < UNACKNOWLEDGED:
+            if not 0 < retransmissions < UNACKNOWLEDGED:  # It has recovered, or has just been terminated.
                 with self._lock:
                     self._suspects.discard(pid)
         if behind or lost:
             # Terminating a stalled walreceiver would discard the WAL in its socket. The socket is examined before the
             # query, because the walreceiver may resume in between.
             stalled = behind and watched is not None and has_unread_data(watched[0])
-            found = self._query_receiver()
-            behind = behind and not stalled and found is not None and found.silent_seconds >= SILENT_SECONDS
-            if found is None or not found.conninfo or (found.connected and not behind):
+            receiver = self._query_receiver()
+            behind = behind and not stalled and receiver is not None and receiver.silent_seconds >= SILENT_SECONDS
+            # There is nothing to do if the server is no standby, has no upstream, or is streaming again.
+            if receiver is None or not receiver.conninfo or (receiver.connected and not behind):
                 with self._lock:
-                    self._lost = self._behind = False  # until the loop's next observation
-                    if found is not None and found.connected and found.pid:
-                        self._watch(found.pid)
+                    self._lost = self._falls_behind = False  # until the loop's next observation
+                    if receiver is not None and receiver.connected and receiver.pid:
+                        self._watch(receiver.pid)
                 self._session.close()
-                if found is not None and found.connected and lost:
+                if receiver is not None and receiver.connected and lost:
                     self._report_streaming()
-            elif time.monotonic() >= self._wake_at:
-                self._reconnect(found, behind)
+            elif time.monotonic() >= self._next_reconnect_at:
+                self._reconnect(receiver, behind)
 
     def _report_streaming(self) -> None:
         """Call `on_stream`, but rarely, because each call costs a cycle and a diverged standby keeps reconnecting."""
@@ -235,23 +236,23 @@ class ReplicationMonitor:
             self._retry_seconds = MIN_RETRY_SECONDS  # retry quickly once it answers
             self._report_at = 0.0
             return
-        first = self._retry_seconds == MIN_RETRY_SECONDS
-        self._wake_at = time.monotonic() + self._retry_seconds
+        is_first_attempt = self._retry_seconds == MIN_RETRY_SECONDS
+        self._next_reconnect_at = time.monotonic() + self._retry_seconds
         self._retry_seconds = min(self._retry_seconds * 1.5, MAX_RETRY_SECONDS)
-        new, self._connecting = found.pid != self._connecting, found.pid
-        if found.pid and behind:
+        is_new_receiver, self._connecting = found.pid != self._connecting, found.pid
+        if found.pid and behind:  # The walreceiver is connected, but silent.
             self._terminate(
                 found.pid, "the upstream has more WAL and accepts connections, but this connection receives nothing"
             )
             with self._lock:
-                self._behind, self._lost = False, True
-        elif found.pid:
-            if not new:
+                self._falls_behind, self._lost = False, True
+        elif found.pid:  # It is still connecting, and is terminated if it was at the previous attempt too.
+            if not is_new_receiver:
                 self._terminate(
                     found.pid, "the upstream accepts connections, but this connection does not start streaming"
                 )
-        elif found.startup_pid:
-            level = logging.INFO if first else logging.DEBUG
+        elif found.startup_pid:  # There is no walreceiver, so the startup process is sleeping.
+            level = logging.INFO if is_first_attempt else logging.DEBUG
             logger.log(level, "The upstream server is reachable, so the standby reconnects")
             self._signal(found.startup_pid, signal.SIGHUP)  # this sets the latch on which it waits
 

@@ -32,7 +32,7 @@ def running_commands(runtime: ServerRuntime, seconds: float, *, any_kind: bool =
 
 
 def give_up_archive(runtime: ServerRuntime, waited: float) -> bool:
-    """See `Server.give_up_archive`."""
+    """Let a promotion go on without the archive if a command has run for `waited` seconds, and return True then."""
     if runtime.role is not Role.PROMOTED or not running_commands(runtime, waited):
         return False
     logger.warning("Promoting the server without the archive, as requested. Commits that only the archive has are lost")

@@ -57,10 +57,10 @@ class Starter:
     def __init__(self, runtime: ServerRuntime, configuration: Configuration) -> None:
         self.runtime = runtime
         self.configuration = configuration
-        self._logged: Mapping[str, int] = {}  # sizes of the server's log files before its start
+        self._log_sizes: Mapping[str, int] = {}  # sizes of the server's log files before its start
         self._argv: list[str] = []  # the command of the last start, until that has succeeded
         self._spawning = False  # True while the state is "starting" but the postmaster does not exist yet
-        self._recovering = 0  # pid of a postmaster whose pid file wrongly shows "ready"
+        self._recovering_pid = 0  # pid of a postmaster whose pid file wrongly shows "ready"
         self._reported_at = 0.0  # when a long start was last logged
 
     def start(
@@ -154,13 +154,13 @@ class Starter:
                 raise ConfigError(problem)
             timelines.release(settings.wal_dir)
             if controldata.read_head(settings.data_dir).state not in _STANDBY_STATES:
-                primary_slots.mark_all(settings.data_dir)
+                primary_slots.mark_all(settings.data_dir)  # This server last ran as a primary.
             if primary_slots.has_stale_conflict_slot(settings.data_dir, major, standby):
                 primary_slots.drop_conflict_slot(settings.data_dir)
             recovery.write_signal(settings, standby, major)
         self.configuration.recovery = None if standby is None else dict(standby)
-        primary = role is Role.PRIMARY and not controldata.recovery_marker(settings.data_dir)
-        control = ControlData() if primary else controldata.read_control_data(settings)
+        is_primary = role is Role.PRIMARY and not controldata.recovery_marker(settings.data_dir)
+        control = ControlData() if is_primary else controldata.read_control_data(settings)
         arguments = self.configuration.write_for_start(control)
         return [
             settings.program("postgres"),
@@ -185,7 +185,7 @@ class Starter:
         with task or CriticalTask() as guarded:
             if guarded.cancelled:
                 return None
-            self._logged, self._argv = self._log_files(), argv
+            self._log_sizes, self._argv = self._log_files(), argv
             pid = spawn(argv, env)
             started = Postmaster(pid)
             self.runtime.adopt(started)
@@ -198,7 +198,7 @@ class Starter:
     def restarts_in_place(self) -> None:
         """Note that the postmaster is recovering from a backend crash. Its pid file still shows "ready" meanwhile."""
         postmaster = self.runtime.postmaster()
-        self._recovering = postmaster.pid if postmaster else 0
+        self._recovering_pid = postmaster.pid if postmaster else 0
 
     def await_ready(self, postmaster: Postmaster, timeout: float) -> StartResult:
         """Wait until the server accepts connections, the server exits, or `timeout` seconds have passed.
@@ -217,12 +217,12 @@ class Starter:
 
     def check_ready(self) -> bool:
         """Return True if the server is up. If it was starting, update the state to RUNNING or START_FAILED."""
-        runtime, seen = self.runtime, self.runtime.state_and_since()
+        runtime, state_and_since = self.runtime, self.runtime.state_and_since()
         if not runtime.starting or self._spawning:
             return runtime.state is PgState.RUNNING
         postmaster = runtime.postmaster()
         if postmaster is None:
-            if runtime.set_state(PgState.START_FAILED, only_from=seen):
+            if runtime.set_state(PgState.START_FAILED, only_from=state_and_since):
                 text = f"PostgreSQL did not start: {self._failure_reason()}"
                 # The server's log may quote a statement or a command with credentials, and remarks are public.
                 self._report_failure(text, self._public_reason() if self._server_log() else "")
@@ -236,7 +236,7 @@ class Starter:
         if not self.accepting(postmaster):
             self._report_wait(postmaster)
             return False
-        if runtime.set_state(PgState.RUNNING, only_from=seen):
+        if runtime.set_state(PgState.RUNNING, only_from=state_and_since):
             self._on_ready()
         return runtime.state is PgState.RUNNING
 
@@ -262,9 +262,9 @@ class Starter:
         if self.runtime.major >= pg.PID_FILE_STATUS:
             pid_file = read_pid_file(self.runtime.settings.data_dir)
             ready = pid_file is not None and pid_file.pid == postmaster.pid and pid_file.status == "ready"
-            if ready and postmaster.pid == self._recovering:
-                ready = self.isready_code() not in (1, 2)
-                self._recovering = 0 if ready else self._recovering
+            if ready and postmaster.pid == self._recovering_pid:
+                ready = self.isready_code() not in (1, 2)  # It neither rejects connections nor is silent.
+                self._recovering_pid = 0 if ready else self._recovering_pid
             return ready
         return self.isready_code() not in (1, 2)
 
@@ -331,6 +331,7 @@ class Starter:
         return f"PostgreSQL did not start: {fatal}" if fatal else "PostgreSQL did not start; see the log"
 
     def _fatal(self) -> str:
+        """Return the error that a repetition of the failed start shows, or ''."""
         repeatable = self._argv and not self.runtime.start_aborted
         return fatal_error(self._argv, self.runtime.settings.data_dir) if repeatable else ""
 
@@ -346,13 +347,13 @@ class Starter:
 
     def _server_log(self) -> list[str]:
         """Return the last error lines that the logging collector has written since the start."""
-        grown = {path: size for path, size in self._log_files().items() if size > self._logged.get(path, 0)}
+        grown = {path: size for path, size in self._log_files().items() if size > self._log_sizes.get(path, 0)}
         try:
             newest = max(grown, key=os.path.getmtime, default=None)
             if newest is None:
                 return []
             with open(newest, "rb") as stream:
-                stream.seek(max(self._logged.get(newest, 0), grown[newest] - 8192))
+                stream.seek(max(self._log_sizes.get(newest, 0), grown[newest] - 8192))
                 lines = stream.read().decode(errors="replace").splitlines()
         except OSError:
             return []

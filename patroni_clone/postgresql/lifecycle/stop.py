@@ -1,4 +1,8 @@
-"""Stops the server, escalates to an immediate shutdown and SIGKILL if necessary, and reports its final WAL position."""
+"""Stops the server, escalates to an immediate shutdown and SIGKILL if necessary, and reports its final WAL position.
+
+`stop` sends the signal, and `Stopping.wait` polls until the postmaster exits. The hook `on_shutdown` runs once the
+shutdown checkpoint is on disk, and `on_safe` once no client can commit any more.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ _CLIENTS_EVERY = 1.0  # the same interval if no hook waits for the clients to ex
 _STALLS_EVERY = 0.5  # seconds between two checks for processes that make no progress
 _SIGNAL_EVERY = 0.2  # seconds between two signals to a walsender that does not exit
 _END_SECONDS = 1.0  # a killed process exits within this time, unless it waits for a disk
-_BUSY_SECONDS = 5.0
+_BUSY_DISK_SECONDS = 5.0
 _SHORT_CHECKPOINT_SECONDS = 0.25
 _QUERY_SECONDS = 1.0
 _QUIT_SECONDS = 5.0  # an immediate shutdown may take this long before the server is killed
@@ -121,11 +125,11 @@ class Stopping:
     consumers: frozenset[int] = frozenset()
     """The pids of the logical walsenders."""
     began: float = field(default_factory=time.monotonic)
-    archiver_interruptions: int = 0
+    archiver_interruptions: int = 0  # 1 after the archiver was told to exit, 2 after its command was terminated too
     complete_since: float | None = None
     """When the shutdown checkpoint was first seen on disk."""
     _stalls: stragglers.Stalls = field(default_factory=stragglers.Stalls, init=False)
-    _listed: dict[int, str] = field(default_factory=dict, init=False)
+    _known_clients: dict[int, str] = field(default_factory=dict, init=False)
     _only_checkpoint_left: bool = field(default=False, init=False)
     _terminated: list[psutil.Process] = field(default_factory=list, init=False)
     """The walsenders that have been told to exit."""
@@ -146,8 +150,8 @@ class Stopping:
         quit_at, timeout = self.began if self.request.mode is StopMode.IMMEDIATE else None, self.request.timeout
         kill_after = _QUIT_SECONDS if timeout is None else min(timeout, _QUIT_SECONDS)
         next_client_check, next_report = self.began + _BACKENDS_EVERY, self.began + self._limits.stop_report_interval
-        next_idle_check, idle, next_signal = self.began + 1.0, 0, self.began
-        next_stalls = self.began + _STALLS_EVERY
+        next_idle_check, idle_checks, next_signal = self.began + 1.0, 0, self.began
+        next_stall_check = self.began + _STALLS_EVERY
         while not self.postmaster.wait(_POLL_SECONDS):
             now = time.monotonic()
             self._call_on_shutdown()
@@ -166,10 +170,10 @@ class Stopping:
                 self._terminate_consumers()
             stuck = False
             if quit_at is None and now >= next_idle_check:
-                next_idle_check, idle = now + 1.0, idle + 1 if self._shutdown_is_stuck() else 0
-                stuck = idle == _IDLE_TIMES
-            if quit_at is None and not stuck and now >= next_stalls:
-                next_stalls, stuck = now + _STALLS_EVERY, not self._end_stalls(now)
+                next_idle_check, idle_checks = now + 1.0, idle_checks + 1 if self._shutdown_is_stuck() else 0
+                stuck = idle_checks == _IDLE_TIMES
+            if quit_at is None and not stuck and now >= next_stall_check:
+                next_stall_check, stuck = now + _STALLS_EVERY, not self._terminate_stalled(now)
             if quit_at is None and (stuck or (self._archiver_overdue(now) and not self._interrupt_archiving())):
                 quit_at = now
                 logger.warning("PostgreSQL has not finished its shutdown; stopping it immediately")
@@ -177,7 +181,7 @@ class Stopping:
             if now >= next_report:
                 next_report = now + self._limits.stop_report_interval
                 self._report(now)
-            if quit_at is None:
+            if quit_at is None:  # `quit_at` is when the immediate shutdown was requested, so none has been yet.
                 if timeout is not None and now - self.began > timeout and not self._may_finish_checkpoint(now):
                     quit_at = now
                     self._escalate()
@@ -199,9 +203,9 @@ class Stopping:
 
     def _has_clients(self) -> bool:
         """Return True if a client backend is left. Listing hundreds of them each time would slow their exit."""
-        if not any(text and processes.title(pid).rstrip().endswith(text) for pid, text in self._listed.items()):
-            self._listed = _clients(self.postmaster, self.runtime.settings.scope)
-        return bool(self._listed)
+        if not any(text and processes.title(pid).rstrip().endswith(text) for pid, text in self._known_clients.items()):
+            self._known_clients = _clients(self.postmaster, self.runtime.settings.scope)
+        return bool(self._known_clients)
 
     def _may_finish_checkpoint(self, now: float) -> bool:
         """Return True if the server may finish its shutdown checkpoint although `timeout` has expired.
@@ -225,23 +229,23 @@ class Stopping:
         """Record for the health probes whether a fast shutdown waits for processes that should have exited."""
         self.runtime.held_up_since = self.began if held_up and self.request.mode is StopMode.FAST else None
 
-    def _end_stalls(self, now: float) -> bool:
+    def _terminate_stalled(self, now: float) -> bool:
         """Terminate stalled walsenders and archivers. Return False if only an immediate shutdown can help.
 
         A process that ignores the shutdown is given up only on a standby, because a primary would lose its unlogged
         tables. There, `primary_stop_timeout` and `unable_primary` apply."""
         if self.request.mode is not StopMode.FAST or self.runtime.disk_silent():
             return True
-        left, state = stragglers.find(self.postmaster), self._control_state()
+        remaining, state = stragglers.find(self.postmaster), self._control_state()
         standby, complete = state in _STANDBY_STATES, state in _SHUT_DOWN
-        self._note_held_up(bool(left.workers))
+        self._note_held_up(bool(remaining.workers))
         if complete:
-            stragglers.end_silent_connections(left.workers)
-        if standby and left.workers and now - self.began >= self._limits.stalled_shutdown:
-            logger.warning("These processes do not exit: %s", stragglers.describe(left.workers))
+            stragglers.end_silent_connections(remaining.workers)
+        if standby and remaining.workers and now - self.began >= self._limits.stalled_shutdown:
+            logger.warning("These processes do not exit: %s", stragglers.describe(remaining.workers))
             return False
         limit = self._walsender_timeout(standby=standby, complete=complete)
-        for walsender in left.walsenders:
+        for walsender in remaining.walsenders:
             if not complete and not stragglers.cannot_send(walsender):
                 self._stalls.forget(walsender)  # it is waiting for the shutdown checkpoint
             elif self._stalls.seconds(walsender, now) >= limit and walsender.process not in self._terminated:
@@ -251,7 +255,7 @@ class Stopping:
                     *(limit, stragglers.describe([walsender])),
                 )
                 self._terminate_walsender(walsender.process)
-        for archiver in left.archivers if complete and not self.archiver_interruptions else ():
+        for archiver in remaining.archivers if complete and not self.archiver_interruptions else ():
             if self._stalls.seconds(archiver, now) >= self._limits.stalled_shutdown:
                 logger.error(
                     "The archiver has not finished a WAL file for %g seconds and blocks the shutdown. Terminating %s. "
@@ -288,12 +292,12 @@ class Stopping:
                 "Terminating it, because the server will be restarted and will then archive the remaining WAL",
                 self._limits.archiver_exit,
             )
-        left = stragglers.find(self.postmaster)
-        for archiver, _ in left.archivers:
+        remaining = stragglers.find(self.postmaster)
+        for archiver, _ in remaining.archivers:
             with contextlib.suppress(psutil.Error):
                 for process in archiver.children(recursive=True) if self.archiver_interruptions else [archiver]:
                     process.terminate()
-        for walsender, _ in left.walsenders if self.request.restarting else ():
+        for walsender, _ in remaining.walsenders if self.request.restarting else ():
             self._terminate_walsender(walsender)
         self.archiver_interruptions += 1
         self.complete_since = None
@@ -410,7 +414,7 @@ class Stopping:
         if state == _COMPLETE and (
             lsns := controldata.shutdown_lsns(settings, controldata.read_control_data(settings))
         ):
-            if hook(lsns) is True:
+            if hook(lsns) is True:  # The server is about to be started again.
                 self.request = replace(self.request, restarting=True)
             self._call_on_safe()
 
@@ -422,7 +426,7 @@ class Stopping:
 
 def _await_disk(runtime: ServerRuntime) -> bool:
     """Return True if the data directory can be read. Wait first, because a busy disk delays its probe by seconds."""
-    return wait_until(lambda: not runtime.disk_silent(), _BUSY_SECONDS, _POLL_SECONDS)
+    return wait_until(lambda: not runtime.disk_silent(), _BUSY_DISK_SECONDS, _POLL_SECONDS)
 
 
 def checkpoint_statement(major: int) -> str:
@@ -437,15 +441,15 @@ def _checkpoint_before(runtime: ServerRuntime, timeout: float | None) -> None:
     if not _await_disk(runtime) or runtime.disk_full() or ballast.needed(runtime.settings.data_dir):
         logger.info("Skipping the checkpoint before the stop, because a disk is full or does not respond")
         return
-    previous, left = float("inf"), CHECKPOINT_SECONDS if timeout is None else timeout
+    previous, time_left = float("inf"), CHECKPOINT_SECONDS if timeout is None else timeout
     while True:
         began = time.monotonic()
-        if error := run_checkpoint(runtime, checkpoint_statement(runtime.known_major), left):
+        if error := run_checkpoint(runtime, checkpoint_statement(runtime.known_major), time_left):
             logger.warning("CHECKPOINT before the stop failed: %s", error)
             return
         took = time.monotonic() - began
-        left -= took
-        if not _SHORT_CHECKPOINT_SECONDS < took < previous / 2 or left < took:
+        time_left -= took
+        if not _SHORT_CHECKPOINT_SECONDS < took < previous / 2 or time_left < took:  # Another would not help.
             return
         previous = took
 

@@ -24,7 +24,7 @@ def note_exit(runtime: ServerRuntime, seen: tuple[PgState, float], control_data:
         return
     logger.error("PostgreSQL terminated unexpectedly")
     if runtime.disk_silent() or not controldata.read_head(runtime.settings.data_dir).state.startswith("shut down"):
-        runtime.crashed()
+        runtime.crashed()  # A clean shutdown, as by an operator, is no crash.
 
 
 def _stopped_for_limits(runtime: ServerRuntime, control_data: Callable[[], ControlData]) -> bool:
