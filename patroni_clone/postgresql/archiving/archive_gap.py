@@ -47,47 +47,47 @@ class ArchiveGap:
         self._runtime = runtime
         self._commands = Commands()
         self._lock = threading.Lock()
-        self._tries = 0
+        self._tries_left = 0
 
     def promoted(self) -> None:
         """Start the first attempt. Call this just after a promotion."""
-        self._tries = _TRIES
+        self._tries_left = _TRIES
         self.again()
 
     def again(self) -> None:
         """Try again if the archive was unreachable."""
-        if self._tries and self._is_primary():
+        if self._tries_left and self._is_primary():
             try:
-                start_thread("archive gap", self._close)
+                start_thread("archive gap", self._close_gap)
             except RuntimeError as error:
                 logger.warning("Archiving of the WAL that the former leader left unarchived is postponed: %s", error)
 
     def end(self) -> None:
         """Cancel all attempts, because the daemon is exiting."""
-        self._tries = 0
+        self._tries_left = 0
         self._commands.cancel()
 
     def _is_primary(self) -> bool:
         return self._runtime.role is Role.PRIMARY and not self._runtime.disk_silent()
 
-    def _close(self) -> None:
+    def _close_gap(self) -> None:
         if not self._lock.acquire(blocking=False):
             return
         try:
-            left = close(self._runtime.settings, self._commands, self._is_primary)
-            self._tries = max(0, self._tries - 1) if left else 0
+            refused = close(self._runtime.settings, self._commands, self._is_primary)
+            self._tries_left = max(0, self._tries_left - 1) if refused else 0
         except OSError as error:
             logger.error("Could not determine which WAL files the former leader left unarchived: %s", error)
             return
         finally:
             self._lock.release()
-        if left:
+        if refused:
             logger.error(
                 "The archive lacks %d WAL files that the former leader did not archive, and archive_command fails "
                 "for them: %s%s. %s",
-                *(len(left), ", ".join(left[:3]), ", ..." if len(left) > 3 else ""),
+                *(len(refused), ", ".join(refused[:3]), ", ..." if len(refused) > 3 else ""),
                 "The daemon will retry"
-                if self._tries
+                if self._tries_left
                 else "Point-in-time recovery from an earlier backup cannot pass this gap, so take a new backup",
             )
 
@@ -98,20 +98,20 @@ def close(settings: PgSettings, commands: Commands, may_continue: Callable[[], b
     Without a restore_command the archive cannot be checked, so only the timeline numbers that the promotion has skipped
     are archived. Raises OSError.
     """
-    directory, checkable = settings.wal_dir, remaining_wal.has_restore_command(settings)
+    directory, can_check = settings.wal_dir, remaining_wal.has_restore_command(settings)
     newest = newest_segment(directory)
     skipped, mode = reserved_before(directory, newest), value_after_restart(settings, "archive_mode")
     if mode == "always":  # There is no gap, but a power failure may have lost the status of an archived file.
         remaining_wal.mark_already_archived(settings, commands, newest, may_continue)
-    if not (checkable or skipped) or mode != "on":
+    if not (can_check or skipped) or mode != "on":
         return []
-    own = history_name(newest)
+    own_history = history_name(newest)
     # The current history goes first. A standby that found only the history of a lost timeline would not start.
     if not wait_until(
-        lambda: not (_is_ready(directory, own) and may_continue()), settings.limits.history_archived, 0.1
+        lambda: not (_is_ready(directory, own_history) and may_continue()), settings.limits.history_archived, 0.1
     ):
-        return [own]
-    if not checkable:
+        return [own_history]
+    if not can_check:
         for name in takewhile(lambda _: may_continue(), skipped):
             remaining_wal.archive_file(settings, name, commands)  # It fails if the archive has the real history.
         return []
@@ -120,20 +120,20 @@ def close(settings: PgSettings, commands: Commands, may_continue: Callable[[], b
     missing = []
     for names in (histories, _received(directory, newest)):
         missing += _missing(settings, commands, directory, takewhile(lambda _: may_continue(), names))
-    left = []
+    refused = []
     for name in reversed(missing):
         if not may_continue():
             return []
         if remaining_wal.archive_file(settings, name, commands):
             logger.info("Archived %s, which the former leader had not archived", name)
         else:
-            left.append(name)
-    return left
+            refused.append(name)
+    return refused
 
 
 def _missing(settings: PgSettings, commands: Commands, directory: str, names: Iterable[str]) -> list[str]:
     """Return the files that exist here but not in the archive. `names` begins with the newest."""
-    missing, present = [], 0
+    missing, archived_in_a_row = [], 0
     for name in names:
         path = os.path.join(directory, name)
         if _is_ready(directory, name) or not os.path.exists(path):
@@ -141,12 +141,12 @@ def _missing(settings: PgSettings, commands: Commands, directory: str, names: It
         if shutil.disk_usage(directory).free < _SPACE_FACTOR * os.path.getsize(path):
             raise OSError(f"{directory} has too little free space to fetch {name} from the archive")
         if remaining_wal.can_restore(settings, name, commands, partial(_is_whole, os.path.getsize(path))):
-            present += 1
-            if present == _ENOUGH:
+            archived_in_a_row += 1
+            if archived_in_a_row == _ENOUGH:
                 break
         else:
             missing.append(name)
-            present = 0
+            archived_in_a_row = 0
     return missing
 
 

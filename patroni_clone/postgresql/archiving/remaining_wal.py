@@ -1,4 +1,7 @@
-"""Archives the remaining WAL of a stopped server, before a rewind or recovery removes it."""
+"""Runs archive_command and restore_command for the daemon, and corrects the `.ready` and `.done` status files.
+
+Its main job is to archive the remaining WAL of a stopped server, before a rewind or recovery removes it.
+"""
 
 from __future__ import annotations
 
@@ -110,11 +113,11 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, budget: Wal
             archived = _archived_by_successor(settings, path, commands, command)
             if not archived and not budget.allows(Share.NEW_COMMAND):
                 return
-            end = time.monotonic() + min(_QUICK_SECONDS, timeout)
+            slow_after = time.monotonic() + min(_QUICK_SECONDS, timeout)
             if not archived and not _archive(command, settings, segment, commands, timeout, overdue):
-                may_check = time.monotonic() < end and budget.allows(Share.NEW_COMMAND)
+                may_check = time.monotonic() < slow_after and budget.allows(Share.NEW_COMMAND)
                 if not (may_check and is_archived(settings, path, commands, refused=True)):
-                    if time.monotonic() >= end:
+                    if time.monotonic() >= slow_after:  # The failure was slow, so the archive is unreachable.
                         return
                     continue
             try:
@@ -127,11 +130,11 @@ def mark_archived(settings: PgSettings, name: str) -> None:
     """Mark a ready file as done, and move the beginning of a reported gap past it. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):  # The archiver was faster.
         os.rename(status_path(settings.wal_dir, name, "ready"), status_path(settings.wal_dir, name, "done"))
-    note = Note(settings.data_dir, ARCHIVE_GAP)
+    note = Note(settings.data_dir, ARCHIVE_GAP)  # It names the first file that the archive may lack.
     # A restartpoint that has removed this file meanwhile may have removed the following ones too.
     if note.read() == name and os.path.exists(os.path.join(settings.wal_dir, name)):
-        rest = ready_segments(settings.wal_dir)
-        note.write_or_leave_empty(min(rest)) if rest else note.remove()
+        still_ready = ready_segments(settings.wal_dir)
+        note.write_or_leave_empty(min(still_ready)) if still_ready else note.remove()
 
 
 def would_overwrite(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
@@ -190,10 +193,10 @@ def can_restore(
     if not has_restore_command(settings):
         return False
     command = str(settings.recovery_conf["restore_command"])
-    found = f"{name}.patroni"
-    path = os.path.join(settings.wal_dir, found)
+    local_name = f"{name}.patroni"
+    path = os.path.join(settings.wal_dir, local_name)
     try:
-        done = run_command(command, settings.data_dir, name, commands, _QUICK_SECONDS, found)
+        done = run_command(command, settings.data_dir, name, commands, _QUICK_SECONDS, local_name)
         return done.ok and fits(path)
     except OSError:
         return False
@@ -247,10 +250,10 @@ def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> N
     directory = settings.wal_dir
     try:
         segments, unmarked = _without_status(directory)
-        left = [name for name in sorted(unmarked) if timeline_of(name) < timeline_of(segments[-1])]
-        left += _complete_segments(directory, segments, unmarked) if copied else []
-        if left and value_after_restart(settings, "archive_mode") in ("on", "off"):
-            for name in left:
+        skipped = [name for name in sorted(unmarked) if timeline_of(name) < timeline_of(segments[-1])]
+        skipped += _complete_segments(directory, segments, unmarked) if copied else []
+        if skipped and value_after_restart(settings, "archive_mode") in ("on", "off"):
+            for name in skipped:
                 _set_status(directory, name, "done")
                 logger.info(
                     "%s is not archived, because it is left over from an ended timeline or belongs to the leader", name

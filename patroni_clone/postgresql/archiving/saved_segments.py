@@ -120,11 +120,11 @@ def free_for_clone(settings: PgSettings, space: CloneSpace, inventory: Inventory
     directory, kept = str(location(settings)), kept_directories(settings.data_dir)
     with suppress(OSError):
         if space.uses(directory) and not space.leaves(_CLONE_WAL_BYTES, directory):
-            before = size_of(directory)
+            old_size = size_of(directory)
             for path in location(settings).glob("[0-9A-F]*"):
                 if not any(Path(each, wal, path.name).is_symlink() for each in kept for wal in WAL_LINKS):
                     removal.remove_file(str(path))
-            if freed := before - size_of(directory):
+            if freed := old_size - size_of(directory):
                 inventory.record_deletion(directory, freed, "A clone needed the disk space of this unarchived WAL.")
                 report_gap(settings, "Unarchived WAL has been deleted", [])
 

@@ -131,14 +131,14 @@ class WalBacklog:
         settings = self._runtime.settings
         role, ready = self._runtime.role, remaining_wal.ready_segments(settings.wal_dir)
         left_to_server = set[str]() if self._daemon_archives() else set(ready)
-        kept = {path.name: path for path in saved.own_files(settings) if path.name not in left_to_server}
-        waiting = {name: Path(settings.wal_dir, name) for name in set(ready) - left_to_server - set(kept)}
-        if not (kept or waiting) or not remaining_wal.archives_wal(settings):
+        saved_files = {path.name: path for path in saved.own_files(settings) if path.name not in left_to_server}
+        in_wal_dir = {name: Path(settings.wal_dir, name) for name in set(ready) - left_to_server - set(saved_files)}
+        if not (saved_files or in_wal_dir) or not remaining_wal.archives_wal(settings):
             return
-        for files, pick in ((kept, min), (kept, max), (waiting, min)):
+        for files, pick in ((saved_files, min), (saved_files, max), (in_wal_dir, min)):
             while files and self._may_act() and self._runtime.role is role:
                 path = files.pop(pick(files))
-                if not (self._archive_saved(path) if files is kept else self._archive(path)):
+                if not (self._archive_saved(path) if files is saved_files else self._archive(path)):
                     break
                 yield path.name
 

@@ -81,7 +81,7 @@ class FailoverSlots:
         with closing(self._session()) as session:
             # PostgreSQL synchronizes no slot to a cascading standby, or to one that streams without a slot.
             own_slot = source.slot_name if plan.remote else plan.tether
-            direct = own_slot is not None and snapshot.receiver_slot == own_slot
+            streams_directly = own_slot is not None and snapshot.receiver_slot == own_slot
             synchronizing = self._ask(session, _SYNCHRONIZING)
             # PostgreSQL's worker uses the replication role, so pg_hba.conf admits that role.
             login = settings.replication if synchronizing else settings.rewind
@@ -96,7 +96,7 @@ class FailoverSlots:
                     self._warn(name, _ONLY_HERE.format(name))
             blocking = [slot for slot in slots if slot.name in originals and originals[slot.name].failover]
             positions = {slot.name: originals[slot.name].confirmed_flush_lsn or 0 for slot in blocking}
-            ready = blocking and synchronizing and direct and self._replaceable(blocking, originals)
+            ready = blocking and synchronizing and streams_directly and self._replaceable(blocking, originals)
             if (
                 ready
                 and self._ask(session, _REPLAYED, max(positions.values()))

@@ -60,7 +60,7 @@ _APPLICATION = "Patroni slots"
 _HALT_SECONDS = 2.0  # the longest that a promotion waits for a statement that advances a slot
 # Advancing a slot reads all WAL in between, and achieves nothing if it is cancelled.
 _STRIDE, _STRIDE_SECONDS = 1 << 30, 600
-_GONE = ("58P01", "55000")  # undefined_file: the WAL is not there; object_not_in_prerequisite_state: invalidated
+_UNUSABLE = ("58P01", "55000")  # undefined_file: the WAL is not there; object_not_in_prerequisite_state: invalidated
 _ADVANCE = "SELECT pg_catalog.pg_replication_slot_advance(%s, %s)"
 _DROP_COPY = (
     "SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM pg_catalog.pg_replication_slots"
@@ -105,11 +105,11 @@ class _Findings:
     """
 
     about: tuple[str | None, str] = (None, "")
-    present: set[str] = field(default_factory=set)
-    safe: set[str] = field(default_factory=set)
-    broken: set[str] = field(default_factory=set)
-    obtainable: set[str] = field(default_factory=set)
-    originals: dict[str, LeaderSlot] = field(default_factory=dict)
+    present: set[str] = field(default_factory=set)  # the planned slots that exist on this standby
+    safe: set[str] = field(default_factory=set)  # the copies whose catalog rows the primary retains
+    broken: set[str] = field(default_factory=set)  # the copies that are invalidated or lack their WAL
+    obtainable: set[str] = field(default_factory=set)  # the slots that a restart could copy now
+    originals: dict[str, LeaderSlot] = field(default_factory=dict)  # the primary's failover slots as first read
     compared: dict[str, LeaderSlot | None] = field(default_factory=dict)
     """The primary's slots as the last round has read them, or None for a slot that the primary lacks."""
     protected_at: dict[str, LeaderSlot] = field(default_factory=dict)
@@ -153,11 +153,11 @@ class LogicalSlots:
         self._lock = threading.Lock()
         self._thread: Thread | None = None
         self._halted = False
-        self._found = _Findings()
+        self._findings = _Findings()
         self._next_failover_check = 0.0
-        self._copied: dict[str, LeaderSlot] = {}
+        self._copied: dict[str, LeaderSlot] = {}  # the state of each slot when it was last copied
         self._unusable: dict[str, LeaderSlot] = {}  # the state of slots whose copy became unusable
-        self._exact: dict[str, int | None] = {}
+        self._needs_no_snapshot_at: dict[str, int | None] = {}
         """The `restart_lsn` at which each local slot needs no snapshot file, because it equals an original."""
         self._log_once = LogOnce(logger)
         self._failures: list[str] = []  # since the last round began
@@ -170,15 +170,15 @@ class LogicalSlots:
         with self._lock:
             source = plan.remote or plan.leader
             if snapshot.in_recovery is False:
-                self._exact = {name: slot.restart_lsn for name, slot in snapshot.slots.items()}
+                self._needs_no_snapshot_at = {name: slot.restart_lsn for name, slot in snapshot.slots.items()}
             if not snapshot.in_recovery or not (plan.logical or leftovers(snapshot)) or source is None:
-                self._found, self._failures = _Findings(), []
+                self._findings, self._failures = _Findings(), []
                 self._runtime.remarks.put("logical slots")
                 return ()
             about = (snapshot.postmaster_start_time, source.name)
-            if self._found.about != about:
-                self._found = _Findings(about)
-            found = self._found
+            if self._findings.about != about:
+                self._findings = _Findings(about)
+            found = self._findings
             found.present = plan.logical.keys() & snapshot.slots.keys()
             found.safe &= found.present
             lost = {name for name in found.present if snapshot.slots[name].wal_status == "lost"}
@@ -196,7 +196,7 @@ class LogicalSlots:
     @property
     def originals(self) -> Mapping[str, LeaderSlot | None]:
         """The primary's slots that the last round has read. They include those whose copy differs from the plan."""
-        return self._found.compared
+        return self._findings.compared
 
     def _start_round(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
         try:
@@ -209,7 +209,7 @@ class LogicalSlots:
         """Advance no slot during a promotion, and warn about slots that may be unusable afterwards."""
         with self._lock:
             self._halted, thread = True, self._thread
-            unsafe = sorted(self._found.present - self._found.safe)
+            unsafe = sorted(self._findings.present - self._findings.safe)
         if unsafe:
             logger.warning(
                 "These logical replication slots may be unusable after the promotion, because the old leader may "
@@ -242,13 +242,13 @@ class LogicalSlots:
             absent = plan.logical.keys() - snapshot.slots.keys()
             absent = {name for name in absent if plan.logical[name].get("lsn") is not None}
             different = {name for name in copies if differs(plan, snapshot.slots[name])}
-            uncertain = (found.present - found.safe) | found.broken | absent | different
+            to_compare = (found.present - found.safe) | found.broken | absent | different
             if snapshot.server_version >= pg.FAILOVER_SLOTS and time.monotonic() >= self._next_failover_check:
                 self._next_failover_check = time.monotonic() + self._runtime.settings.limits.slot_failover_interval
-                uncertain |= found.present  # the client may have turned on `failover` for its slot
-            uncertain = {n for n in uncertain if n not in snapshot.slots or not snapshot.slots[n].failover}
-            if uncertain and plan.leader is not None and not self._halted:
-                self._compare(plan, plan.leader, uncertain, found)
+                to_compare |= found.present  # the client may have turned on `failover` for its slot
+            to_compare = {n for n in to_compare if n not in snapshot.slots or not snapshot.slots[n].failover}
+            if to_compare and plan.leader is not None and not self._halted:
+                self._compare(plan, plan.leader, to_compare, found)
             else:
                 found.compared = {}
             self._advance(self._failover_slots.maintain(plan, snapshot, found.originals), snapshot, set())
@@ -266,15 +266,15 @@ class LogicalSlots:
             if slot.confirmed_flush_lsn is None or slot.confirmed_flush_lsn >= target:
                 continue
             try:
-                self._move(name, slot.database, min(target, slot.confirmed_flush_lsn + _STRIDE))
+                self._advance_slot(name, slot.database, min(target, slot.confirmed_flush_lsn + _STRIDE))
                 broken.discard(name)
             except QueryError as error:
-                if error.sqlstate in _GONE:
+                if error.sqlstate in _UNUSABLE:
                     broken.add(name)
                 if not self._halted:
                     self._warn(name, f"Logical replication slot {name} could not be advanced: {error}")
 
-    def _move(self, name: str, database: str | None, lsn: int) -> None:
+    def _advance_slot(self, name: str, database: str | None, lsn: int) -> None:
         kwargs = {**self._runtime.long_conn_kwargs(), "dbname": database}
         kwargs["options"] += f" -c statement_timeout={_STRIDE_SECONDS}s"
         with closing(Connection(lambda: kwargs, _APPLICATION)) as session:
@@ -282,33 +282,33 @@ class LogicalSlots:
 
     def _compare(self, plan: SlotPlan, source: Upstream, names: set[str], found: _Findings) -> None:
         """Determine which copies have become safe, and which slots could be copied."""
-        theirs = leader_slots(self._runtime.settings, source, {*names, *([plan.tether] if plan.tether else ())})
-        found.compared, local = {name: theirs.get(name) for name in names}, self._local()
+        originals = leader_slots(self._runtime.settings, source, {*names, *([plan.tether] if plan.tether else ())})
+        found.compared, local = {name: originals.get(name) for name in names}, self._local()
         if not local.feedback:
             self._warn(
                 "feedback",
                 "Logical slots need hot_standby_feedback = on, but it is off. Check postgresql.auto.conf",
             )
         for name in sorted(names):
-            original, earlier = theirs.get(name), found.protected_at.pop(name, None)
+            original, protected_at = originals.get(name), found.protected_at.pop(name, None)
             if original is not None and original.failover:
                 self._leave_to_server(name, name in found.present, local)
                 continue
             if self._lacks_wal(local.restart_lsns.get(name), local):
                 found.broken.add(name)
                 found.safe.discard(name)
-            if name in found.present and name not in found.broken:
+            if name in found.present and name not in found.broken:  # The copy is usable, but may not be safe yet.
                 if name in found.safe or original is None or not self._ensure_snapshot(plan, source, original, local):
                     continue
-                feedback_slot, xmin = theirs.get(plan.tether or ""), local.xmins.get(name)
+                feedback_slot, xmin = originals.get(plan.tether or ""), local.xmins.get(name)
                 if not (local.feedback and _retains(feedback_slot, xmin)):
                     continue
-                found.protected_at[name] = earlier or original
-                if is_safe(earlier or original, feedback_slot, xmin):
+                found.protected_at[name] = protected_at or original
+                if is_safe(protected_at or original, feedback_slot, xmin):
                     found.safe.add(name)
                     logger.info("Logical replication slot %s is safe to use after a failover", name)
                 continue
-            if original is None:
+            if original is None:  # From here on, the copy is missing or broken.
                 continue
             problem = self._problem(name, original, local)
             if problem:
@@ -331,7 +331,7 @@ class LogicalSlots:
         lsn = local.restart_lsns.get(name)
         if lsn is None or original.lost:
             return False
-        if self._exact.get(name) == lsn or has_snapshot(settings.data_dir, lsn):
+        if self._needs_no_snapshot_at.get(name) == lsn or has_snapshot(settings.data_dir, lsn):
             return True
         snapshot = read_snapshot(settings, source, lsn)
         if snapshot:
@@ -343,7 +343,7 @@ class LogicalSlots:
             return True
         # The slot is read again, because a checkpoint removes the snapshot as soon as the slot has moved.
         if any(slot.restart_lsn == lsn for slot in leader_slots(settings, source, [name]).values()):
-            self._exact[name] = lsn
+            self._needs_no_snapshot_at[name] = lsn
             return True
         text = f"The copy of logical replication slot {name} lacks its snapshot, so its consumer could skip changes"
         if not plan.keep_all and self._drop(_DROP_COPY, name):
@@ -429,7 +429,7 @@ class LogicalSlots:
             # A restart that has begun is not cancelled, because that would leave the server stopped.
             task.complete(None)
         self._copied.update((s.name, s) for s in slots)
-        self._exact.update((s.name, s.restart_lsn) for s in slots if not s.snapshot)
+        self._needs_no_snapshot_at.update((s.name, s.restart_lsn) for s in slots if not s.snapshot)
         logger.info("Restarting PostgreSQL with logical replication slots of %s", source.name)
         return self._restart(slots, task)
 

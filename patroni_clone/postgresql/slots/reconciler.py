@@ -1,7 +1,8 @@
 """Creates, advances and drops the local server's replication slots until they match a plan.
 
 The rules make the plan. This module carries it out one slot at a time, so that an error with one does not block the
-others.
+others. `SlotPlan` documents the plan. Normally only *managed* slots are dropped, which the daemon has planned at some
+time; see `managed.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from .slot_copy import LeaderSlot
 
 logger = logging.getLogger(__name__)
 
-_WAITS_SECONDS = 1.0  # a creation that takes longer is waiting for a transaction
+_SLOW_CREATION_SECONDS = 1.0  # a creation that takes longer is waiting for a transaction
 _SECONDS = 5.0  # the loop decides nothing meanwhile
 
 Query = Callable[..., Sequence[tuple[Any, ...]]]
@@ -77,7 +78,7 @@ _KEPT = (
 _WAL_REMOVED = "the WAL that it needs has been removed"
 _FILLS_DISK = "no consumer reads it on this former primary, and the WAL that it retains would fill the disk"
 _MAX_WAL_SIZE = "SELECT pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size'))"
-_AT_ONCE = 20  # slots that are advanced by one statement
+_BATCH_SIZE = 20  # slots that are advanced by one statement
 
 
 def ignored(slot: SlotInfo, matchers: Sequence[Mapping[str, Any]]) -> bool:
@@ -174,19 +175,19 @@ class Slots:
 
     def _drop_unwanted(self, plan: SlotPlan, snapshot: ServerSnapshot) -> dict[str, SlotInfo]:
         """Drop unwanted and unusable slots, and return the others."""
-        left = dict(snapshot.slots)
+        remaining = dict(snapshot.slots)
         for name, slot in snapshot.slots.items():
             reason = self._why_drop(plan, snapshot, slot)
             if reason and self._deadline.passed:
                 break
             if reason and self._drop(slot, reason):
-                del left[name]
+                del remaining[name]
                 if reason == _FILLS_DISK:
                     retained = snapshot.replay_lsn - (slot.restart_lsn or 0)
                     self._record_deletion(f"replication slot {name}", retained, f"It was dropped because {reason}.")
                 if slot.wal_status == "lost" and name in plan.logical and not snapshot.in_recovery:
                     self._note_gap(name, "was invalidated", slot.confirmed_flush_lsn)
-        return left
+        return remaining
 
     def _note_gap(self, name: str, cause: str, confirmed: int | None) -> None:
         """Keep a remark, because a recreated slot looks healthy and its consumer gets no error."""
@@ -198,13 +199,14 @@ class Slots:
         )
 
     def _why_drop(self, plan: SlotPlan, snapshot: ServerSnapshot, slot: SlotInfo) -> str | None:
+        """Return why the slot must be dropped, or None to keep it. A kept slot may be reported."""
         if self._is_leftover(plan, snapshot, slot) and self._fills_disk(snapshot, slot):
             return _FILLS_DISK
         if slot.failover and slot.type == "logical":
             # PostgreSQL synchronizes such a slot, and `failover_slots` handles a usable one on a former primary.
             left_behind = snapshot.in_recovery and not slot.synced and not plan.keep_all
             return "it is an invalidated failover slot" if left_behind and slot.wal_status == "lost" else None
-        if slot.name not in plan.physical and slot.name not in plan.logical:
+        if slot.name not in plan.physical and slot.name not in plan.logical:  # The plan does not have it.
             if plan.keep_all or slot.name in plan.retained or ignored(slot, plan.ignored):
                 return None
             if slot.name not in self.managed:
@@ -216,18 +218,18 @@ class Slots:
                 self._report_unmanaged(slot, standby=bool(snapshot.in_recovery))
                 return None
             return "no member or configuration entry needs it"
-        if plan.keep_all:
+        if plan.keep_all:  # From here on, the slot is planned, and is dropped only in order to be recreated.
             return None
         if slot.wal_status == "lost" and not (plan.keep_invalidated and slot.name in plan.logical):
             return _WAL_REMOVED
         if differs(plan, slot):
-            replaced = self._may_replace(plan, slot, standby=bool(snapshot.in_recovery))
-            return f"it differs from the configuration ({difference(plan, slot)})" if replaced else None
+            may_replace = self._may_replace(plan, slot, standby=bool(snapshot.in_recovery))
+            return f"it differs from the configuration ({difference(plan, slot)})" if may_replace else None
         return self._why_drop_physical(plan, slot) if slot.name in plan.physical else None
 
     def _may_replace(self, plan: SlotPlan, slot: SlotInfo, *, standby: bool) -> bool:
         """Return True if a slot that differs from the plan may be dropped. Otherwise report why it is kept."""
-        if slot.name in plan.members:
+        if slot.name in plan.members:  # The member could not stream from a logical slot of its name.
             return True
         wanted, original = plan.logical.get(slot.name), self._originals.get(slot.name)
         orphaned = standby and slot.name in self._originals and original is None  # Nothing would advance this copy.
@@ -236,7 +238,7 @@ class Slots:
         from_primary = standby and primary_slots.is_marked(self.managed.data_dir, slot.name)
         if slot.name not in self.managed and not (from_primary and plan.drop_former_primary):
             reason = "it has not matched its entry before"
-        elif wanted is None:
+        elif wanted is None:  # The plan has it as a physical slot.
             return True
         elif standby:  # The primary decides and reports.
             return orphaned or (original is not None and original.fits(wanted))
@@ -269,13 +271,13 @@ class Slots:
             space = disk_space(wal_dir(self.managed.data_dir))
             if space.fits(retained):
                 return False
-            usual = min(int(self._query(_MAX_WAL_SIZE)[0][0]), space.reserve)
+            usual_wal = min(int(self._query(_MAX_WAL_SIZE)[0][0]), space.reserve)
         except Unreachable:
             raise
         except (OSError, QueryError) as error:
             self._warn(f"The disk space for replication slot {slot.name} could not be checked: {error}")
             return False
-        return retained > usual and space.free - usual < min(retained, space.reserve)
+        return retained > usual_wal and space.free - usual_wal < min(retained, space.reserve)
 
     def _left_by_primary(self, slot: SlotInfo) -> bool:
         """Return True if a standby's logical slot dates from its time as the primary, and has had no consumer since."""
@@ -323,9 +325,9 @@ class Slots:
     # -- creating and advancing
 
     def _create_physical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], snapshot: ServerSnapshot) -> None:
-        behind: dict[str, str] = {}
-        kept = [name for name in plan.logical if name in existing and existing[name].type == "physical"]
-        copies = {name: plan.logical[name].get("lsn") for name in kept if snapshot.in_recovery}
+        to_advance: dict[str, str] = {}
+        wrong_type = [name for name in plan.logical if name in existing and existing[name].type == "physical"]
+        copies = {name: plan.logical[name].get("lsn") for name in wrong_type if snapshot.in_recovery}
         for name, position in {**copies, **plan.physical}.items():
             slot = existing.get(name)
             try:
@@ -335,14 +337,14 @@ class Slots:
                     if self._query(_CREATE_PHYSICAL, name, name):
                         logger.info("Created physical replication slot %s", name)
                 elif target := _target(plan, slot, position, snapshot):
-                    behind[name] = format_lsn(target)
+                    to_advance[name] = format_lsn(target)
             except Unreachable:
                 raise
             except QueryError as error:
                 self._warn(f"Physical replication slot {name} could not be created: {error}")
-        names = list(behind)
-        for first in range(0, len(names), _AT_ONCE):
-            self._advance({name: behind[name] for name in names[first : first + _AT_ONCE]})
+        names = list(to_advance)
+        for first in range(0, len(names), _BATCH_SIZE):
+            self._advance({name: to_advance[name] for name in names[first : first + _BATCH_SIZE]})
 
     def _advance(self, positions: Mapping[str, str]) -> None:
         """Advance the slots in one statement. If that fails, advance them one by one to find the failing slot."""
@@ -374,7 +376,7 @@ class Slots:
             try:
                 self._create(self._query_in(database), name, database, plugin)
             except QueryError as error:  # the database may not exist
-                if time.monotonic() - begun >= _WAITS_SECONDS:
+                if time.monotonic() - begun >= _SLOW_CREATION_SECONDS:
                     self._create_in_background(name, database, plugin)
                     continue
                 self._warn(f"Logical replication slot {name} could not be created in {database}: {error}")

@@ -57,14 +57,14 @@ def find(wal_dir: str, replayed: int, received: int) -> IncompleteRecord | None:
     except OSError:
         return None
     newest = max(map(timeline_of, filter(is_history, names)), default=0)
-    if not size or received // size <= replayed // size:
+    if not size or received // size <= replayed // size:  # The record does not continue in a later segment.
         return None
     lines = local_history(wal_dir, newest)
-    ended = [number for number, line in enumerate(lines) if line.lsn == replayed]
-    if not ended:
+    ending_here = [number for number, line in enumerate(lines) if line.lsn == replayed]
+    if not ending_here:
         return None
-    following = [line.timeline for line in lines[ended[-1] + 1 :]]
-    timeline = lines[ended[0]].timeline
+    following = [line.timeline for line in lines[ending_here[-1] + 1 :]]
+    timeline = lines[ending_here[0]].timeline
     old, new = (segment_name(number, replayed, size) for number in (timeline, following[0] if following else newest))
     if old not in segments or new in segments:
         return None
@@ -77,12 +77,12 @@ def repair(found: IncompleteRecord) -> None:
     descriptor, temporary = tempfile.mkstemp(prefix="xlogtemp.", dir=found.wal_dir)  # the server removes leftovers
     try:
         with os.fdopen(descriptor, "wb") as copy, open(source, "rb") as stream:
-            left = found.lsn % found.size
-            while left:
-                piece = stream.read(min(left, _PIECE))
+            bytes_left = found.lsn % found.size
+            while bytes_left:
+                piece = stream.read(min(bytes_left, _PIECE))
                 if not piece:
                     raise OSError(f"{source} is too short")
-                left -= copy.write(piece)
+                bytes_left -= copy.write(piece)
             while copy.tell() < found.size:
                 copy.write(bytes(min(_PIECE, found.size - copy.tell())))
             os.fchmod(copy.fileno(), os.fstat(stream.fileno()).st_mode & 0o777)

@@ -77,17 +77,17 @@ def commits_after(
     with suppress(OSError, ValueError, struct.error):
         start, previous = wal.record_before(position), None
         for _ in range(_MAX_RECORDS_AFTER_CRASH):
-            found = wal.record(start, previous)
-            if found is None:
-                return start < position or start <= checkpoint
-            length, info, manager = found
+            header = wal.record(start, previous)
+            if header is None:
+                return start < position or start <= checkpoint  # If the WAL ends this early, it proves nothing.
+            length, info, manager = header
             end = wal.skip(start, length)
             if end > position and _is_durable(info, manager):
                 return True
             if start < checkpoint < end:  # The server has recovered, and has written over this incomplete record.
                 return True
             if manager == _XLOG and info & 0xF0 == _SWITCH:
-                end += -end % segment_size
+                end += -end % segment_size  # A segment switch skips the rest of its segment.
             start, previous = wal.next_start(end), start
     return True
 
@@ -140,9 +140,9 @@ class WalReader:
 
     def skip(self, position: int, length: int) -> int:
         """Return the position after `length` bytes of a record, including the padding that follows them."""
-        length += -length % 8
-        while length > (left := -position % self._page_size):
-            position, length = position + left + self.header_size(position + left), length - left
+        length += -length % 8  # Records are aligned to 8 bytes.
+        while length > (page_rest := -position % self._page_size):
+            position, length = position + page_rest + self.header_size(position + page_rest), length - page_rest
         return position + length
 
     def next_start(self, end: int) -> int:
@@ -169,12 +169,12 @@ class WalReader:
     def record(self, position: int, previous: int | None) -> tuple[int, int, int] | None:
         """Return the length, the info byte and the resource manager of a record, or None if the WAL ends here."""
         try:
-            length, _, before, info, manager = self._fields(position)
+            length, _, stored_previous, info, manager = self._fields(position)
         except (FileNotFoundError, _RecycledError):
             return None
         if not length:
             return None
-        if length < _HEADER.size or previous not in (None, before):
+        if length < _HEADER.size or previous not in (None, stored_previous):
             raise ValueError("not a WAL record")
         return length, info, manager
 
@@ -195,7 +195,7 @@ class WalReader:
     def last_record(self, since: int) -> int:
         """Return the start of the last record in the written pages that follow `since`. It may be incomplete."""
         page = since - since % self._segment_size
-        for step in (self._segment_size, 128 * self._page_size, self._page_size):
+        for step in (self._segment_size, 128 * self._page_size, self._page_size):  # Search in ever smaller steps.
             with suppress(FileNotFoundError, _RecycledError):
                 while self._page(page + step):
                     page += step
