@@ -64,13 +64,13 @@ class ConfigFiles:
             return
         try:
             with open(self.conf, encoding="utf-8", errors="replace") as stream:
-                ours = stream.read(len(HEADER)) == HEADER
+                is_generated = stream.read(len(HEADER)) == HEADER
         except OSError as error:
             raise ConfigError(
                 f"{self.conf} cannot be read: {error.strerror}. Set postgresql.config_dir to the directory of the "
                 "original configuration, or postgresql.custom_conf to a file to include instead"
             ) from None
-        if ours:
+        if is_generated:
             self._restore_base()
             return
         try:
@@ -112,14 +112,14 @@ class ConfigFiles:
         everything = {name: value for name, value in parameters.items() if name.lower() not in files}
         given = {name.lower(): value for name, value in parameters.items() if name.lower() in files}
         for name, path in files.items():
-            users = None if own_hba and name == "hba_file" else given.get(name)
-            everything[name] = os.path.join(self._settings.config_dir, users) if users else path
+            users_path = None if own_hba and name == "hba_file" else given.get(name)
+            everything[name] = os.path.join(self._settings.config_dir, users_path) if users_path else path
         if self._may_set_data_directory(included):
             everything["data_directory"] = os.path.abspath(self._settings.data_dir)
         text += format_settings(sorted(everything.items()))
         if recovery and major >= pg.RECOVERY_PARAMETERS:
-            kept = {name: value for name, value in recovery.items() if name not in NEVER_CONF}
-            text += "\n# recovery.conf\n" + format_settings(sorted(kept.items()))
+            recovery_parameters = {name: value for name, value in recovery.items() if name not in NEVER_CONF}
+            text += "\n# recovery.conf\n" + format_settings(sorted(recovery_parameters.items()))
         secret = "sslpassword=" in (recovery or {}).get("primary_conninfo", "")
         self._write(self.conf, text, max_mode=0o600 if secret else 0o777)
         if strip_auto and major >= pg.RECOVERY_PARAMETERS:
@@ -184,7 +184,7 @@ class ConfigFiles:
         if not settings.krbsrvname:
             paths.append(os.path.dirname(settings.pgpass))
         for path in paths:
-            if path.startswith("@") or os.path.isdir(path):
+            if path.startswith("@") or os.path.isdir(path):  # `@` marks an abstract socket, which needs no directory.
                 continue
             mode = directory_mode(settings.data_dir) if inside(path, settings.data_dir) else 0o777
             try:
@@ -412,11 +412,11 @@ class ConfigFiles:
         except OSError as error:
             raise self._write_error(self._settings.config_dir, error) from None
         original = os.path.join(self._settings.data_dir, "postgresql.conf")
-        there = self._settings.custom_conf or os.path.exists(self.base) or os.path.exists(self.conf)
-        names = [] if there else [(self.conf, original)]
+        has_conf = self._settings.custom_conf or os.path.exists(self.base) or os.path.exists(self.conf)
+        copies = [] if has_conf else [(self.conf, original)]
         for path in self._access_files(major_version(self._settings.data_dir)).values():
-            names.append((path, os.path.join(self._settings.data_dir, os.path.basename(path))))
-        for path, source in names:
+            copies.append((path, os.path.join(self._settings.data_dir, os.path.basename(path))))
+        for path, source in copies:
             if not os.path.exists(path):
                 self._write(path, _content(source))
 
@@ -434,12 +434,12 @@ class ConfigFiles:
         """
         with contextlib.suppress(OSError):  # reported when a file is written there
             os.makedirs(self._settings.config_dir, exist_ok=True)
-        made = []
+        missing = []
         if not self._settings.custom_conf and not os.path.exists(self.conf) and not os.path.exists(self.base):
-            made.append((self.base, ""))
+            missing.append((self.base, ""))
         if not os.path.exists(self.hba) and not self._points_elsewhere("hba_file", self.hba):
-            made.append((self.hba, _LOCAL_HBA))
-        for path, content in made:
+            missing.append((self.hba, _LOCAL_HBA))
+        for path, content in missing:
             logger.warning(
                 "%s is not part of the base backup, because the source server keeps it elsewhere. It was created %s. "
                 "Add what this server needs to postgresql.parameters and postgresql.pg_hba",

@@ -152,9 +152,9 @@ class GucCheck:
         self._program, self._report, self._limits = program, report, limits
         self.gap = ""
         """Why a check of the last library, certificate or file could not run."""
-        self._known: list[str] = []
+        self._known_names: list[str] = []
         self._suggestions = Suggestions()
-        self._answers: dict[str, tuple[tuple[dict[str, str], object], dict[str, str]]] = {}
+        self._cache: dict[str, tuple[tuple[dict[str, str], object], dict[str, str]]] = {}
         self._reduced_for_start: tuple[dict[str, str], dict[str, str]] | None = None
 
     def accepted(
@@ -189,16 +189,16 @@ class GucCheck:
         def ask(some: Mapping[str, str]) -> Completed:
             return self._simulate_start(some, data_dir)
 
-        if ask(others).code:
-            known, answer = self._reduced_for_start or ({}, {})
-            if known != others or ask(answer).code:
-                answer = self._reduced(dict(others), trusted, ask)
-                self._reduced_for_start = others, answer
-            others = answer
+        if ask(others).code:  # The server would not start. The previous reduction is reused if it still works.
+            last_input, last_result = self._reduced_for_start or ({}, {})
+            if last_input != others or ask(last_result).code:
+                last_result = self._without_culprits(dict(others), trusted, ask)
+                self._reduced_for_start = others, last_result
+            others = last_result
         if any(name.lower() == "huge_pages" and parse_bool(value) for name, value in others.items()):
-            needed = ask(others | libraries)
+            size_check = ask(others | libraries)
             others = dict(others)
-            self._fit_to_machine(others, needed.stdout if needed.code == 0 else "")
+            self._fit_to_machine(others, size_check.stdout if size_check.code == 0 else "")
         return others | libraries | encryption
 
     def _fit_to_machine(self, parameters: dict[str, str], megabytes: str = "") -> None:
@@ -280,11 +280,11 @@ class GucCheck:
 
     def forget_corrections(self) -> None:
         """Check corrected parameters again, because a missing locale or time zone may have been installed."""
-        self._answers = {key: (asked, answer) for key, (asked, answer) in self._answers.items() if answer == asked[0]}
+        self._cache = {key: (asked, answer) for key, (asked, answer) in self._cache.items() if answer == asked[0]}
 
     def forget_libraries(self) -> None:
         """Make `connectable` check again, because a library may have been installed or removed."""
-        self._answers.pop("sessions", None)
+        self._cache.pop("sessions", None)
 
     def unreadable(self, included: str, parameters: Mapping[str, str], data_dir: str) -> str:
         """Return why a server with these parameters could not read an included file, or '' if no reason is known."""
@@ -336,13 +336,13 @@ class GucCheck:
             shared = shared or listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
         with _scratch_directory(data_dir) as scratch:
             return {
-                name: self._present(name, value, path, data_dir, scratch, shared)
+                name: self._usable_list(name, value, path, data_dir, scratch, shared)
                 if name.lower() in SESSION_LIBRARIES
                 else value
                 for name, value in settings.items()
             }
 
-    def _present(self, name: str, value: str, path: str, data_dir: str, scratch: str, shared: Sequence[str]) -> str:
+    def _usable_list(self, name: str, value: str, path: str, data_dir: str, scratch: str, shared: Sequence[str]) -> str:
         """Return the value of one setting without its missing libraries."""
         location = SESSION_LIBRARIES[name.lower()]
 
@@ -364,15 +364,15 @@ class GucCheck:
     def _cached(
         self, key: str, parameters: Mapping[str, str], ask: Callable[[dict[str, str]], dict[str, str]]
     ) -> dict[str, str]:
-        asked = (dict(parameters), self._identity())
-        known = self._answers.get(key)
-        if known is None or known[0] != asked:
-            known = (asked, ask(dict(parameters)))
+        asked = (dict(parameters), self._program_identity())
+        entry = self._cache.get(key)
+        if entry is None or entry[0] != asked:
+            entry = (asked, ask(dict(parameters)))
             if not self.timed_out:  # after a timeout the result is unchecked
-                self._answers[key] = known
-        return dict(known[1])
+                self._cache[key] = entry
+        return dict(entry[1])
 
-    def _identity(self) -> tuple[int, int]:
+    def _program_identity(self) -> tuple[int, int]:
         try:
             found = os.stat(self._program)
             return found.st_mtime_ns, found.st_size
@@ -382,8 +382,8 @@ class GucCheck:
     # -- names and values
 
     def _checked(self, parameters: dict[str, str], trusted: Collection[str]) -> dict[str, str]:
-        odd = [name for name, value in parameters.items() if not _NAME.fullmatch(name) or "\0" in value]
-        self._leave_all_out(parameters, odd, "its name or value has characters that PostgreSQL does not allow there")
+        bad = [name for name, value in parameters.items() if not _NAME.fullmatch(name) or "\0" in value]
+        self._leave_all_out(parameters, bad, "its name or value has characters that PostgreSQL does not allow there")
         self._leave_all_out(parameters, surplus(parameters), TOO_MANY)
 
         def ask(some: Mapping[str, str]) -> Completed:
@@ -408,7 +408,7 @@ class GucCheck:
         for name in [name for name, value in parameters.items() if name.lower() == "transaction_timeout"]:
             if 0 < (parse_int(parameters[name], "ms") or 0) < _LOGIN_MS:
                 self._leave_out(parameters, name, _NO_LOGIN)
-        return self._reduced(parameters, trusted, ask) if done.code else parameters
+        return self._without_culprits(parameters, trusted, ask) if done.code else parameters
 
     # -- corrections
 
@@ -450,12 +450,12 @@ class GucCheck:
         self._report(Correction(name, value, f"{message}: {reason}" if reason else message, why, similar))
 
     def _similar(self, name: str) -> str:
-        if not self._known:
+        if not self._known_names:
             described = run_tool([self._program, "--describe-config"]).stdout
-            self._known = [line.partition("\t")[0] for line in described.splitlines()]
-        return self._suggestions.among(name.lower(), self._known, 0.8) or ""
+            self._known_names = [line.partition("\t")[0] for line in described.splitlines()]
+        return self._suggestions.among(name.lower(), self._known_names, 0.8) or ""
 
-    def _reduced(
+    def _without_culprits(
         self, parameters: dict[str, str], trusted: Collection[str], ask: Callable[[Mapping[str, str]], Completed]
     ) -> dict[str, str]:
         """Return the parameters without those that the program refuses without naming them."""
@@ -485,7 +485,7 @@ class GucCheck:
             return Completed(1, "", f"FATAL:  {why}")
         if not (done.code and f'unrecognized configuration parameter "{_SHARED_MEMORY}"' in done.stderr):
             return done
-        done = self._run(parameters, "", data_dir)
+        done = self._run(parameters, "", data_dir)  # Before PostgreSQL 15, only a failing start shows the result.
         return Completed(0, "", "") if _NO_SOCKET in done.stderr else done
 
     def _run(self, parameters: Mapping[str, str], question: str, data_dir: str) -> Completed:
@@ -525,7 +525,7 @@ def _culprit(
     while bad - good > 1:
         middle = (good + bad) // 2
         done = ask({name: parameters[name] for name in order[:middle]})
-        if done.code:
+        if done.code:  # The first `good` parameters pass, and the first `bad` ones fail.
             bad, refusal = middle, done
         else:
             good = middle
@@ -573,8 +573,8 @@ def _group_problem(group: str) -> str:
         number = int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
     except KeyError:
         return "there is no such group"
-    mine = number in (os.getegid(), *os.getgroups())
-    return "" if mine or os.geteuid() == 0 else "the daemon's OS user is not a member of that group"
+    is_member = number in (os.getegid(), *os.getgroups())
+    return "" if is_member or os.geteuid() == 0 else "the daemon's OS user is not a member of that group"
 
 
 def listed(value: str) -> list[str]:

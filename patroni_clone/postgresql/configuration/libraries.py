@@ -33,7 +33,7 @@ def loadable(
         done = load([*good, library])
         error = _REFUSED.search(done.stderr) or (None if certain else _ERROR.search(done.stderr))
         if done.code and error is not None:
-            refused[library] = error[error.lastindex or 0]
+            refused[library] = error[error.lastindex or 0]  # This is the group of `_ERROR`, or all of `_REFUSED`.
         else:
             good.append(library)
     return good, refused

@@ -1,4 +1,8 @@
-"""Writes the server's configuration files, and applies changes to a running server."""
+"""Writes the server's configuration files, and applies changes to a running server.
+
+The server's start calls `write_for_start`, a new configuration calls `settings_changed` and `apply`, and the adoption
+of a running server calls `read_back`.
+"""
 
 from __future__ import annotations
 
@@ -58,11 +62,11 @@ class Configuration:
         self.outdated = False  # the running server may lack some of the current settings
         self.recovery: dict[str, str] | None = None  # the recovery settings of a standby
         self.history_only = False  # restore_command fetches no segments
-        self._rejected_recovery: dict[str, str] = {}
-        self._left_by_promotion: dict[str, str] = {}
-        self.synchronous_standby_names: str | None = None
-        self.hot_standby_feedback = False
-        self.hot_standby = True
+        self._rejected_recovery: dict[str, str] = {}  # recovery settings that `postgres -C` has refused
+        self._left_by_promotion: dict[str, str] = {}  # recovery settings that a primary must keep until it restarts
+        self.synchronous_standby_names: str | None = None  # the value that the loop requires, if any
+        self.hot_standby_feedback = False  # True while the logical slots need the parameter
+        self.hot_standby = True  # Only a custom bootstrap turns it off.
         self.trusting = False
         self.keep_recovery = False
         self._promoting = False
@@ -212,8 +216,8 @@ class Configuration:
         self.runtime.pending_restart, self._left_by_promotion = {}, {}
         if control.labels:
             wanted, self.runtime.pending_restart = parameters.raised_for_standby(wanted, control, self.runtime.major)
-        wanted, more = raised_for_data(wanted, control, self.runtime.settings, self.runtime.major)
-        self.runtime.pending_restart = {**self.runtime.pending_restart, **more}
+        wanted, pending_for_data = raised_for_data(wanted, control, self.runtime.settings, self.runtime.major)
+        self.runtime.pending_restart = {**self.runtime.pending_restart, **pending_for_data}
         configured = wanted
         wanted = self._check.startable(configured, self.runtime.settings.data_dir, parameters.COMMAND_LINE)
         self._unapplied.starting(configured, wanted)
@@ -251,7 +255,7 @@ class Configuration:
         postmaster = self.runtime.postmaster()
         if postmaster is None:
             return False
-        before = self._load_time()
+        old_load_time = self._load_time()
         try:
             postmaster.signal(signal.SIGHUP)
         except OSError as error:
@@ -259,8 +263,8 @@ class Configuration:
             return False
         if announce:
             self.runtime.fire("on_reload")
-        if before is not None:
-            wait_until(lambda: self._load_time() != before, self.runtime.settings.limits.reload, 0.005)
+        if old_load_time is not None:
+            wait_until(lambda: self._load_time() != old_load_time, self.runtime.settings.limits.reload, 0.005)
         return True
 
     def _load_time(self) -> Any:
@@ -354,17 +358,17 @@ class Configuration:
         names = parameters.names_to_ask(wanted, self.written)
         settings = self.running_values(names)
         self._unapplied.reconfigured(wanted, settings)
-        found = parameters.changes(settings, wanted, self.written, runtime.settings.postgresql_conf)
+        changes = parameters.changes(settings, wanted, self.written, runtime.settings.postgresql_conf)
         self._find_unknown(wanted)
-        former, refused = self.files.hba_content(saved=runtime.bootstrapping), self.hba_refused
+        former_hba, refused = self.files.hba_content(saved=runtime.bootstrapping), self.hba_refused
         hba, ident = self.files.configured_rules(runtime.config_role)
-        changed = new_hba = self._write_checked_hba(former) if hba != self._applied_hba or refused else False
+        changed = new_hba = self._write_checked_hba(former_hba) if hba != self._applied_hba or refused else False
         if ident != self._applied_ident:
             changed |= self.files.write_ident(runtime.config_role)
         if (hosts := self.files.configured_hosts()) != self._applied_hosts:
             changed |= self.files.write_hosts()
         self._applied_hba, self._applied_ident, self._applied_hosts = hba, ident, hosts
-        if found.rewrite or force or not self.files.includes_users_file():
+        if changes.rewrite or force or not self.files.includes_users_file():
             self._write(wanted)
             changed = True
         else:  # The results are cached, so that clients need not wait for these checks during a failover.
@@ -374,14 +378,14 @@ class Configuration:
             logger.info("No PostgreSQL configuration items changed, nothing to reload.")
             return
         self.reload_server()
-        if new_hba and former:
-            self._undo_lockout(former, refused=refused)
+        if new_hba and former_hba:
+            self._undo_lockout(former_hba, refused=refused)
         self._unapplied.reloaded(runtime.heartbeat.query(FILE_ERRORS_QUERY, timeout=runtime.query_seconds))
         self._unapplied.reconfigured(wanted, self.running_values(names))
-        waiting = runtime.heartbeat.query(parameters.PENDING_QUERY, timeout=runtime.query_seconds)
+        pending_rows = runtime.heartbeat.query(parameters.PENDING_QUERY, timeout=runtime.query_seconds)
         runtime.pending_restart = parameters.pending_restart(
-            [SettingRow(*row) for row in waiting],
-            found.restart,
+            [SettingRow(*row) for row in pending_rows],
+            changes.restart,
             partial(parameters.value_after_restart, runtime.settings),
         )
 

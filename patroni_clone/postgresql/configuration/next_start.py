@@ -34,8 +34,8 @@ def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str
 
     `written` has the parameters for the next start, and `running` the rows of `RUNNING`.
     """
-    altered = altered_parameters(settings)
-    effective = {name.lower(): value for name, value in written.items() if name.lower() not in altered}
+    by_alter_system = altered_parameters(settings)
+    effective = {name.lower(): value for name, value in written.items() if name.lower() not in by_alter_system}
     if problem := _unusable_file(effective, running, settings):
         return problem
     if problem := check.library_problem(settings.data_dir, settings.postgresql_conf):

@@ -45,7 +45,7 @@ _RENAMED = {"force_parallel_mode": ("debug_parallel_query", 160000), "ssl_ecdh_c
 TRANSLATED = frozenset((*_RENAMED, *RECOVERY_PARAMETERS, "trigger_file", "sort_mem", "vacuum_mem"))
 """Names that a configuration may use even if the server's pg_settings lacks them."""
 _SET_BY_DAEMON = frozenset(("data_directory", "config_file"))
-_EXEMPT = RECOVERY_PARAMETERS | {"hot_standby"}
+_EXEMPT = RECOVERY_PARAMETERS | {"hot_standby"}  # These are never compared with the running values here.
 _ENUM_ALIASES = {"debug": "debug2"}  # values that PostgreSQL accepts but never reports
 _UNIT = re.compile(r"^(\d*)(ms|s|min|B|kB|MB)$")
 _SIZES = {"TB": 1024**4, "GB": 1024**3, "MB": 1024**2, "kB": 1024, "B": 1}
@@ -209,18 +209,18 @@ def _synchronize_slots(
     settings: PgSettings, result: dict[str, str], role: str, standby_names: str | None, promoting: bool
 ) -> None:
     """Set the parameters that PostgreSQL's own synchronization of logical slots needs (17 and later)."""
-    given = {name.lower(): name for name in result}
-    if is_true(result.get(given.get("sync_replication_slots", ""))) and "hot_standby_feedback" not in given:
+    spelling = {name.lower(): name for name in result}
+    if is_true(result.get(spelling.get("sync_replication_slots", ""))) and "hot_standby_feedback" not in spelling:
         result["hot_standby_feedback"] = "on"  # without it nothing is synchronized
-    if role != "primary" and "idle_replication_slot_timeout" in given:
+    if role != "primary" and "idle_replication_slot_timeout" in spelling:
         # the copies on a standby are idle until they are needed, and an invalidated one is lost
-        result[given["idle_replication_slot_timeout"]] = "0"
+        result[spelling["idle_replication_slot_timeout"]] = "0"
     if manages_standby_slots(settings):
-        result.pop(given.get("synchronized_standby_slots", ""), None)
-        live = parse_standby_names(standby_names or "")
+        result.pop(spelling.get("synchronized_standby_slots", ""), None)
+        parsed = parse_standby_names(standby_names or "")
         # A nonexistent slot blocks all subscribers. That is intended for the placeholder of strict mode, which blocks
         # all commits too, but not for an altered name.
-        members = [name for name in live.names if ALTERED not in name] if live else []
+        members = [name for name in parsed.names if ALTERED not in name] if parsed else []
         names = sorted({slot_name(name) for name in members})
         if (role == "primary" or promoting) and names:
             result["synchronized_standby_slots"] = ",".join(names)
@@ -323,27 +323,27 @@ def changes(
     that comes from `file` counts as correct if the file has the wanted string.
     """
     running = {row.name.lower(): row for row in rows}
-    new = {name.lower(): value for name, value in wanted.items()}
-    old = {name.lower(): value for name, value in written.items()}
-    rewrite, custom = False, []
+    to_set = {name.lower(): value for name, value in wanted.items()}
+    in_file = {name.lower(): value for name, value in written.items()}
+    rewrite, custom_changes = False, []
     restart: dict[str, PendingChange] = {}
-    for name in sorted((new.keys() | old.keys()) - _EXEMPT):
-        value = new.get(name)
+    for name in sorted((to_set.keys() | in_file.keys()) - _EXEMPT):
+        value = to_set.get(name)
         row = running.get(name)
-        if row is None:
+        if row is None:  # The server does not list it, so it is unknown, or a custom parameter with a dot.
             if value is not None and "." not in name:
                 logger.warning(
                     "Removing unexpected parameter=%s value=%s from the config", name, concealed(value, name)
                 )
-                rewrite |= name in old
-            elif value != old.get(name):
+                rewrite |= name in in_file
+            elif value != in_file.get(name):
                 rewrite = True
-                change = _without_secrets(name, old.get(name, ""), value or "")
-                custom.append(f"Changed {name} from '{change.old_value}' to '{change.new_value}'")
+                change = _without_secrets(name, in_file.get(name, ""), value or "")
+                custom_changes.append(f"Changed {name} from '{change.old_value}' to '{change.new_value}'")
             continue
-        if row.context == "internal":
+        if row.context == "internal":  # It cannot be set.
             continue
-        if value is not None and value == old.get(name) and row.context != "postmaster" and file == row.sourcefile:
+        if value is not None and value == in_file.get(name) and row.context != "postmaster" and file == row.sourcefile:
             continue
         if value is None or not _same(row, value, running):
             rewrite = True
@@ -353,9 +353,9 @@ def changes(
             logger.info("Changed %s from '%s' to '%s'%s", name, change.old_value, change.new_value, hint)
             if needs_restart:
                 restart[row.name] = change
-        elif name not in old or not _same(row, old[name], running):
+        elif name not in in_file or not _same(row, in_file[name], running):
             rewrite = True  # changed back to the running value, but the file still has another one
-    for line in abridged(custom, "changed parameters"):
+    for line in abridged(custom_changes, "changed parameters"):
         logger.info("%s", line)
     return Changes(rewrite, restart)
 
@@ -429,12 +429,12 @@ def pending_restart(
             continue
         new = computed[name].new_value if name in computed else shown(replace(row, setting=value))
         result[name] = _without_secrets(name, shown(row), new)
-    behind = sorted(others.keys() - computed.keys())
-    if behind:
+    bypassing = sorted(others.keys() - computed.keys())
+    if bypassing:
         logger.warning(
             "PostgreSQL configuration parameters requiring restart (%s) seem to be changed bypassing Patroni config. "
             "Setting 'Pending restart' flag",
-            ", ".join(behind),
+            ", ".join(bypassing),
         )
     return result
 

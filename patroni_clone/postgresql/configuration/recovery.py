@@ -46,7 +46,7 @@ _DEFAULTS = {"recovery_min_apply_delay": "0", "recovery_target_timeline": "lates
 _HIDDEN_BY_RECEIVER = ("password", "sslpassword", "dbname")
 """The walreceiver masks secrets in its connection string, and always shows the database `replication`."""
 _LONGEST_DELAY = 2**31 - 1
-_FATAL_COMMANDS = ("restore_command", "recovery_end_command")
+_FATAL_COMMANDS = ("restore_command", "recovery_end_command")  # An exit code above 125 shuts the server down.
 _OPENED, _CLOSED = "( ", " ) || exit 1"
 _AT_EXIT = "trap '[ $? = 0 ] || exit 1' 0; "
 """The prefix for a command that contains a comment, which would hide anything appended to it."""
@@ -135,8 +135,8 @@ def _standby_values(settings: PgSettings, upstream: Upstream | None, role: str, 
         values["recovery_min_apply_delay"] = str(upstream.recovery_min_apply_delay)
     if upstream.conn_kwargs.get("host"):
         values["primary_conninfo"] = _conninfo_text(settings, upstream, role, major)
-        own = slot_name(settings.name) if settings.use_slots and not upstream.slotless else None
-        if slot := slot_name(upstream.slot_name or "") if upstream.remote else own:
+        own_slot = slot_name(settings.name) if settings.use_slots and not upstream.slotless else None
+        if slot := slot_name(upstream.slot_name or "") if upstream.remote else own_slot:
             values["primary_slot_name"] = slot
     return values
 
@@ -411,7 +411,7 @@ class _Comparison(Struct, frozen=True):
         if name == "recovery_min_apply_delay":
             return (parse_int(setting, "ms") or 0) == min(max(parse_int(value, "ms") or 0, 0), _LONGEST_DELAY)
         if name.endswith("trigger_file") and name not in recovery_values({"trigger_file": "x"}, self.major):
-            return True
+            return True  # This version does not use that name.
         if name in _FATAL_COMMANDS and row.context == "postmaster" and limit_exit_code(setting) == value:
             return True  # written by an earlier release, which is no reason to restart all standbys
         return setting == value
@@ -422,10 +422,10 @@ class _Comparison(Struct, frozen=True):
             return False
         if not wanted or not running:
             return wanted == running
-        live = parse_conninfo(self.receiver.conninfo) if self.receiver and self.receiver.conninfo else None
-        if live:
-            live = {key: text for key, text in live.items() if key not in _HIDDEN_BY_RECEIVER}
-            running = {**live, **{key: running[key] for key in running if key in _HIDDEN_BY_RECEIVER}}
+        in_use = parse_conninfo(self.receiver.conninfo) if self.receiver and self.receiver.conninfo else None
+        if in_use:
+            in_use = {key: text for key, text in in_use.items() if key not in _HIDDEN_BY_RECEIVER}
+            running = {**in_use, **{key: running[key] for key in running if key in _HIDDEN_BY_RECEIVER}}
         if not same_conninfo(wanted, running, self.major):
             return False
         lines = passfile_lines(self.settings, self.upstream, self.major)

@@ -34,8 +34,8 @@ class UsersFile:
 
     def substitute(self, parameters: Mapping[str, str]) -> str:
         """Return the path to include instead of the file, or '' to include the file itself."""
-        content, (valid, overridden) = self._whole_content(), self._last_valid
-        if content is not None and content == valid and overridden.issubset(parameters):
+        content, (valid_content, overridden) = self._whole_content(), self._last_valid
+        if content is not None and content == valid_content and overridden.issubset(parameters):
             return ""  # A further parameter only overrides more of the file.
         why = self.fault(parameters)
         if not why:
