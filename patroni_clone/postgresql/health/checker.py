@@ -39,7 +39,9 @@ class HealthChecker:
     * `on_change` is called from another thread when a probe has changed the results.
     * `ready` prepares `execute` for a directory ('' for none). Within the given seconds it returns whether that will
       work.
-    """
+
+    The loop calls `look` in each cycle. To step down, it calls `freeze`, reads `flushed`, and ends with `kill` or
+    `thaw`."""
 
     def __init__(
         self,
@@ -52,7 +54,7 @@ class HealthChecker:
         self._prober = Prober(runtime, on_change)
         self._frozen: Mapping[int, processes.Process] = {}
         self._short_failover = False  # the failover time is short
-        self._flushed = 0
+        self._flushed = 0  # the highest flush LSN that is known since `freeze`
         self._log_once = LogOnce(logger, debug_repeats=False)
 
     def close(self) -> None:
@@ -74,9 +76,9 @@ class HealthChecker:
 
     def resume(self) -> None:
         postmaster = self._runtime.postmaster()
-        first = processes.read(postmaster.pid) if postmaster else None
-        if first is not None:
-            processes.thaw({p.pid: p for p in (first, *processes.children(first.pid))})
+        parent = processes.read(postmaster.pid) if postmaster else None
+        if parent is not None:
+            processes.thaw({p.pid: p for p in (parent, *processes.children(parent.pid))})
             self._prober.resumed()
 
     def freeze(self) -> bool:
@@ -136,8 +138,8 @@ class HealthChecker:
     def _read_wal_end(self) -> bool:
         """Read the end of the WAL from its files. Sessions also hang if no process reads their log output."""
         self._runtime.ask_disk()
-        known = self._flushed and not self._runtime.disk_silent()
-        end = wal_end(self._runtime.settings, self._flushed, _READ_SECONDS) if known else None
+        readable = self._flushed and not self._runtime.disk_silent()
+        end = wal_end(self._runtime.settings, self._flushed, _READ_SECONDS) if readable else None
         self._flushed = max(self._flushed, end or 0)
         return end is not None
 
@@ -162,7 +164,7 @@ class HealthChecker:
     def store_wal(self, timeline: int, start: int, content: bytes) -> None:
         if self._runtime.disk_silent():
             raise OSError("the disk does not respond")
-        if not content:
+        if not content:  # An empty piece ends the copy; see `wal_tail.store`.
             conflicts.end_walreceiver(self._runtime)
         wal_tail.store(self._runtime, timeline, start, content)
 
@@ -175,22 +177,20 @@ class HealthChecker:
         directory, runtime = self._prober.directory, self._runtime
         postmaster = runtime.held_postmaster
         alive = postmaster is not None and postmaster.alive  # otherwise its pid may have been reused
-        known = (
-            {postmaster.pid, *(p.pid for p in processes.children(postmaster.pid))} if postmaster and alive else set()
-        )
+        pids = {postmaster.pid, *(p.pid for p in processes.children(postmaster.pid))} if postmaster and alive else set()
         programs = {"postgres", "postmaster", os.path.basename(runtime.settings.program("postgres"))}
-        if not directory and (known or processes.server_processes(runtime.working_directory, programs)):
+        if not directory and (pids or processes.server_processes(runtime.working_directory, programs)):
             directory = runtime.working_directory  # the server has not become ready since this daemon started
         if directory:
             runtime.set_killed(True)
             self._execute(directory)
             if postmaster and alive and not postmaster.held:  # the guardian needs a pidfd
                 postmaster.kill()
-            known |= set(processes.server_processes(directory, programs))
-            wait_until(lambda: all(map(processes.cannot_run, known)), _KILL_SECONDS)
-        left = [pid for pid in sorted(known) if not processes.cannot_run(pid)]
-        if left:
-            return [f"{pid} ({processes.title(pid) or 'unknown'})" for pid in left]
+            pids |= set(processes.server_processes(directory, programs))
+            wait_until(lambda: all(map(processes.cannot_run, pids)), _KILL_SECONDS)
+        survivors = [pid for pid in sorted(pids) if not processes.cannot_run(pid)]
+        if survivors:
+            return [f"{pid} ({processes.title(pid) or 'unknown'})" for pid in survivors]
         self._frozen, self._prober.frozen = {}, False
         runtime.abandon(postmaster)
         runtime.set_state(PgState.CRASHED)

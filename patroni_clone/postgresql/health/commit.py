@@ -20,9 +20,9 @@ class WalProgress:
     """Compares the WAL positions of each observation with those of the previous one."""
 
     def __init__(self) -> None:
-        self._flushed, self._at = -1, 0.0
+        self._flushed, self._waiting_since = -1, 0.0  # -1 means that nothing has been observed.
         self._waiting = False
-        self._looked = 0.0
+        self._observed_at = 0.0
         self.moved_after = float("-inf")
         """The time of the last observation after which WAL was flushed."""
 
@@ -32,18 +32,18 @@ class WalProgress:
         False means that some WAL has been waiting since the previous observation. A failed statement on an idle server
         also causes that.
         """
-        before, self._looked = self._looked, now
+        previous_at, self._observed_at = self._observed_at, now
         if flushed > self._flushed >= 0:
-            self.moved_after = before
+            self.moved_after = previous_at
         # After a segment switch, the insert position is past a page header that only the next record flushes.
         header = 0 if flushed % _PAGE else _HEADER
         if flushed > self._flushed >= 0 or inserted <= flushed + header:
             self._flushed, self._waiting = flushed, False
             return True
         if not self._waiting or flushed != self._flushed:
-            self._flushed, self._at, self._waiting = flushed, now, True
+            self._flushed, self._waiting_since, self._waiting = flushed, now, True
             return None
-        return None if now < self._at + _APART_SECONDS else False
+        return None if now < self._waiting_since + _APART_SECONDS else False
 
 
 def commit(

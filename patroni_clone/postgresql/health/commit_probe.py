@@ -27,32 +27,32 @@ class CommitProbe:
         self._runtime, self._lock, self._on_result = runtime, lock, on_result
         self.history = ProbeHistory(lambda: runtime.settings.limits)
         self.wal = WalProgress()
-        self._number = 0  # serial number of the last test commit
+        self._serial = 0  # serial number of the last test commit
         self._session: Connection | None = None  # the session of that commit
-        self._sent = 0  # serial number of the last test commit that has connected
+        self._connected_serial = 0  # serial number of the last test commit that has connected
         self._children: Children | None = None
-        self._replicated = 0
+        self._replicated = 0  # the standbys' position at the last check
 
     def check_wal(self, leads: bool, now: float) -> None:
         """Check that a primary flushes WAL. If it does not, or does not answer, start a test commit."""
-        seen = self._runtime.positions
-        if not leads or seen is None:
+        positions = self._runtime.positions
+        if not leads or positions is None:
             self.history.forget()
             return
-        flows = self.wal.seen(seen.inserted, seen.flushed, now) if seen.answered else False
-        if flows:
-            self._number += 1  # ignore the result of an older test commit
+        wal_advances = self.wal.seen(positions.inserted, positions.flushed, now) if positions.answered else False
+        if wal_advances:
+            self._serial += 1  # ignore the result of an older test commit
             self.history.succeeded(now)
-        elif flows is False and self.history.begun is None:
-            self._number += 1
+        elif wal_advances is False and self.history.begun is None:
+            self._serial += 1
             self.history.begin(now)
-            self._start(self._number)
+            self._start(self._serial)
 
     def check_standbys(self, replicated: int, now: float) -> None:
         """Give a test commit more time if a standby has received new WAL, because only flushed WAL is sent."""
-        before, self._replicated = self._replicated, replicated
-        seen = self._runtime.positions
-        if self.history.begun is not None and seen is not None and replicated > max(before, seen.flushed):
+        previous, self._replicated = self._replicated, replicated
+        positions = self._runtime.positions
+        if self.history.begun is not None and positions is not None and replicated > max(previous, positions.flushed):
             self.history.note_progress(now)
 
     def check_shutdown(self, leads: bool) -> None:
@@ -61,7 +61,7 @@ class CommitProbe:
         if since is None or not leads:
             self.history.forget()
         elif self.history.begun is None or self._session is not None:
-            self._number += 1  # the session of the last test commit is terminated with the others
+            self._serial += 1  # the session of the last test commit is terminated with the others
             self._session = self._children = None
             self.history.begin(since)
 
@@ -91,7 +91,7 @@ class CommitProbe:
         seen, postmaster = self._runtime.positions, self._runtime.held_postmaster
         if self._session is None or seen is None or postmaster is None:
             return False
-        if self._sent == self._number:
+        if self._connected_serial == self._serial:  # The session is open, so its own title shows the wait.
             return processes.title(self._session.backend_pid).rstrip().endswith(" waiting")
         titles = (processes.title(child.pid).rstrip() for child in processes.children(postmaster.pid))
         return seen.answered or any(title.endswith(_WAITING_LOGINS) for title in titles)
@@ -101,7 +101,7 @@ class CommitProbe:
 
         def ended(fault: Fault | None, error: str) -> None:
             with self._lock:
-                if number != self._number or history.begun is None:
+                if number != self._serial or history.begun is None:
                     return
                 if fault is None:
                     history.succeeded(time.monotonic())
@@ -111,13 +111,13 @@ class CommitProbe:
 
         def skipped() -> None:
             with self._lock:
-                if number == self._number:
+                if number == self._serial:
                     history.skipped(time.monotonic())
 
         def sent() -> None:
             with self._lock:
-                if number == self._number and history.begun is not None:
-                    self._sent = number
+                if number == self._serial and history.begun is not None:
+                    self._connected_serial = number
                     history.note_progress(time.monotonic())
 
         if self._runtime.known_major < pg.LOGICAL_MESSAGES:

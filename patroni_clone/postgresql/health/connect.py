@@ -23,7 +23,7 @@ class ConnectProber:
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
-        self._asked = False
+        self._half_closed = False
 
     @property
     def descriptor(self) -> int | None:
@@ -36,7 +36,7 @@ class ConnectProber:
 
     @property
     def events(self) -> int:
-        return select.POLLIN if self._asked else select.POLLOUT
+        return select.POLLIN if self._half_closed else select.POLLOUT
 
     def begin(self, address: Mapping[str, Any]) -> bool | None:
         """Start connecting to the address in the libpq parameters, and return True if that is under way.
@@ -62,9 +62,9 @@ class ConnectProber:
         """Handle a ready descriptor. Return True for an answer, False for a broken connection, and None to wait."""
         assert self._socket is not None
         try:
-            if not self._asked:
+            if not self._half_closed:
                 self._socket.shutdown(socket.SHUT_WR)
-                self._asked = True
+                self._half_closed = True
                 return None
             self._socket.recv(1)
             answered = True
@@ -76,7 +76,7 @@ class ConnectProber:
         return answered
 
     def close(self) -> None:
-        opened, self._socket, self._asked = self._socket, None, False
+        opened, self._socket, self._half_closed = self._socket, None, False
         if opened is not None:
             with contextlib.suppress(OSError):
                 opened.close()

@@ -26,7 +26,7 @@ def examine(snapshot: ServerSnapshot, settings: PgSettings) -> ServerSnapshot:
 
 def _archiving_stalled(wal_dir: str) -> bool:
     directory = status_directory(wal_dir)
-    segments = [name for name in os.listdir(directory) if name[24:] == ".ready"]
+    segments = [name for name in os.listdir(directory) if name[24:] == ".ready"]  # A segment's name has 24 digits.
     with suppress(FileNotFoundError):  # The archiver has just finished this segment.
         if segments:
             return os.path.getmtime(os.path.join(directory, min(segments))) < time.time() - _STALLED_SECONDS

@@ -131,14 +131,14 @@ class DiskProber:
             lines = os.read(self.descriptor, 4096).splitlines()
         except OSError:
             lines = []
-        if not lines:
+        if not lines:  # The child has exited.
             self.close()
-        found, self.read_check_since = None, None  # any answer shows that the disk does not hang
+        result, self.read_check_since = None, None  # any answer shows that the disk does not hang
         for kind, *words in (line.split() for line in lines):
-            if kind == b"f":
+            if kind == b"f":  # The disk has become full.
                 self.became_full = True
                 continue
-            if kind == b"s":
+            if kind == b"s":  # Each tablespace has three words: its path in hexadecimal, and its free and total bytes.
                 directories = [os.fsdecode(bytes.fromhex(word.decode())) for word in words[::3]]
                 disk_spaces = [
                     DiskSpace(int(free), int(total)) for free, total in zip(words[1::3], words[2::3], strict=True)
@@ -149,15 +149,15 @@ class DiskProber:
                 self.device = int(words[0])
                 continue
             error, *numbers = map(int, words)
-            if kind == b"t":
+            if kind == b"t":  # This is the result of a probe.
                 free, total, reserved, segment, apart, spaces = numbers
-                found = DiskAnswer(error, free, total, reserved, segment, bool(apart), bool(spaces))
-                self.reserved = bool(found.reserved) or None
+                result = DiskAnswer(error, free, total, reserved, segment, bool(apart), bool(spaces))
+                self.reserved = bool(result.reserved) or None
                 continue
-            self.reserved = not error if self._reserve_size else None
+            self.reserved = not error if self._reserve_size else None  # What remains is `r`, the answer to `reserve`.
             if error:
                 logger.info("No disk space could be reserved in %s: %s", self.directory, os.strerror(error))
-        return found
+        return result
 
     def close(self) -> None:
         """Abandon the child. It exits when it finds its input closed, as soon as its disk allows."""

@@ -1,6 +1,8 @@
 """Decides whether the disks of the data directory and the WAL accept writes, and maintains the ballast file.
 
-Each directory is accessed by a child process of its own; see `disk`.
+Each directory is accessed by a child process of its own; see `disk`. `histories` has the attempts of each disk,
+`probers` their child processes, and `_answers` their last results. The *ballast file* (`reserve`) holds disk space that
+is released for the shutdown checkpoint on a full disk.
 """
 
 from __future__ import annotations
@@ -88,11 +90,11 @@ class DiskProbes:
 
     def expect_promotion(self, expected: bool) -> bool:
         """Record whether the server is about to be promoted. Return True if that has made the probes due."""
-        new, self._to_promote = expected and not self._to_promote, expected
-        if new:
+        is_new, self._to_promote = expected and not self._to_promote, expected
+        if is_new:
             for probe in self.probers:
-                self.histories[probe].ended = float("-inf")
-        return new
+                self.histories[probe].ended = float("-inf")  # This makes the probe due.
+        return is_new
 
     def follow_data_directory(self, now: float) -> None:
         """Switch to a new data directory, as after a major upgrade."""
@@ -109,11 +111,11 @@ class DiskProbes:
     def start_if_due(self, period: float, now: float) -> float:
         """Start the probes that are due, and return when to check again."""
         for probe, prober in self.probers.items():
-            history, reading = self.histories[probe], prober.read_check_since
-            silent = reading is not None and now >= reading + SILENT_SECONDS
+            history, read_since = self.histories[probe], prober.read_check_since
+            silent = read_since is not None and now >= read_since + SILENT_SECONDS
             urgent = silent or prober.became_full or history.started < self._crash_seen
             if history.begun is None and (urgent or history.due(period) <= now):
-                history.begin(reading if silent and reading is not None else now)
+                history.begin(read_since if silent and read_since is not None else now)
                 self._writes[probe] = Writes(prober.device)
                 if not prober.begin():
                     history.skipped(now)
@@ -155,7 +157,7 @@ class DiskProbes:
             history.failed(now, Fault.NO_ROOM, f"{answer.free >> 10} kB free")
         elif fault is not None:
             history.failed(now, fault, os.strerror(answer.error))
-        elif answer.error:
+        elif answer.error:  # The error is no disk fault, such as a missing directory, so the probe does not apply.
             history.forget()
             history.skipped(now)
         else:
@@ -194,7 +196,7 @@ class DiskProbes:
         Even a small one lets the server start read-only. The file grows when more space becomes free.
         """
         size = min(answer.free // _RESERVE_SHARE, _RESERVE_SEGMENTS * self.wal_segment)
-        if size < SCARCE:
+        if size < SCARCE:  # There is too little space for a new file.
             prober.reserved = bool(answer.reserved)
         elif size >= 2 * answer.reserved and self._runtime.state is PgState.RUNNING:
             prober.reserve(size)

@@ -36,17 +36,17 @@ class LibraryCheck:
 
         A standby that receives nothing checks for an update in every cycle, because commits may be waiting for it."""
         versions, found = self._result
-        known = versions == (seen.server_version, seen.installed_version)
-        urgent = seen.in_recovery and not seen.receiving and not known
-        due = seen.outdated and (not known or time.monotonic() >= self._ended + MAX_AGE_SECONDS)
+        is_current = versions == (seen.server_version, seen.installed_version)
+        urgent = seen.in_recovery and not seen.receiving and not is_current
+        due = seen.outdated and (not is_current or time.monotonic() >= self._ended + MAX_AGE_SECONDS)
         if (urgent or due) and seen.in_recovery is not None and not self._busy:
             self._busy = True
             if try_start_thread("libraries", self._check, seen.server_version) is None:
                 self._busy = False
-        return found if known else ()
+        return found if is_current else ()
 
     def _check(self, running: int) -> None:
-        before = self._result
+        previous = self._result
         try:
             installed = self._installed.now()
             if installed not in (0, running):
@@ -55,7 +55,7 @@ class LibraryCheck:
             logger.debug("The server's libraries could not be checked: %s", error)
         finally:
             self._ended, self._busy = time.monotonic(), False
-        if self._result != before:
+        if self._result != previous:
             self._on_change()
 
     def _fails(self, library: str) -> bool:

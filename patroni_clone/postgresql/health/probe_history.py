@@ -35,7 +35,7 @@ class ProbeHistory:
         """When the last attempt ended."""
         self.started = float("-inf")
         """When the last attempt began."""
-        self._before = self.tried
+        self._tried_at_begin = self.tried
         """The probe's state when the last attempt began."""
         self.silent_since = 0.0
         """The start of the running attempt, or the last sign that its answer is merely slow."""
@@ -50,7 +50,7 @@ class ProbeHistory:
 
     def begin(self, now: float) -> None:
         self.begun = self.started = self.silent_since = now
-        self._before = self.tried
+        self._tried_at_begin = self.tried
 
     @property
     def late_at(self) -> float:
@@ -59,13 +59,13 @@ class ProbeHistory:
 
     def note_progress(self, now: float) -> None:
         """Restart the timeout of the running attempt, because the probed resource was seen to make progress."""
-        self.silent_since, self.tried = now, self._before
+        self.silent_since, self.tried = now, self._tried_at_begin
         if self.tried.trouble is Fault.SILENT:
             self.tried = replace(self.tried, failing_since=None, trouble=None, error="")
 
     def succeeded(self, now: float) -> None:
         self.begun, self.ended, old = None, now, self.tried
-        since = old.row_since if old.row_since is not None else now
+        since = old.row_since if old.row_since is not None else now  # A *row* is a run of consecutive successes.
         self.tried = ProbeState(succeeded_at=now, row=old.row + 1, row_since=since)
 
     def failed(self, now: float, fault: Fault, error: str = "") -> None:
@@ -76,7 +76,7 @@ class ProbeHistory:
     def skipped(self, now: float) -> None:
         """Record that no attempt could be made. That proves nothing, however long it took to find out."""
         if self.begun is not None:
-            self.tried = self._before
+            self.tried = self._tried_at_begin
         self.begun, self.ended = None, now
 
     def forget(self) -> None:
@@ -97,12 +97,12 @@ class ProbeHistory:
 
     def _fail(self, begun: float, fault: Fault, error: str) -> None:
         old = self.tried
-        first = old.failing_since is None
+        is_first_failure = old.failing_since is None
         self.tried = replace(
             old,
-            failing_since=begun if first else old.failing_since,
+            failing_since=begun if is_first_failure else old.failing_since,
             trouble=fault,
-            certain=fault.certain and (first or old.certain),
+            certain=fault.certain and (is_first_failure or old.certain),
             error=error,
             row=0,
             row_since=None,

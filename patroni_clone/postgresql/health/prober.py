@@ -40,7 +40,7 @@ from .postmaster_probe import PostmasterProbe
 logger = logging.getLogger(__name__)
 
 SETTLED_SECONDS = 30.0  # probes must succeed this long before they return to the normal interval
-_AGAIN_SECONDS = 1.0
+_ERROR_PAUSE_SECONDS = 1.0
 _FOREVER = 3600.0
 _PROMOTABLE = (Role.REPLICA, Role.DEMOTED)
 
@@ -64,10 +64,10 @@ class Prober:
         }
         self.frozen = False
         """True while the daemon itself has suspended the server."""
-        self._reported: object = None
+        self._reported_results: object = None
         self.directory = ""
         """The server's working directory, as the kernel reports it."""
-        self._directory_of = 0
+        self._directory_pid = 0
         self._started = self._closed = self._ballast_removed = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         runtime.disk_silent, runtime.disk_full, runtime.ask_disk = self.disk_silent, self._disks.full, self.ask_disk
@@ -111,6 +111,7 @@ class Prober:
     # -- the loop's view
 
     def look(self, watch: Watch | None) -> Vitals:
+        """Return the results so far, and start the thread if necessary. Without `watch`, turn the probes off."""
         now = time.monotonic()
         postmaster = self._runtime.postmaster()
         with self._lock:
@@ -129,7 +130,7 @@ class Prober:
                 self._commit.check_shutdown(watch.leads)
                 self._postmaster.history.forget()
             self._check_progress(now)
-            if changed or self._urgent_results(now) != self._reported:
+            if changed or self._urgent_results(now) != self._reported_results:
                 self._wake_thread()
             return Vitals(
                 tried={probe: h.look(now) for probe, h in self._histories.items() if h.known or h.begun},
@@ -149,8 +150,8 @@ class Prober:
         return Vitals()
 
     def _check_processes(self, pid: int, now: float) -> None:
-        if self._directory_of != pid:
-            self.directory, self._directory_of = processes.working_directory(pid), pid
+        if self._directory_pid != pid:
+            self.directory, self._directory_pid = processes.working_directory(pid), pid
             self._postmaster.address = self._runtime.conn_kwargs()
         if self._crashes.checkpointer is None:
             self._crashes.find_checkpointer(pid)
@@ -174,7 +175,7 @@ class Prober:
                 self._run_once()
             except Exception:
                 logger.exception("Unexpected exception raised, please report it as a BUG")
-                time.sleep(_AGAIN_SECONDS)
+                time.sleep(_ERROR_PAUSE_SECONDS)
         with self._lock:
             self._postmaster.connection.close()
             self._disks.close()
@@ -188,14 +189,14 @@ class Prober:
             self._check_progress(now)
             due = self._start_due_probes(self._watch, now) if self._watch is not None else now + _FOREVER
             disks = {p.descriptor: probe for probe, p in self._disks.probers.items() if p.descriptor is not None}
-            connect, checkpointer = connection.descriptor, self._crashes.checkpointer
-            spaces = self._disks.tablespaces.descriptor
+            connect_fd, checkpointer = connection.descriptor, self._crashes.checkpointer
+            tablespace_fd = self._disks.tablespaces.descriptor
         poller = select.poll()
-        for descriptor in (self._wake_read, spaces, *disks, checkpointer.fd if checkpointer else None):
+        for descriptor in (self._wake_read, tablespace_fd, *disks, checkpointer.fd if checkpointer else None):
             if descriptor is not None:
                 poller.register(descriptor, select.POLLIN)
-        if connect is not None:
-            poller.register(connect, connection.events)
+        if connect_fd is not None:
+            poller.register(connect_fd, connection.events)
         ready = {descriptor for descriptor, _ in poller.poll(max(0.0, due - now) * 1000 + 1)}
         if self._wake_read in ready:
             os.read(self._wake_read, 4096)
@@ -205,9 +206,9 @@ class Prober:
                 self._disks.read_answer(disks[descriptor], self._watch is not None and self._watch.reserve, now)
                 if self._watch is not None and self._watch.often and self._disks.was_slow(disks[descriptor], now):
                     self._commit.allow_for_slow_disk(now)
-            if spaces in ready:
+            if tablespace_fd in ready:
                 self._disks.tablespaces.answer()
-            if connect in ready and connect == connection.descriptor:
+            if connect_fd in ready and connect_fd == connection.descriptor:
                 self._postmaster.read_answer(now)
             crashed = False
             if checkpointer is not None and checkpointer.fd in ready and checkpointer is self._crashes.checkpointer:
@@ -216,7 +217,7 @@ class Prober:
                 self._crashes.check()
             self._check_progress(now)
             results = self._urgent_results(now)
-            changed, self._reported = results != self._reported, results
+            changed, self._reported_results = results != self._reported_results, results
         if changed or crashed:
             self._on_change()
 
@@ -229,15 +230,15 @@ class Prober:
 
     def _start_due_probes(self, watch: Watch, now: float) -> float:
         """Start the probes that are due, and return when to check again."""
-        tried = [history.look(now) for history in self._histories.values()]
-        unsettled = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in tried)
+        states = [history.look(now) for history in self._histories.values()]
+        unsettled = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in states)
         unknown = not self._histories[Probe.DATA].known  # the data directory may be under construction
         limits = self._runtime.settings.limits
         disk_period = watch.leader_interval if watch.leads else limits.probe_interval
         connect_period = limits.probe_interval
-        if watch.leads and watch.often:
+        if watch.leads and watch.often:  # The failover time is short.
             connect_period = disk_period
-        elif unsettled or unknown or any(t.trouble is not None for t in tried):
+        elif unsettled or unknown or any(t.trouble is not None for t in states):
             disk_period = connect_period = limits.failing_probe_interval
         times = [
             self._crashes.next_check(now),

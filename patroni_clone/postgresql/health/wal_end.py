@@ -41,7 +41,7 @@ def wal_end(settings: PgSettings, since: int, timeout: float) -> int | None:
 
 
 def wal_ends_before(settings: PgSettings, timeline: int, position: int) -> bool:
-    """See `Server.wal_ends_before`."""
+    """Return True if the WAL certainly lacks the record that ends at `position`."""
     control = controldata.read_control_data(settings)
     size, page = control.segment_size, control.number("WAL block size")
     checkpoint = control.labels.get("Latest checkpoint location")
@@ -71,8 +71,8 @@ def stored_commit_end(settings: PgSettings) -> int:
     if not (size and page and checkpoint):
         return 0
     timeline = timelines.newest_segment(settings.wal_dir)
-    begun = max((line.lsn for line in timelines.local_history(settings.wal_dir, timeline)), default=0)
-    return final_commit_end(settings.wal_dir, timeline, max(parse_lsn(checkpoint), begun), size, page)
+    timeline_start = max((line.lsn for line in timelines.local_history(settings.wal_dir, timeline)), default=0)
+    return final_commit_end(settings.wal_dir, timeline, max(parse_lsn(checkpoint), timeline_start), size, page)
 
 
 def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:

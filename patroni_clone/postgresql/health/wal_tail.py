@@ -61,7 +61,7 @@ def _find_end(settings: PgSettings, timeline: int, position: int) -> int:
         wal.check_readable(end)
     elif not done.ok:
         raise OSError(f"pg_waldump has not found the end of its WAL ({done.tail() or 'it has timed out'})")
-    elif limit < files_end:
+    elif limit < files_end:  # The valid records continue beyond the limit.
         raise OSError(f"the standbys lack more than {MAX_TAIL_BYTES >> 20} MB of WAL")
     else:
         end = wal.last_end(limit)

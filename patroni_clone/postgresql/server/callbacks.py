@@ -107,14 +107,14 @@ class CallbackRunner:
                     self._terminate(child)
             code = child.wait() if child else 0  # this also waits for an unkillable one, such as a child of sudo
             with self._changed:
-                if self._next is None:
+                if self._next is None:  # A script that the next event has killed is no failure.
                     failure = f"exited with code {code}" if code else "" if child else "could not be run"
                     self._remarks.put(self._name, failure and _remark(argv, failure))
                 self._child, self._busy = None, False
                 self._changed.notify_all()
                 if code and self._next is None:
                     logger.warning("Callback %s exited with code %d", _for_log(argv), code)
-                elif code < 0:
+                elif code < 0:  # It has died of a signal.
                     logger.warning("Killed %s because it was still running at the next event", _for_log(argv))
 
     def _start(self, argv: list[str]) -> subprocess.Popen[bytes] | None:

@@ -1,4 +1,4 @@
-"""Runs the child programs of a long action, captures their output, and terminates them on request."""
+"""Runs, watches and terminates child programs (`Commands`), and builds their environment and options."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _LISTEN_SECONDS = 0.5  # the maximum delay of the displayed progress
 _ENOUGH_SECONDS = 0.1  # the maximum delay before a program is terminated because of `enough`
 _COLLECT_SECONDS = 1.0  # a killed program usually exits immediately
 _SECRET_PREFIXES = ("PATRONI_", "KUBERNETES_")
-_MISLEADING = ("PGHOSTADDR", "PGSERVICE", "PGOPTIONS", "PGTARGETSESSIONATTRS")
+_MISLEADING = ("PGHOSTADDR", "PGSERVICE", "PGOPTIONS", "PGTARGETSESSIONATTRS")  # not for the server's walreceiver
 SCRIPTS: dict[str, str] = {}
 """Variables that the daemon has removed from its own environment, because they would redirect its connections. The
 user's scripts still receive them."""
@@ -250,7 +250,7 @@ class _OutputReader:
         self._descriptor, self._hooks = stream.fileno(), hooks
         self.problem = ""
         """Why the supervisor has given up the program, or ''."""
-        self._offset, self._rest = 0, b""
+        self._offset, self._partial_line = 0, b""
         self._enough = False
         self.satisfied = False
         """True if the program was still running when `enough` accepted a line."""
@@ -258,11 +258,11 @@ class _OutputReader:
     def until_end(self, child: subprocess.Popen[bytes], timeout: float | None) -> None:
         """Wait until the program exits or a hook ends it. Raises TimeoutExpired like `Popen.wait`."""
         end = None if timeout is None else time.monotonic() + timeout
-        often = _ENOUGH_SECONDS if self._hooks.enough else _LISTEN_SECONDS
+        interval = _ENOUGH_SECONDS if self._hooks.enough else _LISTEN_SECONDS
         while True:
-            left = often if end is None else min(often, end - time.monotonic())
+            wait_seconds = interval if end is None else min(interval, end - time.monotonic())
             try:
-                child.wait(max(0.0, left))
+                child.wait(max(0.0, wait_seconds))
                 return self._read()
             except subprocess.TimeoutExpired:
                 self._read()
@@ -278,7 +278,7 @@ class _OutputReader:
     def _read(self) -> None:
         new = os.pread(self._descriptor, 1 << 20, self._offset)
         self._offset += len(new)
-        *lines, self._rest = (self._rest + new.replace(b"\r", b"\n")).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + new.replace(b"\r", b"\n")).split(b"\n")
         for line in lines:
             text = line.decode(errors="replace")
             if self._hooks.listener:

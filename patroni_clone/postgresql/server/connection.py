@@ -35,7 +35,7 @@ LONG_SESSION_OPTIONS = f"{LONG_ROLE_OPTIONS} {UNTRACKED}"
 
 _names = Names(0.0, wait_seconds=0.5)
 """A member may return with another address, so the cached addresses are used only if DNS is slow or down."""
-_SINCE = {
+_SINCE = {  # the version of libpq that introduced each connection parameter
     "passfile": 100000,
     "target_session_attrs": 100000,
     "gssencmode": 120000,
@@ -77,7 +77,7 @@ def _parse_timestamp(text: str | bytes | None, cursor: Any) -> Any:
         return text
 
 
-_TIMESTAMP = extensions.new_type((1184,), "moment", _parse_timestamp)
+_TIMESTAMP = extensions.new_type((1184,), "moment", _parse_timestamp)  # 1184 is the OID of timestamptz.
 
 
 def known_keywords(major: int, conn: Mapping[str, Any]) -> dict[str, Any]:
@@ -227,19 +227,19 @@ class Connection:
         except (_LoginFailed, psycopg2.OperationalError) as error:
             if self._peer != "server" or not (defaults := _libpq_defaults(kwargs)):
                 raise
-            first = self.login_error
+            first_error = self.login_error
             self._drop()
             try:
                 self._log_in({**kwargs, **defaults}, deadline)
-            except (_LoginFailed, psycopg2.OperationalError) as again:
-                self.login_error = first
-                text = f"{_one_line(str(error))}; with libpq's environment variables: {_one_line(str(again))}"
-                raise _LoginFailed(text, login=first) from None
+            except (_LoginFailed, psycopg2.OperationalError) as second_error:
+                self.login_error = first_error
+                text = f"{_one_line(str(error))}; with libpq's environment variables: {_one_line(str(second_error))}"
+                raise _LoginFailed(text, login=first_error) from None
 
     def _log_in(self, kwargs: Mapping[str, Any], deadline: Deadline | None) -> None:
         self._prepared, self.login_error = {}, LoginError()
-        known = known_keywords(extensions.libpq_version(), kwargs)  # psycopg2's wheels bundle their own libpq
-        self._session = psycopg2.connect(**known, async_=True)
+        supported = known_keywords(extensions.libpq_version(), kwargs)  # psycopg2's wheels bundle their own libpq
+        self._session = psycopg2.connect(**supported, async_=True)
         extensions.register_type(_TIMESTAMP, self._session)
         if self._any_encoding:
             extensions.register_type(extensions.BYTES, self._session)

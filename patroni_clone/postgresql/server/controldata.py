@@ -69,7 +69,7 @@ def read_head(data_dir: str, name: str = "pg_control") -> ControlHead:
     if len(content) < _SMALLEST_FILE:
         return ControlHead()
     identifier, version, _, state = _HEAD.unpack_from(content)
-    if not 900 <= version < 10000 or not 0 <= state < len(_STATES):
+    if not 900 <= version < 10000 or not 0 <= state < len(_STATES):  # The file is not a valid pg_control.
         return ControlHead()
     return ControlHead(str(identifier), _STATES[state])
 
@@ -126,8 +126,8 @@ def inspect(data_dir: str) -> tuple[DataDir, str]:
         return DataDir.EMPTY, ""
     except OSError as error:
         return DataDir.UNREADABLE, str(error)
-    filled = any(not entry.startswith(".") and entry != "lost+found" for entry in entries)
-    return (DataDir.PRESENT if filled else DataDir.EMPTY), ""
+    has_files = any(not entry.startswith(".") and entry != "lost+found" for entry in entries)
+    return (DataDir.PRESENT if has_files else DataDir.EMPTY), ""
 
 
 def recovery_marker(data_dir: str) -> bool:
@@ -219,7 +219,7 @@ def _record_head(settings: PgSettings, control: ControlData, timeline: int, lsn:
 def record_in_page(content: bytes, lsn: int, size: int) -> WalRecord | None:
     """Return the header of the record at `lsn` in a page of `size` bytes, or None for a wrong or incomplete page."""
     try:
-        (address,) = struct.unpack_from("=Q", content, 8)
+        (address,) = struct.unpack_from("=Q", content, 8)  # This is xlp_pageaddr.
         _, _, prev, info, manager = _RECORD.unpack_from(content, lsn % size)
     except struct.error:
         return None
@@ -265,6 +265,6 @@ def _data_end(settings: PgSettings, control: ControlData, timeline: int, checkpo
     description = record.description.lower()
     if not (description.startswith("checkpoint") and description.rstrip().endswith("shutdown")):
         return checkpoint
-    before = wal_record(settings, control, timeline, record.prev)
-    switch = before and before.rmgr == "XLOG" and before.description.strip().lower() == "switch"
-    return record.prev if switch else checkpoint
+    previous = wal_record(settings, control, timeline, record.prev)
+    is_switch = previous and previous.rmgr == "XLOG" and previous.description.strip().lower() == "switch"
+    return record.prev if is_switch else checkpoint

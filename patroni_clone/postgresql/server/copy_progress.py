@@ -57,8 +57,8 @@ class ProgressReader:
 
     def _log_sometimes(self) -> None:
         percent, now = self._progress.percent or 0, time.monotonic()
-        soon = percent - self._logged < _EVERY_PERCENT and now < self._logged_at + self._limits.progress_interval
-        if percent == self._logged or (soon and percent < 100):
+        too_soon = percent - self._logged < _EVERY_PERCENT and now < self._logged_at + self._limits.progress_interval
+        if percent == self._logged or (too_soon and percent < 100):
             return
         self._logged, self._logged_at = percent, now
         logger.info(

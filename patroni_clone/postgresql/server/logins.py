@@ -50,7 +50,7 @@ class Logins:
         user = conn.get("user")
         key = user, conn.get("host"), conn.get("port")
         last = self._refusals.get(key)
-        if last and last.role_version != (self._role_version(user) or last.role_version):
+        if last and last.role_version != (self._role_version(user) or last.role_version):  # The role was altered.
             last = None
         if last and self._clock() < last.at + last.pause:
             raise Unreachable(last.message, login=last.login)

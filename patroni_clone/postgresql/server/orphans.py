@@ -78,14 +78,14 @@ def _parent(pid: int) -> int:
 def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
     """Stop the programs that earlier daemons have left. Return why the data directory is still in use, or ''."""
     found = workers(data_dir)
-    mine = (os.getpid(), _start_ticks(os.getpid()))
-    foreign = next((w for w in found if w.daemon != mine and _start_ticks(w.daemon[0]) == w.daemon[1]), None)
+    this_daemon = (os.getpid(), _start_ticks(os.getpid()))
+    foreign = next((w for w in found if w.daemon != this_daemon and _start_ticks(w.daemon[0]) == w.daemon[1]), None)
     if foreign:
         return (
             f"{foreign.name} (pid {foreign.pid}) of another daemon (pid {foreign.daemon[0]}) is working on "
             f"{data_dir}. Stop one of the two daemons"
         )
-    orphans = [w for w in found if w.daemon != mine]
+    orphans = [w for w in found if w.daemon != this_daemon]
     if not orphans:
         return ""
     for orphan in orphans:
@@ -95,12 +95,12 @@ def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
             *(orphan.name, orphan.pid, data_dir, orphan.daemon[0]),
         )
     for number, seconds in ((signal.SIGTERM, limits.orphan_exit), (signal.SIGKILL, _KILL_SECONDS)):
-        for held in [_open_process(orphan, data_dir) for orphan in orphans]:
-            if held:
+        for process in [_open_process(orphan, data_dir) for orphan in orphans]:
+            if process:
                 with contextlib.suppress(ProcessLookupError, PermissionError):
-                    held.signal(number)
-        orphans = [o for o in orphans if (held := _open_process(o, data_dir)) and not held.wait(seconds)]
-    orphans = [w for w in workers(data_dir) if w.daemon != mine]
+                    process.signal(number)
+        orphans = [o for o in orphans if (process := _open_process(o, data_dir)) and not process.wait(seconds)]
+    orphans = [w for w in workers(data_dir) if w.daemon != this_daemon]
     return "".join(f"{w.name} (pid {w.pid}), left by an earlier daemon, cannot be terminated; " for w in orphans[:3])
 
 

@@ -56,7 +56,7 @@ def read_pid_file(data_dir: str) -> PidFile | None:
         pid = int(lines[0])
     except ValueError:
         return None
-    lines += [""] * (8 - len(lines))
+    lines += [""] * (8 - len(lines))  # The file has pid, directory, start, port, socket, address, shmem and status.
     started = float(lines[2]) if lines[2].strip().isdigit() else None
     port = int(lines[3]) if lines[3].strip().isdigit() else None
     return PidFile(pid, lines[1], started, port, lines[7].strip(), lines[4].strip())
@@ -71,8 +71,8 @@ def remove_unusable_pid_file(data_dir: str) -> None:
     path = os.path.join(data_dir, "postmaster.pid")
     with contextlib.suppress(FileNotFoundError):
         with open(path, "rb") as stream:
-            first = stream.readline().strip()
-        if not first.lstrip(b"-").isdigit() or not int(first):
+            first_line = stream.readline().strip()
+        if not first_line.lstrip(b"-").isdigit() or not int(first_line):
             logger.warning(
                 "Removing %s, because it contains no process ID (which can happen after a power failure)", path
             )
@@ -175,7 +175,7 @@ def await_ends(processes: Iterable[psutil.Process], seconds: float) -> None:
             Postmaster(process.pid).wait(max(0.0, until - time.monotonic()))
 
 
-def _is_ours(pid_file: PidFile, data_dir: str, postgres_name: str) -> bool:
+def _is_postmaster(pid_file: PidFile, data_dir: str, postgres_name: str) -> bool:
     """Return True if the pid file names this data directory's postmaster, and not a process that has reused its pid."""
     pid = abs(pid_file.pid)
     process = psutil.Process(pid)
@@ -201,7 +201,7 @@ def find(data_dir: str, postgres_name: str) -> Postmaster | None:
     if pid_file is None or not pid_file.pid:
         return None
     try:
-        if not _is_ours(pid_file, data_dir, postgres_name):
+        if not _is_postmaster(pid_file, data_dir, postgres_name):
             return None
         found = Postmaster(abs(pid_file.pid), single_user=pid_file.pid < 0)
     except (psutil.Error, OSError):
@@ -247,17 +247,17 @@ def kill_backends_in(directory: str) -> None:
     A busy backend notices the postmaster's exit only when it next waits. Until then it commits, even if another member
     has been promoted, and it prevents the next start.
     """
-    left = []
+    orphans = []
     # Only the link is read, because accessing its target could block on an unrelated file system that hangs.
     for pid in (pid for pid in all_pids() if working_directory(pid) == directory):
         with contextlib.suppress(psutil.Error, IndexError):
             process = psutil.Process(pid)
             if _BACKEND.match(process.cmdline()[0]) and working_directory(process.ppid()) != directory:
-                left.append(process)
-    if left:
-        logger.warning("Killing %d processes that have outlived the postmaster of %s", len(left), directory)
-        kill_all(left)
-        await_ends(left, _BACKEND_SECONDS)
+                orphans.append(process)
+    if orphans:
+        logger.warning("Killing %d processes that have outlived the postmaster of %s", len(orphans), directory)
+        kill_all(orphans)
+        await_ends(orphans, _BACKEND_SECONDS)
 
 
 def spawn(argv: Sequence[str], env: Mapping[str, str]) -> int:
@@ -270,7 +270,7 @@ def spawn(argv: Sequence[str], env: Mapping[str, str]) -> int:
     answer = done.stdout.strip()
     if done.returncode == 0 and answer.isdigit():
         return int(answer)
-    if answer.isdigit() and int(answer) not in (errno.ENOENT, errno.EACCES):
+    if answer.isdigit() and int(answer) not in (errno.ENOENT, errno.EACCES):  # After a failure, it is an errno.
         raise OSError(f"{argv[0]} cannot be started: {os.strerror(int(answer))}")
     raise OSError(missing_program(argv[0]))
 
@@ -282,7 +282,7 @@ class ExitWatcher:
         self._on_exit = on_exit
         self._lock = threading.Lock()
         self._watched: Postmaster | None = None
-        self._held: Postmaster | None = None  # the postmaster that the thread is waiting for
+        self._awaited: Postmaster | None = None  # the postmaster that the thread is waiting for
         self._missed = False  # a postmaster exited before the thread began to wait for it
         self._closed = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -291,11 +291,11 @@ class ExitWatcher:
     def watch(self, postmaster: Postmaster | None) -> None:
         """Watch this postmaster from now on, or none."""
         with self._lock:
-            before = self._watched
-            if before is postmaster or self._closed:
+            previous = self._watched
+            if previous is postmaster or self._closed:
                 return
             self._watched = postmaster
-            self._missed |= before is not None and before is not self._held and not before.alive
+            self._missed |= previous is not None and previous is not self._awaited and not previous.alive
             os.write(self._wake_write, b"x")
 
     def close(self) -> None:
@@ -315,7 +315,7 @@ class ExitWatcher:
 
     def _wait(self) -> None:
         with self._lock:
-            watched = self._held = self._watched
+            watched = self._awaited = self._watched
             missed, self._missed = self._missed, False
         if missed:
             self._on_exit()
@@ -328,7 +328,7 @@ class ExitWatcher:
             os.read(self._wake_read, 4096)
         if watched and not watched.alive:
             with self._lock:
-                self._held = None
+                self._awaited = None
                 if self._watched is watched:
                     self._watched = None
             self._on_exit()  # even if another thread noticed the exit first and ended the watch

@@ -20,12 +20,12 @@ from ...system.polling import wait_until
 STARTUP_TITLE = re.compile(r"postgres: (?:.*: )?startup\b")
 WALRECEIVER_TITLE = re.compile(r"postgres: (?:.*: )?wal ?receiver\b")
 _CHECKPOINTER = re.compile(r"postgres: (.*: )?checkpointer( process)?\s*$")
-_SENDS = re.compile(r" streaming [0-9A-F]+/[0-9A-F]+$")
+_STREAMING_TITLE = re.compile(r" streaming [0-9A-F]+/[0-9A-F]+$")
 _SIGKILL = 1 << (signal.SIGKILL - 1)
 _PENDING = re.compile(r"^(?:SigPnd|ShdPnd):\s*([0-9a-f]+)$", re.MULTILINE)
-_NUMBERS = re.compile(r"^NSpid:\s*\d+\s+\d", re.MULTILINE)
+_IN_PID_NAMESPACE = re.compile(r"^NSpid:\s*\d+\s+\d", re.MULTILINE)
 _STATE = re.compile(r"^State:\s*(\S)", re.MULTILINE)
-_STILL_SECONDS = 1.0  # SIGSTOP takes effect when the process next returns from the kernel
+_STOP_SECONDS = 1.0  # SIGSTOP takes effect when the process next returns from the kernel
 _ROUNDS = 20
 
 
@@ -94,8 +94,8 @@ def checkpointer(postmaster: int) -> int | None:
 
 def send(process: Process, number: signal.Signals) -> bool:
     """Signal the process, unless its pid has been reused. Return False if it has exited or may not be signalled."""
-    now = read(process.pid)
-    if now is None or now.started != process.started:
+    current = read(process.pid)
+    if current is None or current.started != process.started:
         return False
     try:
         os.kill(process.pid, number)
@@ -110,17 +110,17 @@ def freeze(postmaster: int, spared: Collection[int]) -> Mapping[int, Process] | 
     The postmaster goes first, so that it starts no new children. Exempt are those in `spared`, and walsenders, which
     acknowledge no commit to a client. If a process does not stop, all are resumed and the result is None.
     """
-    first = read(postmaster)
-    if first is None or not send(first, signal.SIGSTOP):
+    parent = read(postmaster)
+    if parent is None or not send(parent, signal.SIGSTOP):
         return None
-    stopped = {postmaster: first}
-    for _ in range(_ROUNDS):
+    stopped = {postmaster: parent}
+    for _ in range(_ROUNDS):  # Repeat until no new child has appeared.
         new = [p for p in children(postmaster) if p.pid not in stopped and p.state not in "ZX" and p.pid not in spared]
-        new = [p for p in new if not _SENDS.search(title(p.pid))]
+        new = [p for p in new if not _STREAMING_TITLE.search(title(p.pid))]
         if not new:
             break
         stopped |= {process.pid: process for process in new if send(process, signal.SIGSTOP)}
-    if not wait_until(lambda: all(map(_is_stopped, stopped.values())), _STILL_SECONDS, 0.002):
+    if not wait_until(lambda: all(map(_is_stopped, stopped.values())), _STOP_SECONDS, 0.002):
         thaw(stopped)
         return None
     return stopped
@@ -128,8 +128,8 @@ def freeze(postmaster: int, spared: Collection[int]) -> Mapping[int, Process] | 
 
 def _is_stopped(process: Process) -> bool:
     """Return True if the process cannot run. In state D it waits for a disk, and stops before it runs any more code."""
-    now = read(process.pid)
-    return now is None or now.state in "TtDZX"
+    current = read(process.pid)
+    return current is None or current.state in "TtDZX"
 
 
 def thaw(stopped: Mapping[int, Process]) -> None:
@@ -148,7 +148,7 @@ def server_processes(directory: str, programs: Collection[str]) -> list[int]:
             continue
         with contextlib.suppress(OSError):
             program = os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(" (deleted)")
-            if program in programs and not _NUMBERS.search(_status(pid)):
+            if program in programs and not _IN_PID_NAMESPACE.search(_status(pid)):
                 found.append(pid)
     return found
 

@@ -60,14 +60,14 @@ class ServerRuntime:
     """True while pg_upgrade or a restore works on the data directory. The daemon must not adopt their servers."""
     progress: Progress | None = None
     # -- owned by `facade`
-    waiver = Waiver.NONE
+    waiver = Waiver.NONE  # whether the server may do without the archive, because it has every commit
     # -- owned by `provisioning`; `monitor` also fills it in if the volume is mounted late
-    unfinished: Unfinished | None = None
+    unfinished: Unfinished | None = None  # what remains of an incomplete clone or bootstrap
     # -- owned by `copies.bootstrap`
     bootstrapping = False
     """True while a new cluster is incomplete. No callback runs meanwhile."""
     # -- owned by `lifecycle.start`
-    pending_callback: Action | None = None
+    pending_callback: Action | None = None  # It runs when the starting server accepts connections.
     # -- owned by `lifecycle.promote`
     promoted: Postmaster | None = None
     """The last postmaster whose promotion has begun."""
@@ -92,21 +92,21 @@ class ServerRuntime:
         self._state, self._since = PgState.STOPPED, time.monotonic()
         self._role = Role.UNINITIALIZED
         self._postmaster: Postmaster | None = None
-        self._before_stop: Postmaster | None = None
+        self._before_stop: Postmaster | None = None  # the last postmaster for which before_stop has run
         self._watcher = ExitWatcher(on_exit)
-        self._address = settings
+        self._address = settings  # the settings with which the running server was started
         self._real_data_dir = os.path.realpath(settings.data_dir)
         self._known_major = 0
-        self._major_of: Postmaster | None = None
+        self._major_of: Postmaster | None = None  # the postmaster for which `_known_major` is valid
         self._known_port: tuple[int, int] = (0, 0)  # pid of the postmaster, and its port
-        self._abandoned: Postmaster | None = None
+        self._abandoned: Postmaster | None = None  # a killed postmaster that waits for its disk; see `abandon`
         self.remarks = Remarks()
         self.inventory = Inventory(settings.name)
         self.wal_budget = WalBudget(lambda: self.settings.limits.saving_wal)
         self.callbacks = Callbacks(lambda: self.settings.callbacks, settings.scope, self.remarks)
         self.commands = Commands()
-        self.heartbeat = Connection(self.conn_kwargs, "Patroni heartbeat")
-        self.restapi = Connection(self.conn_kwargs, "Patroni restapi")
+        self.heartbeat = Connection(self.conn_kwargs, "Patroni heartbeat")  # the loop's session
+        self.restapi = Connection(self.conn_kwargs, "Patroni restapi")  # the session of the other threads
         self.crashes: deque[float] = deque(maxlen=_CRASHES)
         """The Unix times at which the server exited unexpectedly, or failed to start as the leader."""
         self.storing_wal = threading.Lock()

@@ -123,7 +123,7 @@ def reload_pending(major: int) -> str:
     )
 
 
-_NOT_PUBLISHED = {
+_NOT_PUBLISHED = {  # constants that replace the columns which GET /patroni does not show
     "reload_pending": "false",
     "control_timeline": "0",
     "synchronous_commit": "''",
@@ -263,7 +263,7 @@ class StatusRow(Struct, frozen=True, dict=True):
             receiver_slot=receiver.get("slot_name"),
             synchronous_commit=self.synchronous_commit,
             synchronous_standby_names=self.synchronous_standby_names,
-            deaf=bool(self.reload_pending),
+            deaf=bool(self.reload_pending),  # True while the checkpointer cannot process a reload
             walsenders=self._senders,
             slots=MappingProxyType({row["name"]: SlotInfo(**row) for row in _rows(self.slots)}),
         )

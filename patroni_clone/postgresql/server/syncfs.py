@@ -61,10 +61,10 @@ def _has_other_links(data_dir: str) -> bool:
 def _is_reliable(kernel: str, mounts: Mapping[str, str], directories: list[str]) -> bool:
     """Return True if syncfs() on these directories reaches all their files, and reports write errors."""
     if [int(number) for number in re.findall(r"\d+", kernel)[:2]] < [5, 8]:
-        return False
+        return False  # Before Linux 5.8, syncfs() does not report write errors.
     for directory in directories:
-        holder = _mount_point(directory, mounts)
-        if holder is None or mounts[holder].startswith(_REMOTE_CACHES):
+        mount = _mount_point(directory, mounts)
+        if mount is None or mounts[mount].startswith(_REMOTE_CACHES):
             return False
         if any(path.startswith(f"{directory}/") and path not in directories for path in mounts):
             return False

@@ -37,7 +37,7 @@ class _Backlog(NamedTuple):
     unsent: int
 
 
-_known: dict[int, tuple[_Connection, ...]] = {}
+_connections: dict[int, tuple[_Connection, ...]] = {}
 """Caches the connections of each process. Walsenders and walreceivers keep the same ones for their lifetime."""
 
 
@@ -58,13 +58,13 @@ def has_unsent_data(pid: int) -> bool:
 
 def _backlogs(pid: int) -> list[_Backlog]:
     with contextlib.suppress(OSError):
-        known = _known.get(pid)
+        known = _connections.get(pid)
         if known:
             return list(map(_query_kernel, known))
     found = _scan_connections(pid)
-    if len(_known) >= _MOST_KNOWN:
-        _known.clear()
-    _known[pid] = tuple(found)
+    if len(_connections) >= _MOST_KNOWN:
+        _connections.clear()
+    _connections[pid] = tuple(found)
     return list(found.values())
 
 

@@ -50,13 +50,13 @@ def usable_space(settings: PgSettings, directory: Path, max_wal_size: str, plann
     try:
         existing = directory if directory.exists() else directory.parent
         free = shutil.disk_usage(existing).free
-        own, data, wal = (os.stat(path).st_dev for path in (existing, settings.data_dir, settings.wal_dir))
+        device, data, wal = (os.stat(path).st_dev for path in (existing, settings.data_dir, settings.wal_dir))
     except OSError:
         return 0
     if not free:
         return math.inf  # Some writable file systems report 0. One that is really full refuses the copy.
-    for_wal = 2 * (parse_int(max_wal_size) or _DEFAULT_MAX_WAL_MB) << 20 if own in (data, wal) else 0
-    return free - max(for_wal, _SPARE_BYTES) - (planned if own == data else 0)
+    kept_free = 2 * (parse_int(max_wal_size) or _DEFAULT_MAX_WAL_MB) << 20 if device in (data, wal) else 0
+    return free - max(kept_free, _SPARE_BYTES) - (planned if device == data else 0)
 
 
 class WalBudget:
@@ -87,10 +87,10 @@ class WalBudget:
 
     def _measure(self) -> bool:
         """Add the time since the last measurement if commits wait, and return whether they do."""
-        before, self._measured_at = self._measured_at, time.monotonic()
+        previous, self._measured_at = self._measured_at, time.monotonic()
         waiting = self.commits_wait()
         if waiting:
-            self._spent += self._measured_at - before
+            self._spent += self._measured_at - previous
         return waiting
 
     def copy(
@@ -100,7 +100,7 @@ class WalBudget:
 
         The copies of an earlier attempt cost nothing. After an error, the new copies are removed, because they may have
         filled the disk. With `link`, hard links are tried first."""
-        made: list[Path] = []
+        created: list[Path] = []
         missing = [file for file in files if not _is_saved(file, directory)]
         unsaved, last_duration = Unsaved(), 0.0
         try:
@@ -114,13 +114,13 @@ class WalBudget:
                         unsaved = Unsaved(missing[index:], "commits may be waiting for this member")
                         break
                     began, target = time.monotonic(), directory / file.name
-                    made += [_temporary(target)] if target.exists() else [_temporary(target), target]
+                    created += [_temporary(target)] if target.exists() else [_temporary(target), target]
                     _copy_file(file, target, link=link)
                     last_duration = time.monotonic() - began
                 fsync_directory(str(directory))
                 fsync_directory(str(directory.parent))
         except OSError as error:
-            for path in made:
+            for path in created:
                 with suppress(OSError):
                     path.unlink()
             return Unsaved(missing, error.strerror or str(error))
