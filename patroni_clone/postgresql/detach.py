@@ -23,7 +23,7 @@ _CONNECTION = "SELECT conninfo FROM pg_catalog.pg_stat_get_wal_receiver()"
 
 
 def detach(follower: Follower, upstream: Upstream | None, *, may_stop: bool) -> ServerSnapshot | None:
-    """See `Server.detach`."""
+    """Disconnect by a reload, or else stop the server if `may_stop`. Return its status, or None after a failure."""
     if follower.change(upstream, Role.REPLICA) is RecoveryChange.RESTART:
         if upstream is not None:
             return None  # the loop restarts the server, and asks again afterwards
@@ -64,14 +64,14 @@ def _redirect(follower: Follower, upstream: Upstream | None) -> bool:
 def _stop(follower: Follower) -> ServerSnapshot | None:
     """Stop the server and return its last status. It receives no WAL after that status was read."""
     runtime = follower.runtime
-    held = [*runtime.children(processes.STARTUP_TITLE), *runtime.children(processes.WALRECEIVER_TITLE)]
+    suspended = [*runtime.children(processes.STARTUP_TITLE), *runtime.children(processes.WALRECEIVER_TITLE)]
     snapshot = ServerSnapshot()
     try:
-        for process in held:
+        for process in suspended:
             processes.send(process, signal.SIGSTOP)
         snapshot = follower.monitor.live_status(published=True)
     finally:
-        for process in held:
+        for process in suspended:
             processes.send(process, signal.SIGKILL if snapshot.in_recovery else signal.SIGCONT)
     if not snapshot.in_recovery:
         return None

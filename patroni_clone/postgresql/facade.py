@@ -89,7 +89,9 @@ class Postgresql:
     * `on_change` is called after each change of state or role, in the thread that made the change.
     * `on_stream` is called when a disconnected standby is streaming again.
     * `place_of` returns where the user has set a parameter, for messages.
-    """
+
+    `runtime` holds the state that all modules share. A *remark* is a message for the operator that stays published
+    until its topic is put again; `remarks.put(topic)` without a text removes it."""
 
     def __init__(
         self,
@@ -129,7 +131,7 @@ class Postgresql:
         )
         self._installed = InstalledVersion(lambda: self.settings.program("postgres"), settings.limits)
         self._libraries = LibraryCheck(self.runtime, self._installed, on_change)
-        self._last, self._control = ServerSnapshot(), ControlData()
+        self._last, self._last_control = ServerSnapshot(), ControlData()
         self._logged_warnings: set[str] = set()
         self._options: tuple[PgSettings, ServerOptions] | None = None
         self.restart_refusal = ""
@@ -178,7 +180,7 @@ class Postgresql:
             text = f"The daemon cannot log in to PostgreSQL. {advice}: {seen.error}"
             login = RefusedLogin("superuser", seen.error, text, cause=error.cause)
         remarks.put_login("login", login)
-        if seen.in_recovery is False or seen.receiving:
+        if seen.in_recovery is False or seen.receiving:  # The server works, so earlier failures no longer matter.
             self._follower.login.check(None)
             for topic in ("data directory", "clone", "rewind"):
                 remarks.put(topic)
@@ -187,15 +189,15 @@ class Postgresql:
         withdraw_remark(self.runtime, seen)
         too_low = "" if self.runtime.bootstrapping else ", ".join(seen.limits_too_low)
         remarks.put("limits", too_low and f"WAL replay is paused until a restart of PostgreSQL raises {too_low}")
-        waiting = self._bootstrapper.waits_for(seen) if self.runtime.bootstrapping else ""
-        if remarks.put("bootstrap", waiting) and waiting:
-            logger.warning("%s", waiting)
+        instruction = self._bootstrapper.waits_for(seen) if self.runtime.bootstrapping else ""
+        if remarks.put("bootstrap", instruction) and instruction:
+            logger.warning("%s", instruction)
 
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
         seen, limit = self._monitor.live_status(published=published), self.settings.limits.needless_restore_command
-        waits = seen.starting or (seen.replaying and restore_commands.command_seconds(self.runtime) >= limit)
-        commits = stored_commit_end(self.settings) if waits and not self.runtime.disk_silent() else 0
-        return replace(seen, installed_version=self._installed.now(), stored_commit_end=commits)
+        is_recovering = seen.starting or (seen.replaying and restore_commands.command_seconds(self.runtime) >= limit)
+        commit_end = stored_commit_end(self.settings) if is_recovering and not self.runtime.disk_silent() else 0
+        return replace(seen, installed_version=self._installed.now(), stored_commit_end=commit_end)
 
     def conn_url(self) -> str:
         """Return the URL at which other members reach the server. A change of `listen` counts after a restart."""
@@ -216,10 +218,10 @@ class Postgresql:
         return self.runtime.state, self.runtime.role
 
     def options(self) -> ServerOptions:
-        settings, known = self.settings, self._options
-        if known is None or known[0] is not settings:
-            known = self._options = settings, _options(settings)
-        return known[1]
+        settings, cached = self.settings, self._options
+        if cached is None or cached[0] is not settings:
+            cached = self._options = settings, _options(settings)
+        return cached[1]
 
     def control_data(self) -> ControlData:
         return self._monitor.control_data()
@@ -234,13 +236,13 @@ class Postgresql:
 
     def set_role(self, role: Role) -> None:
         """Set the role. A failed primary that is demoted runs on_role_change, which releases its virtual address."""
-        old, section = self.runtime.role, self.runtime.config_role
+        former, section = self.runtime.role, self.runtime.config_role
         self.runtime.set_role(role)
-        demoted = role in (Role.DEMOTED, Role.UNINITIALIZED) and old in (Role.PRIMARY, Role.STANDBY_LEADER)
+        demoted = role in (Role.DEMOTED, Role.UNINITIALIZED) and former in (Role.PRIMARY, Role.STANDBY_LEADER)
         if demoted and self.runtime.state in FAILED_STATES:
             # Normally the start as a standby reports `replica` next, but no start follows without pg_control.
-            final = role is Role.DEMOTED and not self.control_data().system_identifier
-            self.runtime.fire("on_role_change", Role.REPLICA if final else None)
+            no_start_follows = role is Role.DEMOTED and not self.control_data().system_identifier
+            self.runtime.fire("on_role_change", Role.REPLICA if no_start_follows else None)
         if self.runtime.config_role != section and self.runtime.state is PgState.RUNNING and self._depends_on_role():
             self.configuration.apply()
 
@@ -263,17 +265,17 @@ class Postgresql:
         With `force` (SIGHUP), all files are written even if nothing has changed. Raises ValueError if the configuration
         is unusable; the old one then stays in effect.
         """
-        before = self.settings.data_dir
+        old_data_dir = self.settings.data_dir
         try:
             settings = PgSettings.read(config, dynamic, timing, self.settings.limits)
         except ValueError as error:
             self.runtime.remarks.put("reload", f"The PostgreSQL configuration was not applied: {error}")
             raise
         self.runtime.settings = self._features.adjust_settings(settings)
-        if self.settings.data_dir != before:
+        if self.settings.data_dir != old_data_dir:
             self._slots.managed = ManagedSlots(self.settings.data_dir)
         if force:
-            self._slots.gaps = {}
+            self._slots.gaps = {}  # A reload is how the operator acknowledges a recreated slot.
         self.configuration.settings_changed()
         locked_out = bool(self.runtime.remarks.get("login")) and not self.configuration.trusting
         if self.runtime.state is PgState.RUNNING and (locked_out or not self.runtime.bootstrapping):
@@ -316,7 +318,7 @@ class Postgresql:
     ) -> bool:
         cleared = self._provisioner.clear_data_directory(keep, source=source, reusable=reusable, disposal=disposal)
         if cleared:
-            self._control = ControlData()
+            self._last_control = ControlData()
         return cleared
 
     def move_data_directory_aside(self) -> None:
@@ -372,8 +374,8 @@ class Postgresql:
         if role in PRIMARY_ROLES:
             return self._follower.restart(Role.PRIMARY, wanted=None, timeout=timeout, task=task)
         upstream = self._follower.upstream
-        known = None if upstream else self.configuration.recovery or recovery.last_written(self.settings)
-        wanted = known or recovery.recovery_settings(self.settings, upstream, str(role), self.runtime.major)
+        last_used = None if upstream else self.configuration.recovery or recovery.last_written(self.settings)
+        wanted = last_used or recovery.recovery_settings(self.settings, upstream, str(role), self.runtime.major)
         return self._follower.restart(role, wanted, timeout, task)
 
     def _restart_standby(self, between: Callable[[], None], task: CriticalTask | None) -> StartResult:
@@ -388,9 +390,9 @@ class Postgresql:
         timeout: float | None = None,
         task: CriticalTask | None = None,
     ) -> StartResult:
-        section = self.runtime.config_role
+        old_section = self.runtime.config_role
         result = self._follower.follow(upstream, role, timeout, task)
-        if self.runtime.config_role != section and result is StartResult.UP and self._depends_on_role():
+        if self.runtime.config_role != old_section and result is StartResult.UP and self._depends_on_role():
             self.configuration.apply()  # a change of role alone has not rewritten any file
         return result
 
@@ -425,7 +427,7 @@ class Postgresql:
         if self.runtime.commands.cancelled:
             timelines.release(self.settings.wal_dir)
             return False
-        section = self.runtime.config_role
+        old_section = self.runtime.config_role
         attempt = PromotionAttempt(self.configuration, self._last, self._starter.recovery_error)
         spare_wal = held_open(self.settings, lambda: self.runtime.role is Role.PROMOTED)
         with self._logical_slots.halted(), self.configuration.promotion(), spare_wal:
@@ -433,7 +435,7 @@ class Postgresql:
             promoted = promotion.promote(self.runtime, wait_seconds, task, attempt)
         if not promoted:
             timelines.release(self.settings.wal_dir)
-        if self.runtime.config_role != section and self._depends_on_role():
+        if self.runtime.config_role != old_section and self._depends_on_role():
             self.configuration.outdated = True  # the next observation applies them, so that clients need not wait
         return promoted
 
@@ -493,8 +495,8 @@ class Postgresql:
     def rewind_support(self) -> RewindSupport:
         """Return whether pg_rewind is usable, judging by the last pg_control that could be read."""
         control = self._monitor.control_settings() if self._last.receiving else self.control_data()
-        self._control = control if control.labels else self._control
-        return rewind_support(self.settings, self._control)
+        self._last_control = control if control.labels else self._last_control
+        return rewind_support(self.settings, self._last_control)
 
     def local_position(self) -> LocalPosition | None:
         # The server may have stopped since the last observation.

@@ -53,8 +53,8 @@ class Follower:
         self.upstream: Upstream | None = None
         self.cluster_wal: ClusterWal | None = None
         self._timeline = 0  # the target timeline of the running standby; 0 means the latest
-        self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None
-        self._as_wanted: tuple[Any, ...] | None = None
+        self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None  # the `_files_key`, and its settings
+        self._unchanged_inputs: tuple[Any, ...] | None = None
         """The inputs of the last comparison, if it found nothing to change."""
         self.login = ReplicationLogin(runtime)
 
@@ -70,10 +70,10 @@ class Follower:
         if self.monitor.incomplete_record is not None and self.monitor.incomplete_record.repairable:
             return RecoveryChange.RESTART
         files, receiver = self._files_key(), self.monitor.receiver
-        followed = upstream and replace(upstream, position=0)
-        given = (files, receiver, followed, role, runtime.settings, self._timeline)
+        followed = upstream and replace(upstream, position=0)  # Its position changes constantly, and is no setting.
+        inputs = (files, receiver, followed, role, runtime.settings, self._timeline)
         self.login.check(None if receiver and receiver.conninfo else upstream)
-        if given == self._as_wanted:
+        if inputs == self._unchanged_inputs:
             return RecoveryChange.NONE
         wanted = recovery.recovery_settings(runtime.settings, upstream, str(role), major)
         if primary_slots.has_stale_conflict_slot(runtime.settings.data_dir, major, wanted):
@@ -87,8 +87,8 @@ class Follower:
         )
         if change is RecoveryChange.NONE:
             runtime.remarks.put("password file")
-        certain = receiver is not None and not self._timeline and self._rows is not None and self._rows[0] == files
-        self._as_wanted = given if certain and change is RecoveryChange.NONE else None
+        may_cache = receiver is not None and not self._timeline and self._rows is not None and self._rows[0] == files
+        self._unchanged_inputs = inputs if may_cache and change is RecoveryChange.NONE else None
         return change
 
     def _running_rows(self, major: int, key: tuple[Any, ...]) -> Sequence[SettingRow]:
@@ -125,7 +125,7 @@ class Follower:
     def follow(
         self, upstream: Upstream | None, role: Role, timeout: float | None, task: CriticalTask | None
     ) -> StartResult:
-        """See `Server.follow`."""
+        """Write the recovery settings for `upstream`, and start, reload or restart the server as they require."""
         runtime = self.runtime
         major = runtime.major
         if not major:
@@ -157,7 +157,7 @@ class Follower:
     def _role_changes(self, role: Role) -> bool:
         """Return True if the callback is on_role_change instead of on_start, on_restart or on_reload."""
         old = self.runtime.role
-        if not self.runtime.callbacks.fired:
+        if not self.runtime.callbacks.fired:  # The first callback of a daemon is never on_role_change.
             return False
         return old in (Role.PRIMARY, Role.PROMOTED, Role.DEMOTED) or {old, role} == {Role.REPLICA, Role.STANDBY_LEADER}
 
@@ -179,28 +179,28 @@ class Follower:
 
         self.runtime.remarks.put(foreign_history.TOPIC)
         restores = bool(wanted and wanted.get("restore_command"))
-        own = self._timeline_to_keep() if restores else 0
-        result = start(own)
+        cluster_timeline = self._timeline_to_keep() if restores else 0
+        result = start(cluster_timeline)
         failed = result is StartResult.FAILED and self.runtime.state is PgState.START_FAILED
-        kept = self.upstream is not None and self.upstream.kept_timeline
-        if own or not failed or not wanted or not (kept or restores):
+        has_kept_timeline = self.upstream is not None and self.upstream.kept_timeline
+        if cluster_timeline or not failed or not wanted or not (has_kept_timeline or restores):
             return result
-        if own := self._timeline_to_keep():
-            return start(own)
-        found = self._timeline_of(self.upstream)
-        if not found:
+        if cluster_timeline := self._timeline_to_keep():  # The failed start may have fetched a foreign history file.
+            return start(cluster_timeline)
+        upstream_timeline = self._timeline_of(self.upstream)
+        if not upstream_timeline:
             foreign_history.report_refused(self.runtime, self.monitor.control_data())
         # PostgreSQL keeps the history file of the timeline that it has tried. Only a newer timeline can be to blame.
-        if not 0 < found < timelines.newest_history(self.runtime.settings.wal_dir):
+        if not 0 < upstream_timeline < timelines.newest_history(self.runtime.settings.wal_dir):
             return result
-        if kept:
-            logger.info("Restarting on timeline %d, which has commits that the remote primary lacks", found)
+        if has_kept_timeline:
+            logger.info("Restarting on timeline %d, which has commits that the remote primary lacks", upstream_timeline)
         else:
             logger.info(
                 "Restarting on the leader's timeline %d, because the archive may hold an unrelated newer timeline",
-                found,
+                upstream_timeline,
             )
-        return start(found)
+        return start(upstream_timeline)
 
     def _timeline_to_keep(self) -> int:
         wal = self.cluster_wal
@@ -228,6 +228,7 @@ class Follower:
         task: CriticalTask | None,
         role_change: bool,
     ) -> StartResult:
+        """Give a running standby its new settings by a reload or a restart, if either is needed."""
         runtime = self.runtime
         change = self.change(upstream, role)
         found = self.monitor.incomplete_record

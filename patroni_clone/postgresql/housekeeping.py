@@ -58,18 +58,18 @@ class Housekeeper:
                 self._archive_gap.again()
 
     def _watch_directories(self, deadline: Deadline) -> None:
-        removable = True  # A failed removal is repeated only in the next period, so that it does not flood the log.
+        may_remove = True  # A failed removal is repeated only in the next period, so that it does not flood the log.
         while not deadline.passed:
             if self._runtime.state is PgState.RUNNING and not self._runtime.disk_silent():
                 record_tablespaces(self._runtime.settings.data_dir)
             self._backlog.check()
             self._runtime.remarks.put("archive gap", gap_remark(self._runtime.settings))
             self._runtime.inventory.kept = kept = self._listing.read(self._runtime.settings)
-            watched = removable and any(each.expendable for each in kept)
-            if self._closed.wait(_SPACE_SECONDS if watched else _LISTING_SECONDS):
+            may_need_space = may_remove and any(each.expendable for each in kept)
+            if self._closed.wait(_SPACE_SECONDS if may_need_space else _LISTING_SECONDS):
                 return
-            if removable:
-                removable = self._keeper().relieve_disks(cloning=self._runtime.state is PgState.CREATING_REPLICA)
+            if may_remove:
+                may_remove = self._keeper().relieve_disks(cloning=self._runtime.state is PgState.CREATING_REPLICA)
 
     def _keeper(self) -> Keeper:
         return Keeper(self._runtime.settings, inventory=self._runtime.inventory)

@@ -94,12 +94,12 @@ class Monitor:
         self._stopping = False  # from the pid file, which is read before the query so that an answer is newer
         self._acting = 0  # the number of running actions; see `acting`
         self._lock = threading.Lock()
-        self._adopting = False
+        self._adopting = False  # True from `adopt` until the adopted server has answered a query
         self._timelines = TimelineTracker(runtime, self._pid)
         self._version = 0
         self._redo_lsn = 0  # from the last observation
         self._archiving = False  # from the last observation
-        self._at_end = _Position()  # the WAL has no complete record after it
+        self._wal_end = _Position()  # the WAL has no complete record after it
         self._replayed = _Position()  # from the last observation
         self._control: _ControlFile | None = None
         self._identifier = _Identifier()
@@ -130,13 +130,13 @@ class Monitor:
     # -- the loop's view
 
     def observe(self) -> ServerSnapshot:
-        """See `Server.observe`."""
+        """Return the loop's snapshot of the server. Outside an action, this also updates the runtime's state."""
         snapshot = self._observe()
         if snapshot.postmaster_alive and snapshot.role in (Role.REPLICA, Role.STANDBY_LEADER):
             streaming = snapshot.replication_state == "streaming"
             self.replication.restore_watch.check(self.configuration.recovery or {}, streaming=streaming)
-        unexamined = snapshot.running or (snapshot.control is None and snapshot.data_dir is DataDir.PRESENT)
-        if unexamined and not snapshot.postmaster_alive and not self._acting:
+        seemed_alive = snapshot.running or (snapshot.control is None and snapshot.data_dir is DataDir.PRESENT)
+        if seemed_alive and not snapshot.postmaster_alive and not self._acting:
             snapshot = replace(self._observe(), error=snapshot.error)  # The postmaster exited during the observation.
         if snapshot.starting and snapshot.role is Role.PRIMARY and snapshot.postmaster_alive and not self._acting:
             snapshot = replace(snapshot, control=self.control_data())  # It shows whether this is a crash recovery.
@@ -151,8 +151,8 @@ class Monitor:
 
     def _warn_if_down(self, snapshot: ServerSnapshot) -> None:
         """Log the warning on which Patroni's users alert, once for each failure and if the daemon finds it stopped."""
-        before, self._seen_state_since = self._seen_state_since, snapshot.state_since
-        is_new = before is None or (before != snapshot.state_since and snapshot.state in FAILED_STATES)
+        previous_since, self._seen_state_since = self._seen_state_since, snapshot.state_since
+        is_new = previous_since is None or (previous_since != snapshot.state_since and snapshot.state in FAILED_STATES)
         if is_new and not snapshot.postmaster_alive and snapshot.data_dir is DataDir.PRESENT:
             logger.warning("Postgresql is not running.")
 
@@ -192,28 +192,28 @@ class Monitor:
             Receiver(row.receiving.get("conninfo"), row.receiving.get("slot_name")) if row.in_recovery else None
         )
         self._commit_settings.refresh(synchronous_primary=not row.in_recovery and bool(row.synchronous_standby_names))
-        filled = row.fill(self._facts(inspect=False))
-        self._timelines.note_primary(None if row.in_recovery else filled.timeline)
+        observed = row.fill(self._facts(inspect=False))
+        self._timelines.note_primary(None if row.in_recovery else observed.timeline)
         if self._adopting:
             self._finish_adoption(row)
-            filled = replace(filled, role=self.runtime.role)
+            observed = replace(observed, role=self.runtime.role)
         elif self.configuration.outdated and not self._acting and not self.runtime.bootstrapping:
             self.configuration.apply()
-            filled = replace(filled, pending_restart=self.runtime.pending_restart)
-        self.replication.seen(filled, row.receiving)
+            observed = replace(observed, pending_restart=self.runtime.pending_restart)
+        self.replication.seen(observed, row.receiving)
         if not self._acting and not self.runtime.restapi.backend_pid:
             try_start_thread("rest session", self._run_startup_checks)  # Otherwise the first request opens it.
         if self._collations.mismatch(standby=row.in_recovery and not self._acting):
-            filled = replace(filled, collation_mismatch=True)
-        if filled.replay_paused:
-            filled = replace(filled, limits_too_low=self._limits_too_low(deadline))
-        self.incomplete_record = self._find_incomplete_record(filled)
-        self._detect_wal_end(filled)
-        filled = self._with_replay(self._with_wal_end(filled))
-        waiting = filled.replay_blocked or filled.replay_paused or filled.replay_delayed
-        self._replay_meter.sample(time.monotonic(), filled.replay_lsn, filled.receive_lsn, waiting=waiting)
+            observed = replace(observed, collation_mismatch=True)
+        if observed.replay_paused:
+            observed = replace(observed, limits_too_low=self._limits_too_low(deadline))
+        self.incomplete_record = self._find_incomplete_record(observed)
+        self._detect_wal_end(observed)
+        observed = self._with_replay(self._with_wal_end(observed))
+        replay_waits = observed.replay_blocked or observed.replay_paused or observed.replay_delayed
+        self._replay_meter.sample(time.monotonic(), observed.replay_lsn, observed.receive_lsn, waiting=replay_waits)
         return self._timelines.with_start(
-            self._timelines.with_timeline(_without_false_position(filled, self.incomplete_record), deadline)
+            self._timelines.with_timeline(_without_false_position(observed, self.incomplete_record), deadline)
         )
 
     def _limits_too_low(self, deadline: Deadline) -> tuple[str, ...]:
@@ -230,16 +230,16 @@ class Monitor:
 
         The server shows that by sleeping between attempts to get more, but with a slow restore_command it never
         sleeps."""
-        here, before = _Position(self._pid(), snapshot.replay_lsn), self._replayed
+        here, previous = _Position(self._pid(), snapshot.replay_lsn), self._replayed
         self._replayed = here
-        if not snapshot.replaying or here != before or here.pid == self._at_end.pid or self.runtime.disk_silent():
+        if not snapshot.replaying or here != previous or here.pid == self._wal_end.pid or self.runtime.disk_silent():
             return
         if replayed_all(self.runtime.settings, snapshot.replay_lsn, self.runtime.query_seconds):
-            self._at_end = here
+            self._wal_end = here
 
     def _with_wal_end(self, snapshot: ServerSnapshot) -> ServerSnapshot:
         """Clear `replaying` once a standby has reached the end of its own WAL. Any more WAL comes from the archive."""
-        reached = snapshot.replaying and self._at_end.pid == self._pid()
+        reached = snapshot.replaying and self._wal_end.pid == self._pid()
         return replace(snapshot, replaying=False) if reached else snapshot
 
     def _with_replay(self, snapshot: ServerSnapshot) -> ServerSnapshot:
@@ -276,14 +276,14 @@ class Monitor:
                 f"SELECT pg_catalog.set_config('lc_monetary', '{text}', true)", timeout=self.runtime.query_seconds
             )
         except QueryError as error:
-            return "lc_monetary" not in str(error)
+            return "lc_monetary" not in str(error)  # Only an error about the parameter shows a missing locale.
         return True
 
     def _detect_state_change(self) -> None:
         """Detect that the server has become ready, has exited, or was started outside the daemon.
 
         An action may begin meanwhile. The state that it sets is newer than these findings, and must stay."""
-        runtime, seen = self.runtime, self.runtime.state_and_since()
+        runtime, state_and_since = self.runtime, self.runtime.state_and_since()
         if self._acting:
             return
         if runtime.postmaster() is None:
@@ -293,11 +293,11 @@ class Monitor:
                 runtime.set_role(Role.DEMOTED, only_from=Role.PRIMARY)
             if runtime.starting and not runtime.killed:
                 self.starter.check_ready()
-            elif seen[0] in _UP:
-                note_exit(runtime, seen, self.control_data)
+            elif state_and_since[0] in _UP:  # The server was up, and no action has stopped it.
+                note_exit(runtime, state_and_since, self.control_data)
             return
-        if seen[0] not in _UP and seen == runtime.state_and_since():
-            self.adopt()
+        if state_and_since[0] not in _UP and state_and_since == runtime.state_and_since():
+            self.adopt()  # A server is running although the state shows none.
         self.starter.check_ready()
 
     def adopt(self) -> None:
@@ -336,16 +336,16 @@ class Monitor:
             if appeared and not (self._acting or runtime.bootstrapping):
                 # A volume that is mounted late also brings the notes beside the data directory.
                 runtime.unfinished = runtime.unfinished or unfinished.find_leftover(runtime.settings.data_dir)
-        (where, error), known = self._directory, self._identifier.value
-        if runtime.unfinished and runtime.unfinished.half_made and where is DataDir.PRESENT:
-            where = DataDir.EMPTY
+        (directory_state, error), known = self._directory, self._identifier.value
+        if runtime.unfinished and runtime.unfinished.half_made and directory_state is DataDir.PRESENT:
+            directory_state = DataDir.EMPTY  # Incomplete files count as no data, so the work starts over.
         postmaster = runtime.postmaster()
         return ServerSnapshot(
             state=state,
             role=runtime.role,
             state_since=since,
             postmaster_alive=postmaster is not None,
-            data_dir=where,
+            data_dir=directory_state,
             data_dir_error=error,
             system_identifier=self._system_identifier(postmaster.pid if postmaster else 0) if inspect else known,
             pending_restart=runtime.pending_restart,
@@ -361,9 +361,9 @@ class Monitor:
 
         A running primary therefore never counts as foreign because of an I/O error or a lack of file descriptors.
         """
-        known_pid, known = self._identifier
-        if self.runtime.disk_silent() or (known and pid and pid == known_pid):
-            return known
+        known_pid, identifier = self._identifier
+        if self.runtime.disk_silent() or (identifier and pid and pid == known_pid):
+            return identifier
         found = controldata.read_head(self.runtime.settings.data_dir).system_identifier
         self._identifier = _Identifier(pid, found)
         return found
@@ -410,11 +410,11 @@ class Monitor:
         also fails ("could not write init file"). A replication connection uses no database.
         """
         settings = self.runtime.settings
-        at_once = deadline.remaining() >= _PROMPT_SECONDS  # detects a refusal in any language
-        useful = self.runtime.disk_full() or at_once
-        if not useful or self.runtime.disk_silent() or not snapshot.running:
+        refused_promptly = deadline.remaining() >= _PROMPT_SECONDS  # detects a refusal in any language
+        may_help = self.runtime.disk_full() or refused_promptly
+        if not may_help or self.runtime.disk_silent() or not snapshot.running:
             return snapshot
-        if not controldata.recovery_marker(settings.data_dir):
+        if not controldata.recovery_marker(settings.data_dir):  # It is a primary.
             return snapshot
         try:
             rows = run_once(
@@ -424,10 +424,10 @@ class Monitor:
         except (QueryError, ValueError, IndexError) as error:
             logger.debug("IDENTIFY_SYSTEM on the local server: %s", error)
             return snapshot
-        here = _Position(self._pid(), position)
-        if self._at_end != here and replayed_all(settings, position, self.runtime.query_seconds):
-            self._at_end = here
-        replaying = self._at_end != here
+        replayed = _Position(self._pid(), position)
+        if self._wal_end != replayed and replayed_all(settings, position, self.runtime.query_seconds):
+            self._wal_end = replayed
+        replaying = self._wal_end != replayed
         standby = replace(snapshot, in_recovery=True, server_version=self._version, timeline=timeline)
         return self._timelines.with_start(replace(standby, replay_lsn=position, replaying=replaying))
 
@@ -440,7 +440,7 @@ class Monitor:
             return False
         if pid_file and pid_file.status and pid_file.status != "ready":
             return True
-        return not deadline.passed and self.starter.isready_code() == 1
+        return not deadline.passed and self.starter.isready_code() == 1  # 1 means that it rejects connections.
 
     def _find_incomplete_record(self, snapshot: ServerSnapshot) -> IncompleteRecord | None:
         if not snapshot.in_recovery or snapshot.receiving or snapshot.receive_lsn <= snapshot.replay_lsn:
@@ -458,10 +458,10 @@ class Monitor:
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
         """See `Server.live_status`. To avoid disk access, it reuses what the loop knows about a running server."""
         held, (pid, identifier) = self.runtime.held_postmaster, self._identifier
-        known = held is not None and held.alive and pid == held.pid and identifier != ""
-        if not known:
+        loop_knows_it = held is not None and held.alive and pid == held.pid and identifier != ""
+        if not loop_knows_it:
             self.runtime.ask_disk()
-        snapshot = self._facts(inspect=not known)
+        snapshot = self._facts(inspect=not loop_knows_it)
         if not snapshot.postmaster_alive or not (snapshot.running or (published and self._primary_is_ready(snapshot))):
             return snapshot
         deadline = Deadline(self.runtime.query_seconds)
@@ -518,9 +518,9 @@ class Monitor:
             found = os.stat(controldata.control_path(self.runtime.settings.data_dir))
         except OSError:
             return ControlData()
-        known = self._control
-        if known and known.modified_ns == found.st_mtime_ns and known.inode == found.st_ino:
-            return known.content
+        cached = self._control
+        if cached and cached.modified_ns == found.st_mtime_ns and cached.inode == found.st_ino:
+            return cached.content
         stamp = controldata.settings_stamp(self.runtime.settings.data_dir)  # first, so it is never newer than `control`
         control = controldata.read_control_data(self.runtime.settings)
         self._control = _ControlFile(found.st_mtime_ns, found.st_ino, control, stamp) if control.labels else None
@@ -528,9 +528,9 @@ class Monitor:
 
     def control_settings(self) -> ControlData:
         """Like `control_data`, for a caller that needs only the settings. The minimum recovery point may be old."""
-        known = self._control
+        cached = self._control
         stamp = b"" if self.runtime.disk_silent() else controldata.settings_stamp(self.runtime.settings.data_dir)
-        return known.content if known and stamp and stamp == known.settings_stamp else self.control_data()
+        return cached.content if cached and stamp and stamp == cached.settings_stamp else self.control_data()
 
 
 def _without_false_position(snapshot: ServerSnapshot, found: IncompleteRecord | None) -> ServerSnapshot:

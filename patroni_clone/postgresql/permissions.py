@@ -72,11 +72,11 @@ def fix_directory_mode(data_dir: str, major: int) -> None:
     """
     try:
         mode = stat.S_IMODE(os.stat(data_dir).st_mode)
-        if not mode & (0o027 if major >= pg.GROUP_ACCESS else 0o077):
+        if not mode & (0o027 if major >= pg.GROUP_ACCESS else 0o077):  # PostgreSQL accepts this mode.
             return
-        control = os.stat(os.path.join(data_dir, "global", "pg_control")).st_mode
-        shared = major >= pg.GROUP_ACCESS and control & stat.S_IRGRP
-        os.chmod(data_dir, mode & 0o7000 | (0o750 if shared else 0o700))
+        control_mode = os.stat(os.path.join(data_dir, "global", "pg_control")).st_mode
+        group_reads_files = major >= pg.GROUP_ACCESS and control_mode & stat.S_IRGRP
+        os.chmod(data_dir, mode & 0o7000 | (0o750 if group_reads_files else 0o700))  # 0o7000 keeps setgid and sticky.
     except OSError as error:
         logger.warning("The permissions of %s could not be checked: %s", data_dir, error)
         return
@@ -109,39 +109,39 @@ def _write_in_place(path: str, content: bytes, mode: int) -> None:
     """Overwrite a file where no new one can be created. The space is allocated before the old content is touched."""
     descriptor = os.open(path, os.O_WRONLY)
     with os.fdopen(descriptor, "wb", buffering=0) as stream:
-        size = os.fstat(descriptor).st_size
-        if len(content) > size:
+        old_size = os.fstat(descriptor).st_size
+        if len(content) > old_size:
             try:
                 os.posix_fallocate(descriptor, 0, len(content))
             except OSError:
-                os.ftruncate(descriptor, size)
+                os.ftruncate(descriptor, old_size)  # The allocation may have extended the file before it failed.
                 raise
-        left = memoryview(content)
-        while left:
-            left = left[stream.write(left) or 0 :]
+        unwritten = memoryview(content)
+        while unwritten:
+            unwritten = unwritten[stream.write(unwritten) or 0 :]
         stream.truncate(len(content))
         with contextlib.suppress(OSError):
             os.fchmod(descriptor, mode)
         fsync(descriptor)
 
 
-@waiting()
+@waiting()  # The leader lock is renewed while the loop waits here for the disk.
 def write_atomically(path: str, content: str | bytes, *, mode: int) -> None:
     """Replace a file, or the target of a link, durably through a temporary file. Raises OSError.
 
-    After an error the old content remains. If the directory is not writable, an existing file is overwritten in place.
-    """
+    An error leaves the old content. If the directory is not writable, an existing file is overwritten in place.
+    That is not atomic, but the space is allocated first, so a full disk still leaves the old content."""
     data = content.encode() if isinstance(content, str) else content
     target = os.path.realpath(path)
-    with contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as stack:  # It lets `try` cover only the creation of the temporary file.
         try:
             stream = stack.enter_context(replacing(target, mode=mode))
-        except PermissionError:  # the directory is not writable
-            if not os.path.isfile(target):
+        except PermissionError:  # The directory is not writable, so no temporary file can be created.
+            if not os.path.isfile(target):  # There is no file to overwrite either.
                 raise
             _write_in_place(target, data, mode)
         else:
-            stream.write(data)
+            stream.write(data)  # Leaving the `with` block flushes the temporary file and renames it to `target`.
 
 
 def write_even_if_full(path: str, content: str | bytes, *, mode: int) -> None:
@@ -154,9 +154,9 @@ def write_even_if_full(path: str, content: str | bytes, *, mode: int) -> None:
         write_atomically(path, data, mode=mode)
     except OSError as error:
         target = os.path.realpath(path)
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # If this fails too, the original error is raised below.
             with open(target, "rb") as stream:
-                if stream.read() == data:
+                if stream.read() == data:  # The file is already correct, so the error does no harm.
                     return
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 _write_in_place(target, data, mode)

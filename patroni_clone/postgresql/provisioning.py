@@ -68,12 +68,12 @@ class Provisioner:
         if self.runtime.commands.cancelled or not self.claim_data_directory():
             return False
         leftover = self.runtime.unfinished
-        if leftover and leftover.half_made and not move_aside(self.settings.data_dir):
+        if leftover and leftover.half_made and not move_aside(self.settings.data_dir):  # Keep the incomplete files.
             return False
         self.runtime.unfinished = None
         unfinished.begin(self.settings.data_dir, Unfinished.BOOTSTRAP)
-        failed = linked_directories(f"{self.settings.data_dir}.failed").values()
-        locations = [target.removesuffix(".failed") for target in failed]
+        failed_targets = linked_directories(f"{self.settings.data_dir}.failed").values()
+        locations = [target.removesuffix(".failed") for target in failed_targets]
         with self._monitor.acting(), other_files.set_aside(locations, self.settings.data_dir):
             return self._run_bootstrap_step(lambda: self._bootstrapper.bootstrap(task))
 
@@ -94,17 +94,18 @@ class Provisioner:
         return succeeded
 
     def clone(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
+        """Create a standby. The note is written first, and ends or changes according to the result."""
         if self.runtime.commands.cancelled or not self.claim_data_directory():
             return False
-        data_dir, found = self.settings.data_dir, self.runtime.unfinished
-        leftover = found if found and found.half_made else None
-        reused = leftover is Unfinished.COPY and not creating and reuse.is_marked(data_dir)
-        if leftover and not reused and not self._prepare_to_start_over(creating=creating):
+        data_dir, noted = self.settings.data_dir, self.runtime.unfinished
+        incomplete = noted if noted and noted.half_made else None
+        reused = incomplete is Unfinished.COPY and not creating and reuse.is_marked(data_dir)
+        if incomplete and not reused and not self._prepare_to_start_over(creating=creating):
             return False
         with self._monitor.acting(), self.runtime.remarks.attempt("clone"):
             kind = Unfinished.BOOTSTRAP if creating else Unfinished.COPY
-            unfinished.begin(data_dir, kind, emptying=leftover is not None and not reused)
-            begun_in = unfinished.parent_identity(data_dir)
+            unfinished.begin(data_dir, kind, emptying=incomplete is not None and not reused)
+            parent_at_start = unfinished.parent_identity(data_dir)
             self.runtime.set_state(PgState.CREATING_REPLICA)
             builder = ReplicaBuilder(
                 self.settings, self.runtime.commands, self.runtime.set_progress, self.runtime.umask
@@ -114,13 +115,13 @@ class Provisioner:
             except OSError as error:
                 logger.error("The replica could not be created: %s", error)
                 created = False
-            half_made = not created and builder.left_files()
+            half_made = not created and builder.left_files()  # A method with `keep_data` will continue on these files.
             self.runtime.unfinished = Unfinished.COPY if half_made else None
             self._bootstrapper.abandon()
             if created and creating:
                 self.runtime.unfinished = Unfinished.KEY
                 unfinished.mark_complete(data_dir)
-            elif begun_in not in (None, unfinished.parent_identity(data_dir)):
+            elif parent_at_start not in (None, unfinished.parent_identity(data_dir)):
                 # A volume with its own record was mounted late.
                 self.runtime.unfinished = unfinished.find_leftover(data_dir)
             elif not half_made:
@@ -174,8 +175,8 @@ class Provisioner:
 
     def _protect(self, keep: str, source: Upstream | None, disposal: Disposal) -> tuple[str, Disposal]:
         """Return `keep` and `disposal`, changed to protect the data if the source has a damaged page."""
-        decided = disposal.discard or (keep and not disposal.expendable)
-        if decided or source is None or not source.conn_kwargs.get("host"):
+        already_decided = disposal.discard or (keep and not disposal.expendable)
+        if already_decided or source is None or not source.conn_kwargs.get("host"):
             return keep, disposal
         if keeps_good_page(self.settings.data_dir) or not has_damaged_page(Logins(self.runtime, tuple), source):
             return keep, disposal
@@ -184,8 +185,8 @@ class Provisioner:
 
     def _clone_size(self, keep: str, source: Upstream | None) -> int:
         """Return the size of the source's databases, or 0 if it is unknown or no old data compete with the clone."""
-        matters = keep or kept_directories(self.settings.data_dir) or saved.location(self.settings).exists()
-        if not (matters and source):
+        size_matters = keep or kept_directories(self.settings.data_dir) or saved.location(self.settings).exists()
+        if not (size_matters and source):
             return 0
         try:
             return int(run_once(rewind_conn(self.settings, source), _SIZE, timeout=_SIZE_SECONDS)[0][0])
@@ -203,8 +204,8 @@ class Provisioner:
             keep, disposal = self._protect(keep, source, disposal)
             links.remember(data_dir)
         else:
-            moved = [p for p in unfinished.clusters_below(data_dir) if not unfinished.copied_along(p)]
-            keep = f"it holds the database cluster {moved[0]}" if moved else ""
+            foreign = [p for p in unfinished.clusters_below(data_dir) if not unfinished.copied_along(p)]
+            keep = f"it holds the database cluster {foreign[0]}" if foreign else ""
             disposal = Disposal(discard=disposal.discard)  # The caller has not examined that cluster.
         keep_data = reusable and bool(self.runtime.major) and ReplicaBuilder(self.settings, commands).keeps_data(source)
         needed = self._clone_size(keep, source)

@@ -59,6 +59,7 @@ def as_wal_receiver(settings: PgSettings, conninfo: Mapping[str, Any]) -> dict[s
 
 
 def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[Inspection, Segment | None]:
+    """Return the result, and the segment that was requested, if it came to that."""
     settings = logins.runtime.settings
     recovery = in_files(settings)
     conn = parse_conninfo(recovery.get("primary_conninfo", ""))

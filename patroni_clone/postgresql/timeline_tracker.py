@@ -45,7 +45,7 @@ class TimelineTracker:
         self._latest = _Timeline()  # the latest of which the server has had WAL
         self._of_primary = _Timeline()  # from the last answer of a primary
         self._identified: _Identified | None = None
-        self._unidentified = 0  # the postmaster for which IDENTIFY_SYSTEM has last failed
+        self._identify_failed_pid = 0  # the postmaster for which IDENTIFY_SYSTEM has last failed
         self._timeline_start: _TimelineStart | None = None
 
     def with_timeline(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
@@ -59,7 +59,7 @@ class TimelineTracker:
             return snapshot
         if snapshot.role is not Role.STANDBY_LEADER or not snapshot.control_timeline:
             return self._with_own_timeline(snapshot, deadline)
-        if self._unidentified != self._pid():  # Each refused login would appear in the server's log.
+        if self._identify_failed_pid != self._pid():  # Each refused login would appear in the server's log.
             self._with_own_timeline(snapshot, deadline)  # `live_status` reuses the result.
         return replace(snapshot, timeline=snapshot.control_timeline)
 
@@ -71,16 +71,16 @@ class TimelineTracker:
         if 0 < timelines.newest_segment(self._runtime.settings.wal_dir) <= known:
             # Saves a query while all members wait for this answer in a failover.
             return replace(snapshot, timeline=known)
-        here, last = (self._pid(), snapshot.replay_lsn), self._identified
-        if last is None or last.replayed != here or last.control_timeline != snapshot.control_timeline:
+        replayed, last = (self._pid(), snapshot.replay_lsn), self._identified
+        if last is None or last.replayed != replayed or last.control_timeline != snapshot.control_timeline:
             try:
                 rows = run_once(
                     self._runtime.replication_kwargs(), "IDENTIFY_SYSTEM", timeout=max(deadline.remaining(), 0.1)
                 )
-                last = self._identified = _Identified(here, snapshot.control_timeline, int(rows[0][1]))
+                last = self._identified = _Identified(replayed, snapshot.control_timeline, int(rows[0][1]))
             except (QueryError, ValueError, IndexError) as error:
                 logger.debug("IDENTIFY_SYSTEM on the local server: %s", error)
-                self._unidentified = self._pid()
+                self._identify_failed_pid = self._pid()
                 return replace(snapshot, timeline=max(snapshot.control_timeline, self.known()))
         return replace(snapshot, timeline=self.remember(last.timeline))
 
@@ -88,13 +88,13 @@ class TimelineTracker:
         """Add the LSN at which the timeline began. For a running server it changes only with the timeline."""
         if snapshot.timeline <= 1:
             return snapshot
-        timeline, known = _Timeline(self._pid(), snapshot.timeline), self._timeline_start
-        if known is None or known.timeline != timeline:
+        timeline, cached = _Timeline(self._pid(), snapshot.timeline), self._timeline_start
+        if cached is None or cached.timeline != timeline:
             history = timelines.local_history(self._runtime.settings.wal_dir, snapshot.timeline)
             if not history:
                 return snapshot
-            known = self._timeline_start = _TimelineStart(timeline, history[-1].lsn)
-        return replace(snapshot, timeline_begun=known.lsn)
+            cached = self._timeline_start = _TimelineStart(timeline, history[-1].lsn)
+        return replace(snapshot, timeline_begun=cached.lsn)
 
     def known(self) -> int:
         """Return the last seen timeline of the running server, or 0."""
