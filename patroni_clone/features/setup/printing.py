@@ -58,7 +58,7 @@ def add_step(phase: Phase, text: str, *lines: str, note: str = "") -> None:
     if context is None:
         _show_step("* ", step)
         return
-    if __name__ not in context.meta:
+    if __name__ not in context.meta:  # The first step arranges for the list to be printed.
         context.call_on_close(lambda: _show_steps(take_steps(context)))
     context.meta.setdefault(__name__, []).append(step)
 

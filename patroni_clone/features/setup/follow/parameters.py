@@ -47,8 +47,8 @@ def configured(login: Login) -> dict[str, str]:
     """Return the parameters that the source's files, ALTER SYSTEM and command line set."""
     [command] = column(login, "SELECT pg_read_binary_file('postmaster.opts', 0, 1000000, true)")
     options = _OPTION.findall(bytes(command or b"").decode(errors="replace"))
-    given = {name.lower().replace("-", "_"): value for name, value in options}
-    return dict(sorted((dict(query(login, _FROM_FILES)) | given | dict(query(login, _IN_EFFECT))).items()))
+    from_command_line = {name.lower().replace("-", "_"): value for name, value in options}
+    return dict(sorted((dict(query(login, _FROM_FILES)) | from_command_line | dict(query(login, _IN_EFFECT))).items()))
 
 
 def pending(login: Login) -> list[str]:
@@ -58,13 +58,13 @@ def pending(login: Login) -> list[str]:
 
 def shared(settings: Mapping[str, str]) -> dict[str, str]:
     """Return the values for the dynamic configuration. A standby cannot run with lower limits than its primary."""
-    found = {
+    raised_limits = {
         name: settings[name]
         for name, key in CONTROLLED_BY_NAME.items()
         if name.startswith("max_") and int(settings[name]) > key.default
     }
     features = {"wal_level": "logical", "track_commit_timestamp": "on"}
-    return found | {name: value for name, value in features.items() if settings[name] == value}
+    return raised_limits | {name: value for name, value in features.items() if settings[name] == value}
 
 
 def divide(parameters: Mapping[str, str], plan: Plan) -> tuple[dict[str, str], dict[str, list[str]]]:

@@ -92,5 +92,5 @@ def is_paused(cluster: Cluster) -> bool:
 def set_pause(dcs: Dcs, paused: bool) -> None:
     """Pause or resume the cluster, without waiting for the members. Raises DcsError."""
     while (cluster := dcs.get_cluster()).config is not None and is_paused(cluster) != paused:
-        others = {name: value for name, value in cluster.config.data.items() if name != "pause"}
-        dcs.set_config_value({**others, "pause": True} if paused else others, cluster.config.revision)
+        without_pause = {name: value for name, value in cluster.config.data.items() if name != "pause"}
+        dcs.set_config_value({**without_pause, "pause": True} if paused else without_pause, cluster.config.revision)

@@ -36,20 +36,20 @@ def as_installed(previous: Mapping[str, Any], current: Mapping[str, Any]) -> dic
     `install --new-cluster` may have left a short one, or the whole section. Likewise, a missing `dcs_on_members`,
     `etcd_servers` or `virtual_ip` was not removed by the operator, because earlier releases did not write it."""
     result, generated, section = dict(previous), previous["bootstrap"], current.get("bootstrap")
-    server = current.get("postgresql")
-    if isinstance(server, Mapping) and "dcs_on_members" not in server and "postgresql" in previous:
+    postgresql = current.get("postgresql")
+    if isinstance(postgresql, Mapping) and "dcs_on_members" not in postgresql and "postgresql" in previous:
         result["postgresql"] = {key: value for key, value in previous["postgresql"].items() if key != "dcs_on_members"}
     for key in {"etcd_servers", "virtual_ip"} - current.keys():
         result.pop(key, None)
-    joins_only = list(generated) == [_KEY]
+    is_joiner = list(generated) == [_KEY]  # A member that is no founder has nothing else in `bootstrap`.
     if not isinstance(section, Mapping):
-        if joins_only:
+        if is_joiner:
             del result["bootstrap"]
-    elif joins_only and list(section.get(_KEY) or ()) == [previous["name"]]:
+    elif is_joiner and list(section.get(_KEY) or ()) == [previous["name"]]:  # A killed run has left it.
         result["bootstrap"] = section
     else:
-        others = {key: value for key, value in generated.items() if key != _KEY}
-        result["bootstrap"] = {**others, _KEY: section[_KEY]} if _KEY in section else others
+        other_keys = {key: value for key, value in generated.items() if key != _KEY}
+        result["bootstrap"] = {**other_keys, _KEY: section[_KEY]} if _KEY in section else other_keys
     return result
 
 
@@ -82,7 +82,7 @@ def create_cluster(plan: Plan, member: Member, layout: Layout, seconds: float) -
         if cluster.config is None and not member.founder:  # The daemon reads `bootstrap.dcs` only when it starts.
             dcs.set_config_value(section["dcs"])
         if pgbackrest_file.reason_to_wait(Record(member.name, "", plan, layout, ()), machine.os_user()):
-            return
+            return  # The members wait for a restore instead.
         for number in (signal.SIGTERM, signal.SIGHUP):  # The list must be restored if the SSH session ends.
             signal.signal(number, lambda number, _frame: sys.exit(128 + number))
         try:

@@ -31,7 +31,7 @@ def check(job: Job, warn: Callable[[str], None]) -> None:
     if not roles or (plan.pending_follow and "primary" not in roles.values()):
         return  # Until the first copy is complete, the machine is compared with the source.
     leaders = [member for member, role in roles.items() if role in ("primary", "standby_leader")]
-    member = [*leaders, *roles][0]
+    member = [*leaders, *roles][0]  # The leader is preferred, but any running member will do.
     try:
         with temporary_file(company_certificate.server_cas(bundle, job.record.layout)) as ca_file:
             link = {**company_certificate.verified_link(member, ca_file), "port": plan.ports.postgresql}
@@ -50,15 +50,15 @@ def check(job: Job, warn: Callable[[str], None]) -> None:
 def _compare(job: Job, login: Login, dynamic: Mapping[str, Any], warn: Callable[[str], None]) -> list[str]:
     """Return the missing software. If there is none, warn of the differences with which a member may still work."""
     config = version_placeholder.of_this_machine(settings.new_config(job.bundle, job.record))
-    base, altered = (dict(query(login, _CLONED_SETTINGS, auto)) for auto in (False, True))
-    given = base | settings_check.parameters(config, dynamic, "primary") | altered
-    libraries = {name: value for name, value in given.items() if name.endswith("_libraries")}
+    from_files, altered = (dict(query(login, _CLONED_SETTINGS, auto)) for auto in (False, True))
+    effective = from_files | settings_check.parameters(config, dynamic, "primary") | altered
+    libraries = {name: value for name, value in effective.items() if name.endswith("_libraries")}
     with requirements.empty_server(Path(config["postgresql"]["bin_dir"]), job.user) as local:
-        requirements.set_search_paths(local, given)
+        requirements.set_search_paths(local, effective)
         if missing := list(requirements.missing_software(login, local, libraries)):
             # The catalogs may name software that the cluster runs without, such as the library of a leftover function.
-            unused = set(requirements.missing_software(login, login, {}))
-            if needed := [text for text in missing if text not in unused]:
+            tolerated = set(requirements.missing_software(login, login, {}))
+            if needed := [text for text in missing if text not in tolerated]:
                 return needed
         if any(requirements.collation_problems(login, local, lambda _: None, force=False)):
             warn(

@@ -20,17 +20,17 @@ from ..settings import company_certificate, merging, own_rules, validation
 from . import founding
 
 
-def _shared(text: str, source: str) -> dict[str, Any]:
+def _parse_without_files(text: str, source: str) -> dict[str, Any]:
     return merging.without_empty(company_certificate.without_files(validation.parse(text, source).data))
 
 
-def _installed(record: Record) -> dict[str, Any]:
+def _installed_settings(record: Record) -> dict[str, Any]:
     path = record.layout.secret("settings")
-    return _shared(read_text(path) or "", str(path))
+    return _parse_without_files(read_text(path) or "", str(path))
 
 
 def _wanted(bundle: Bundle) -> dict[str, Any]:
-    return _shared(bundle.secrets.get("settings", ""), validation.FILE)
+    return _parse_without_files(bundle.secrets.get("settings", ""), validation.FILE)
 
 
 def new_config(bundle: Bundle, record: Record) -> dict[str, Any]:
@@ -40,7 +40,7 @@ def new_config(bundle: Bundle, record: Record) -> dict[str, Any]:
 
 def previous_config(before: Record, current: Mapping[str, Any]) -> dict[str, Any]:
     """Return the configuration that the installed bundle has written."""
-    installed = _installed(before)
+    installed = _installed_settings(before)
     config, options = merging.combine(before.config(), installed, before.plan), lookup(current, "postgresql.basebackup")
     if options and options == lookup(installed, "postgresql.basebackup"):  # Releases up to 1.6.0 added no option.
         config["postgresql"] = {**config["postgresql"], "basebackup": options}
@@ -51,7 +51,7 @@ def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapp
     """Return the configuration `current` with the changes of the plan, and then with those of the settings."""
     # Only the second step can change the order of the rules.
     same_order = replace(record.plan, own_rules_first=before.plan.own_rules_first)
-    planned = merging.combine(record.config(), _installed(before), same_order)
+    planned = merging.combine(record.config(), _installed_settings(before), same_order)
     config = configuration.merge(current, previous_config(before, current), planned)
     if before.member.founder and not record.member.founder:  # The operator's keys would still allow a bootstrap.
         config = {**config, "bootstrap": planned["bootstrap"]}
@@ -64,7 +64,7 @@ def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapp
 def check(bundle: Bundle, before: Record | None, record: Record) -> list[str]:
     """Check the settings on this machine, and return the warnings, which name the member's edits. Raises SetupError."""
     layout, wanted, warnings = record.layout, _wanted(bundle), []
-    if wanted and (before is None or wanted != _installed(before)):
+    if wanted and (before is None or wanted != _installed_settings(before)):
         warnings += validation.check_machine(bundle.secrets["settings"], record.config(), record.plan)
     text = read_text(layout.config_file)
     if before is None or text is None:
@@ -77,7 +77,7 @@ def check(bundle: Bundle, before: Record | None, record: Record) -> list[str]:
             f"members need to {validation.FILE} in the setup directory"
         )
     old, new = dict(merging.leaves(current)), dict(merging.leaves(config))
-    for path in dict((*merging.leaves(wanted), *merging.leaves(_installed(before)))):
+    for path in dict((*merging.leaves(wanted), *merging.leaves(_installed_settings(before)))):
         key = schema.find(path, schema.LOCAL)
         if key is not None and key.reload == "restart" and old.get(path) != new.get(path):
             warnings.append(f"The change of {path} takes effect only when you restart {layout.unit}")

@@ -40,7 +40,7 @@ def check(job: Job) -> None:
     if not (wal := wanted_directory(job.bundle, job.record)):
         return
     elsewhere = job.before and found_elsewhere(job.record, wal)
-    if problem := _problem(wal, job.user, new=job.before is None):
+    if problem := _directory_problem(wal, job.user, new=job.before is None):
         if job.before is None and not job.force:
             raise SetupError(f"{_KEY}: {problem}")
         job.warn(f"{_KEY}: {problem}")
@@ -51,7 +51,7 @@ def check(job: Job) -> None:
         )
 
 
-def _problem(wal: str, user: pwd.struct_passwd, *, new: bool) -> str:
+def _directory_problem(wal: str, user: pwd.struct_passwd, *, new: bool) -> str:
     if not os.path.isabs(wal):
         return f"{wal} is not an absolute path. Write one, such as /pgwal/wal"
     if os.path.ismount(wal):

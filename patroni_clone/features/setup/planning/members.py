@@ -16,17 +16,17 @@ from .next_steps import show_next_steps, update_clients
 def add_member(directory: Path, member: Member, *, days: int, dry_run: bool, witness: bool) -> None:
     """Add a member or the witness. If the new member has the witness's name and address, the witness is converted."""
     stored = require_plan(directory)
-    known = stored.machine(member.name)
-    if known is not None and known.host != member.host:
+    namesake = stored.machine(member.name)
+    if namesake is not None and namesake.host != member.host:
         raise SetupError(
-            f"The member {member.name} exists, at {known.host}. Choose another name, or use patronictl setup "
+            f"The member {member.name} exists, at {namesake.host}. Choose another name, or use patronictl setup "
             "replace-member"
         )
     plan, added = stored, replace(member, founder=False)
     if witness:
         plan = _with_witness(stored, added)
     elif not stored.member(member.name):
-        plan = replace(stored, witness=None if known else stored.witness).with_members((*stored.members, added))
+        plan = replace(stored, witness=None if namesake else stored.witness).with_members((*stored.members, added))
     if write_directory(directory, stored, plan, Issuance(days), dry_run=dry_run):
         show_next_steps(directory, plan, last=member.name)
         if witness:
@@ -47,8 +47,8 @@ def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> No
     stored = require_plan(directory)
     if all(member.name != name for member in (*stored.machines, *stored.former_members)):
         raise SetupError(f"There is no member {name!r}. The members are {', '.join(m.name for m in stored.machines)}")
-    witness = stored.witness is not None and stored.witness.name == name
-    plan = replace(stored, witness=None) if witness else stored
+    is_witness = stored.witness is not None and stored.witness.name == name
+    plan = replace(stored, witness=None) if is_witness else stored
     plan = plan.with_members(member for member in stored.members if member.name != name)
     if plan.dcs != "etcd" and stored.machine(name) and len(plan.machines) < DCS_SERVERS:
         raise SetupError(
@@ -59,15 +59,15 @@ def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> No
         return
     removed = next(m for m in (*stored.etcd_servers, *stored.machines, *stored.former_members) if m.name == name)
     units = [unit.name for unit in stored.units(removed)]
-    order = (
+    instruction = (
         f"In that case, first stop these units on {name} (with @{plan.cluster}, if that is not its first cluster):\n"
         f"   systemctl disable --now {' '.join(units)}"
     )
-    show_next_steps(directory, plan, order)
+    show_next_steps(directory, plan, instruction)
     if stored.member(name):
         update_clients(directory, f"Remove {removed.host} from")
     two_members.show_advice(plan, exists=True)
-    _show_how_to_lock_out(directory, plan, name, witness=witness)
+    _show_how_to_lock_out(directory, plan, name, witness=is_witness)
 
 
 def replace_member(directory: Path, given: str, *, days: int, dry_run: bool) -> None:

@@ -33,8 +33,8 @@ def rebuild(directory: Path, record: Record, *, days: int, dry_run: bool) -> Non
         trusted = _read(record.layout.ca)
         _check_members(record, trusted)
         roles.warn_of_outdated_passwords(record, trusted)
-        former = tuple(dict.fromkeys((*record.plan.former_cas, record.ca)))
-        plan = revisions.as_successor(record.plan, replace(record.plan, former_cas=former, ca_step="trust"))
+        former_cas = tuple(dict.fromkeys((*record.plan.former_cas, record.ca)))
+        plan = revisions.as_successor(record.plan, replace(record.plan, former_cas=former_cas, ca_step="trust"))
         secrets = _secrets(record)
         supplied = Supplied(secrets=secrets, settings=secrets.get("settings"))
         written = write_directory(
@@ -56,8 +56,8 @@ def _own_ca(directory: Path) -> list[str]:
 
 def _is_outdated(directory: Path, stored: Plan, record: Record) -> bool:
     """Return True if the directory lacks a change of the member, unless the member has missed a recovery."""
-    related = record.ca in _own_ca(directory) and stored.recoveries <= record.plan.recoveries
-    return related and not revisions.includes(stored, record.plan)
+    same_cluster = record.ca in _own_ca(directory) and stored.recoveries <= record.plan.recoveries
+    return same_cluster and not revisions.includes(stored, record.plan)
 
 
 def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_run: bool) -> None:
@@ -110,9 +110,9 @@ def _check_members(record: Record, ca: str) -> None:
 def _check_repetition(directory: Path, stored: Plan, record: Record) -> Plan:
     """Return the stored plan if the directory is a current one of this member's cluster."""
     if record.ca in _own_ca(directory) and (directory / "ca.key").exists():
-        return stored
+        return stored  # The directory has the member's CA, with its key.
     if record.ca in stored.former_cas and revisions.includes(stored, record.plan):
-        return stored
+        return stored  # An earlier run has given the directory a new CA.
     raise SetupError(
         f"{directory} is already a setup directory, of the cluster {stored.cluster}. If it is incomplete or outdated, "
         "name a new directory with --directory"

@@ -42,7 +42,7 @@ def update(current: Any, before: Any, after: Any, key: str = "") -> Any:
     """Return a member's value after the cluster's has changed from `before` to `after`. None means that it is unset."""
     if before == after:
         return current
-    if current == before:
+    if current == before:  # The member has not edited this value.
         return after
     if all(isinstance(value, Mapping | None) for value in (current, before, after)):
         current, before, after = current or {}, before or {}, after or {}
@@ -50,20 +50,20 @@ def update(current: Any, before: Any, after: Any, key: str = "") -> Any:
         return {name: value for name, value in values.items() if value is not None} or None
     if key in _RULE_LISTS and isinstance(current, list):
         return _update_rules(current, before or [], after or [])
-    return current
+    return current  # The member's edit takes precedence.
 
 
 def _update_rules(current: list[Any], before: list[Any], after: list[Any]) -> Any:
     """Take the cluster's new order unless the member has its own. A member's rule stays behind its predecessors."""
     if _is_reordered(current, before):
         return configuration.merge(current, before, after)
-    rules, position = [rule for rule in after if rule in current or rule not in before], 0
+    rules, insert_at = [rule for rule in after if rule in current or rule not in before], 0
     for rule in current:
         if rule in before and rule in after:
-            position = max(position, rules.index(rule) + 1)
-        elif rule not in before and rule not in rules:
-            rules.insert(position, rule)
-            position += 1
+            insert_at = max(insert_at, rules.index(rule) + 1)
+        elif rule not in before and rule not in rules:  # This is the member's own rule.
+            rules.insert(insert_at, rule)
+            insert_at += 1
     return rules
 
 
@@ -84,8 +84,8 @@ def edits(current: Mapping[str, Any], shared: Mapping[str, Any], settings: Mappi
     """Name what distinguishes a member's configuration from `shared`, which a new member would get.
 
     A generated key that is missing is not named, because an earlier release may not have written it."""
-    own, wanted = dict(leaves(current)), dict(leaves(shared))
-    for path, value in own.items():
+    actual, wanted = dict(leaves(current)), dict(leaves(shared))
+    for path, value in actual.items():
         if path == "postgresql.pg_hba" and isinstance(value, list):
             rules = wanted[path]
             yield from (_describe(rule) for rule in value if rule not in rules)
@@ -95,7 +95,7 @@ def edits(current: Mapping[str, Any], shared: Mapping[str, Any], settings: Mappi
         elif not (path.startswith("bootstrap.") or same_values(value, wanted.get(path))):
             yield path
     expected = dict.fromkeys(("postgresql.pg_hba", *dict(leaves(settings))))
-    yield from (f"the removal of {path}" for path in expected if path not in own)
+    yield from (f"the removal of {path}" for path in expected if path not in actual)
 
 
 def _describe(rule: object) -> str:

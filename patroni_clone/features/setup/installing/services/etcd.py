@@ -58,7 +58,7 @@ class Etcd(Service):
         job = self._job
         if job.bundle.is_witness:
             may_create = any(member.founder for member in job.bundle.plan.members)
-        else:
+        else:  # A new DCS without a recovery is the move to etcd.
             may_create = job.bundle.member.founder or job.new_cluster or (job.new_dcs and not job.recovered)
         self._servers.check(may_create=may_create, start=job.systemd)
 
