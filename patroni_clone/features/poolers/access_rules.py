@@ -38,10 +38,10 @@ def translate(rules: Iterable[Rule], memberships: Sequence[tuple[str, str]], own
         if rule.type not in _TYPES_WITH_TLS:
             continue
         admits = rule.method in _PASSWORD_SUFFICES and not rule.options
-        databases = _list(_databases(rule), admits=admits)
-        users = _list(_users(rule, memberships), admits=admits)
+        databases = _join_tokens(_databases(rule), admits=admits)
+        users = _join_tokens(_users(rule, memberships), admits=admits)
         networks = _networks(rule, own_networks)
-        if networks is None:
+        if networks is None:  # PgBouncer cannot express the address, so it admits no client or refuses all.
             networks = () if admits else _EVERYWHERE
         if databases and users:
             method = "scram-sha-256" if admits else "reject"
@@ -49,7 +49,7 @@ def translate(rules: Iterable[Rule], memberships: Sequence[tuple[str, str]], own
     return "".join(lines)
 
 
-def _list(tokens: Iterable[str | None], *, admits: bool) -> str:
+def _join_tokens(tokens: Iterable[str | None], *, admits: bool) -> str:
     """Join the tokens of a field. None stands for one that PgBouncer cannot express."""
     unique = dict.fromkeys(tokens)
     return "all" if None in unique and not admits else ",".join(filter(None, unique))
@@ -63,7 +63,7 @@ def _databases(rule: Rule) -> Iterator[str | None]:
     for name in rule.databases:
         if name in ("all", "sameuser"):
             yield name
-        elif name in _GROUP_KEYWORDS or name.startswith("/"):
+        elif name in _GROUP_KEYWORDS or name.startswith("/"):  # A slash begins a regular expression.
             yield None
         elif name != "replication":
             yield _quoted(name)
@@ -80,10 +80,10 @@ def _users(rule: Rule, memberships: Sequence[tuple[str, str]]) -> Iterator[str |
 
 
 def _with_members(group: str, memberships: Sequence[tuple[str, str]]) -> set[str]:
-    found = {group}
-    while further := {member for role, member in memberships if role in found} - found:
-        found |= further
-    return found
+    roles = {group}
+    while further := {member for role, member in memberships if role in roles} - roles:
+        roles |= further
+    return roles
 
 
 def _networks(rule: Rule, own_networks: Sequence[str]) -> Sequence[str] | None:

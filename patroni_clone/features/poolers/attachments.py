@@ -42,14 +42,14 @@ class Poolers:
         self._coordinator = Coordinator(self._context, self._participant)
         self._access_files = AccessFiles(self._context, self._participant.fallback)
         self.checks = PoolerProbe(self._context, self._participant.fallback, self._access_files).checks
-        self._loaded = False
+        self._saved_hold_loaded = False
         self.hooks = replace(self._coordinator.hooks, after_promote=self._follower.after_promote)
         self.loop = Feature(start=self._context.start, after_cycle=self._after_cycle, member_fields=self._member_fields)
         self.rest = rest.rest_feature(self._participant.carry_out, self._inspect, lambda facts: self._metrics())
 
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
-        if not self._loaded and self._context.settings().poolers:
-            self._loaded = True
+        if not self._saved_hold_loaded and self._context.settings().poolers:
+            self._saved_hold_loaded = True
             state.parts.runtime.spawn("saved hold", self._participant.fallback.load)
         self._follower.wake()
         self._access_files.wake()
@@ -93,11 +93,11 @@ class Poolers:
 
 
 def _resume(pooler: Pooler, passfile: str, occasion: Occasion, found: Inspection) -> Inspection:
-    """Resume the paused databases that route to this cluster or are listed in `databases`."""
+    """Resume the paused databases that are this cluster's or listed, and a pooler that a hold may have paused."""
     members = {(address.host, address.port) for address in occasion.servers.members.values()}
     ours = [db for db in found.databases if db.routing or (db.host, db.port) in members or pooler.databases]
     names = [db.name for db in ours if db.paused and not db.foreign]
-    was_held = bool(pooler.target and names) and len(ours) == len(found.databases) and pooler.databases is None
+    resume_whole = bool(pooler.target and names) and len(ours) == len(found.databases) and pooler.databases is None
     failure = ""
     if pooler.command:
         failure = run_event(pooler.command, "release", occasion.variables(0, occasion.servers.primary), TIMEOUT)
@@ -105,11 +105,11 @@ def _resume(pooler: Pooler, passfile: str, occasion: Occasion, found: Inspection
         with closing(Console(pooler, passfile)) as console:
             for name in names:
                 console.resume(name)
-            if was_held:
+            if resume_whole:
                 console.resume(WHOLE)
     except QueryError as error:
         failure = str(error)
     if failure:
         return replace(found, problems=(*found.problems, PoolerProblem(pooler.name, f"it was not resumed: {failure}")))
     databases = tuple(replace(db, paused=db.paused and db.name not in names) for db in found.databases)
-    return replace(found, databases=databases, resumed=tuple(names), paused=found.paused and not was_held)
+    return replace(found, databases=databases, resumed=tuple(names), paused=found.paused and not resume_whole)

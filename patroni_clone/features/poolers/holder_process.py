@@ -79,11 +79,11 @@ class HolderProcess:
         outcome = None
         with suppress(OSError, DecodeError), self._process:
             for line in self._process.stdout:
-                if "type" in json.decode(line):
+                if "type" in json.decode(line):  # Only an `Outcome` has this tag.
                     outcome = json.decode(line, type=Outcome)
                 else:
                     self._results.put(json.decode(line, type=Result))
-        self._results.put(None)
+        self._results.put(None)  # This wakes an `ask` that is waiting.
         try:
             self._on_exit(self, outcome)
         finally:

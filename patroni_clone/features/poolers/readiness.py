@@ -55,8 +55,8 @@ class PoolerProbe:
         """Return the address at which clients reach the pooler. Raises QueryError."""
         with closing(Console(pooler, self._context.settings().passfile)) as console:
             port = int(console.config()["listen_port"])
-        own = member_addresses(self._context.state.view).get(self._context.name)
-        return Address(own.host if own else "localhost", port)
+        member_address = member_addresses(self._context.state.view).get(self._context.name)
+        return Address(member_address.host if member_address else "localhost", port)
 
     def _log_in(self, pooler: Pooler, address: Address) -> str:
         """Return what is wrong although the login works, or ''. Raises QueryError."""

@@ -74,7 +74,7 @@ def rewrite(path: str, content: bytes, mode: int) -> None:
             size = os.fstat(file.fileno()).st_size
             try:
                 os.posix_fallocate(file.fileno(), 0, len(content))  # Otherwise only a part might be written.
-                file.write(content.ljust(size, b"\n"))
+                file.write(content.ljust(size, b"\n"))  # The padding covers the old text until the truncation.
                 size = len(content)
             finally:
                 file.truncate(size)

@@ -97,12 +97,12 @@ def _rows(member: str, found: Inspection) -> Iterator[dict[str, Any]]:
     pooler = {"Pooler": found.name, "Checked by": member, "Version": found.version}
     blocked = any(problem.blocks for problem in found.problems)
     if not found.databases:
-        idle = "ready" if found.version == "command" else "no databases"
-        yield {**pooler, "State": "not usable" if blocked else idle}
+        idle_state = "ready" if found.version == "command" else "no databases"
+        yield {**pooler, "State": "not usable" if blocked else idle_state}
     for database in found.databases:
         how = "target file, " if database.routing == "target" else ""
         leads_to = "unknown" if database.unknown else database.leads_to
         route = f"{how}{join_host_port(database.host, database.port)} ({leads_to})"
-        usable = "not usable" if database.unusable else "ready" if found.can_hold(database) else "not held"
-        state = "paused" if database.paused or found.paused else usable
+        usability = "not usable" if database.unusable else "ready" if found.can_hold(database) else "not held"
+        state = "paused" if database.paused or found.paused else usability
         yield {**pooler, "Database": database.name, "Pool mode": database.pool_mode, "Route": route, "State": state}
