@@ -228,5 +228,5 @@ def missing_wal(target: Snapshot, end: WalEnd) -> str | None:
 
 def follows(standby: Snapshot, primary: Snapshot) -> bool:
     """Return True if the standby cluster's leader streams on the timeline of the primary."""
-    one, source = standby.leader, primary.leader
-    return one is not None and source is not None and bool(one.streaming) and one.timeline == source.timeline
+    target, source = standby.leader, primary.leader
+    return target is not None and source is not None and bool(target.streaming) and target.timeline == source.timeline
