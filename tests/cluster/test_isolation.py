@@ -24,7 +24,8 @@ def on_a_host(commands: str) -> str:
 
 @pytest.mark.parametrize("start", ["network.Network({}).__enter__()", "bridged.create_switch(Path())"])
 def test_a_test_network_is_refused_beside_a_route_to_its_addresses(start: str) -> None:
-    python = f"{sys.executable} -c 'from tests.support import bridged, network; from pathlib import Path; {start}'"
+    imports = "from testbed.clusters import bridged; from testbed.machine import network; from pathlib import Path"
+    python = f"{sys.executable} -c '{imports}; {start}'"
     assert "Start this program through scripts/isolated" in on_a_host(python)
     assert on_a_host(f"scripts/isolated {python} && echo started") == "started\n"
 
