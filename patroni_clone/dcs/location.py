@@ -1,8 +1,12 @@
 """Finds the cluster if Patroni and earlier releases of patroni_clone interpret its DCS settings differently.
 
-Each interpretation is a *reading* (see `config/dcs_readings.py`): `PATRONI` or `EARLIER`. Both are tried.
-A wrong choice would split the cluster, so the keys decide, which all members and `patronictl` see alike. On Kubernetes,
-the member's pod decides first, because another namespace may have an unrelated cluster of the same name.
+Each interpretation is a *reading* (see `config/dcs_readings.py`): `PATRONI`, or `EARLIER` for patroni_clone 1.4. The
+same configuration can thus lead to two namespaces, or to two addresses. The cluster's keys are wherever the program
+that created it has put them, and a member that looked in the other place would form a second cluster.
+
+`find_reading` therefore reads the keys in both places, and prefers the place with a running cluster, then one with a
+stopped cluster (`_choose`). All members and `patronictl` see the same keys, so they choose alike. On Kubernetes, the
+namespace that has the member's pod wins first, because the other one may have an unrelated cluster of the same name.
 """
 
 from __future__ import annotations
@@ -46,15 +50,16 @@ def find_reading(
 ) -> Reading | None:
     """Return the reading that the cluster uses, or None if both readings are the same.
 
-    `last` is the reading with which this member last ran. Raises DcsError or DcsConfigError if the DCS cannot be read,
-    and DcsRefused if the keys do not decide."""
+    `local` is the local configuration, and `last` is the reading with which this member last ran. `ctl` is False only
+    for the daemon. Raises DcsError or DcsConfigError if the DCS cannot be read, and DcsRefused if no choice is safe."""
     ambiguous = ambiguities(local)
-    if not ambiguous:
+    if not ambiguous:  # The readings do not compete, so Patroni's applies wherever it changes anything.
         return None if as_patroni_reads(local) == local else PATRONI
     same_servers = all(each.key.endswith("namespace") for each in ambiguous)  # Only the namespace differs.
     answers = _read_both(local, timing, last, ctl=ctl, wait_for_both=same_servers)
     answered = {reading: keys for reading, keys in answers.items() if isinstance(keys, _Keys)}
     for error in answers.values():
+        # One of two different addresses may be dead. If both readings use the same servers, both must get an answer.
         if isinstance(error, DcsError) and (same_servers or not answered):
             raise error
     errors = [error for error in answers.values() if isinstance(error, Exception)]
@@ -77,7 +82,8 @@ def find_reading(
 def _choose_by_pod(found: Mapping[Reading, _Keys], *, ctl: bool) -> Reading | None:
     """Return the reading of the only Kubernetes namespace that has this member's pod, if both have been read.
 
-    `patronictl` also runs while that pod is being replaced, so a pod elsewhere never makes it differ from Patroni."""
+    `patronictl` may run while the pod is being replaced. A pod of that name in the other namespace proves nothing
+    then, so `patronictl` never chooses `EARLIER` because of a pod."""
     with_pod = [reading for reading, keys in found.items() if keys.has_own_pod]
     if len(found) < 2 or len(with_pod) != 1 or (ctl and with_pod == [EARLIER]):
         return None
@@ -87,7 +93,7 @@ def _choose_by_pod(found: Mapping[Reading, _Keys], *, ctl: bool) -> Reading | No
 def _choose(found: Mapping[Reading, _Keys], last: Reading | None) -> Reading | None:
     """Choose among the readings with which the DCS has answered. Return None if no choice is safe."""
     best = max(found, key=lambda reading: (found[reading].in_use, found[reading].exist, found[reading].lsn))
-    if len(found) == 1:  # The cluster may be in the DCS that is down.
+    if len(found) == 1:  # The other DCS is down. It may have the cluster if this member last ran there.
         return best if found[best].in_use or last in (None, best) else None
     one, other = found.values()
     if one.exist != other.exist:  # Only one reading leads to a cluster.
@@ -129,7 +135,7 @@ def _read_both(
                 and isinstance(answer, _Keys)
                 and (answer.in_use or (answer.exist and reading == last))
             ):
-                timeout = _GRACE_SECONDS
+                timeout = _GRACE_SECONDS  # The cluster has been found, so do not wait long for the other address.
     return answers
 
 

@@ -222,7 +222,7 @@ class Dcs(ABC):
         self._loop_seen_at = self._monotonic()
         grant = self.backend.acquire(self.timeout)
         if grant is None:
-            logger.info("Could not take out TTL lock")
+            logger.info("Could not take out TTL lock")  # This is Patroni's text, and must stay.
         return grant
 
     def renew_lock(
@@ -353,7 +353,8 @@ class Dcs(ABC):
             current = parse_status(raw)[0] if raw else Status()
             if current.announced != known:
                 return False
-            # Lower the positions, so that this member can be promoted again if it crashes before it publishes its own.
+            # An election compares a candidate with the positions of the last leader (`optime`) and of the last standby
+            # leader (`followed`). Lower both, so that this member qualifies again if it crashes before it publishes.
             followed = current.followed
             status = replace(
                 current,

@@ -61,7 +61,7 @@ class ConsulBackend(Backend):
         self._reload_probe = ReloadProbe("Consul")
         self._own = OwnWrites()
         self._watch: Watch | None = None
-        self._read_consistently = False
+        self._next_read_consistent = False
         """True from acquiring the lock, or finding it vacant, until the next read. That read must not be stale."""
         self._keys_at_loss: Mapping[str, RawKey] | None = None
         """The keys as the watch saw them when this member lost the lock. The next read returns them if it fails."""
@@ -240,7 +240,7 @@ class ConsulBackend(Backend):
                 raise
             return keys_at_loss
         self._keys_at_loss = None
-        self._read_consistently = False
+        self._next_read_consistent = False
         self._member = found.get(self._member_key)
         if self._watch is None:
             self._own.seen_until(time.monotonic())
@@ -248,7 +248,7 @@ class ConsulBackend(Backend):
 
     def _read_all(self, agent: Agent, index: int = 0, wait: float = 0.0) -> tuple[int, dict[str, RawKey]]:
         """Return the index of the read and all keys. With `index`, wait up to `wait` seconds for a change."""
-        consistency = "consistent" if self.settings.ctl or self._read_consistently else None
+        consistency = "consistent" if self.settings.ctl or self._next_read_consistent else None
         new_index, items = agent.kv.get(
             self._prefix, recurse=True, index=index or None, wait=f"{wait}s", consistency=consistency
         )
@@ -357,10 +357,9 @@ class ConsulBackend(Backend):
                     self._session = ""
                     return self._try_lock(agent, self._renew_session(agent))
 
-        self._read_consistently = self._own.writing(
-            keys.LEADER, self.name, lambda: self._run_write(acquire, False, Budget(timeout))
-        )
-        self._holds_lock = self._read_consistently  # Both are the result of the write.
+        acquired = self._own.writing(keys.LEADER, self.name, lambda: self._run_write(acquire, False, Budget(timeout)))
+        self._next_read_consistent = acquired
+        self._holds_lock = acquired
         return Grant(self._renewed_at) if self._holds_lock else None  # The session may be a second old.
 
     def _try_lock(self, agent: Agent, session: str) -> bool:
@@ -374,7 +373,7 @@ class ConsulBackend(Backend):
             for _ in range(_TRIES):
                 found = self._read(agent, keys.LEADER)
                 if found is None:
-                    self._read_consistently = True
+                    self._next_read_consistent = True
                     raise Vacant
                 if found.value != self.name:
                     return False

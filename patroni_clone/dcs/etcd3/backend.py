@@ -4,6 +4,10 @@ Each daemon has one lease (`lease`), to which its member key and the leader key 
 cache, so a quiet cycle of a standby costs a single request: the renewal of the lease. The renewal uses the same
 connection as the watch, so its answer also shows that the watch is alive.
 
+The primary's cycle calls `load` and then `renew`. If `load` must ask etcd, it renews the lock with the same round trip
+and notes that in `_early_renewal`, so that `renew` sends nothing. Otherwise `renew` renews the lease and reads the
+leader key. If the key has this member's name but another lease, as after the daemon's restart, `_rebind` moves it.
+
 A statement after `with self._translate_errors()` is reached if etcd has rejected the request. `Budget.unsure` is True
 if an earlier attempt of the same call got no answer, and so may have been carried out.
 """
@@ -248,7 +252,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             if leader_key is not None and self._is_mine(leader_key):
                 return Grant(self._lease.renewed_at)
         if known is not None and known.name == self.name and self._lease.renewable:
-            logger.info("I am the leader but not owner of the lease")
+            logger.info("I am the leader but not owner of the lease")  # This is Patroni's text, and must stay.
         bound = self._with_lease(budget, self.timing.loop_wait, lambda lease: self._rebind(lease, budget, leader_key))
         return Grant(self._lease.renewed_at) if bound else None
 
@@ -304,7 +308,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             try:
                 return self._with_lease(budget, self.timing.loop_wait * EARLY_FACTOR, put)
             except _LeaseLost:
-                logger.warning('Our lease disappeared from Etcd, can not "touch_member"')
+                logger.warning('Our lease disappeared from Etcd, can not "touch_member"')  # This is Patroni's text.
         return False
 
     def put(self, key: str, value: str, timeout: float) -> bool:

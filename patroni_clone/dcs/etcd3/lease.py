@@ -61,7 +61,7 @@ class Lease:
         """When the request that last extended the lease was sent (monotonic seconds)."""
         self.renewable = True
         """False while etcd does not renew leases, so that each renewal replaces the lease."""
-        self._unconfirmed = False
+        self._renewal_unanswered = False
         """True from sending a renewal until it succeeds, or until a later read does."""
         self._probed_at = 0.0
         """When a renewal was last tried while `renewable` is False (monotonic seconds)."""
@@ -73,24 +73,28 @@ class Lease:
         return self.renew(budget)
 
     def renew(self, budget: Budget) -> int:
-        """Renew the lease, or replace it if etcd does not renew it. Return a lease that has all of ttl ahead."""
+        """Renew the lease, or replace it if etcd does not renew it. Return a lease that has all of ttl ahead.
+
+        If the last renewal failed, or no request has reached the majority for ttl seconds (`agreed_at`), the renewal
+        needs a read, and `renew_and_read` does the work. That method may call this one again, but only after its read
+        has succeeded, so the recursion ends. Otherwise a plain renewal is sent, and a new lease is the last resort."""
         sent_at = time.monotonic()
-        if self.id and (self._unconfirmed or sent_at - self._client.agreed_at >= self._ttl()):
+        if self.id and (self._renewal_unanswered or sent_at - self._client.agreed_at >= self._ttl()):
             self.renew_and_read_leader(budget)  # A linearizable read is due; see the module's docstring.
             return self.id
         if self.id and not self.renewable:
             self._probe_renewal(budget)
         if self.id and self.renewable:
-            self._unconfirmed = not budget.quick  # A quick request also fails when etcd is merely slow.
+            self._renewal_unanswered = not budget.quick  # A quick request also fails when etcd is merely slow.
             answer = self._client.call(LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(self.id), budget)
-            self._unconfirmed = False
+            self._renewal_unanswered = False
             if self._accept_renewal(answer, sent_at):
                 return self.id
         sent_at = time.monotonic()  # There is no lease, or etcd has not renewed it, so a new one is requested.
         try:
             answer = self._client.call(LEASE_GRANT, LeaseGrantRequest(self._ttl()), budget)
         except Rejected as error:
-            if error.alarm and self.inherited and self._adopt_inherited(budget):
+            if error.alarm and self.inherited and self._adopt_inherited(budget):  # A full etcd grants no lease.
                 return self.id
             raise
         if answer.ttl != self._ttl():
@@ -106,25 +110,26 @@ class Lease:
         """Renew the lease. Return the answer to `request`, and the leader key from a linearizable read."""
         reads = [(RANGE, read) for read in dict.fromkeys((request, self._read_leader))]  # Equal reads are sent once.
         sent_at = time.monotonic()
-        if self.id and self.renewable and not self._unconfirmed:
-            self._unconfirmed = True
+        if self.id and self.renewable and not self._renewal_unanswered:
+            self._renewal_unanswered = True
             keep_alive = (LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(self.id))
             renewal, *answers = self._client.call_together([keep_alive, *reads], budget)
-            self._unconfirmed = False
-            term_outdated = renewal.header.raft_term < answers[-1].header.raft_term
+            self._renewal_unanswered = False
+            term_outdated = renewal.header.raft_term < answers[-1].header.raft_term  # A former raft leader renewed it.
             if term_outdated or not self._accept_renewal(renewal, sent_at):
                 self.renew(budget)
         else:  # The renewal must wait for a successful read, or a new lease is needed.
             answers = self._client.call_together(reads, budget)
-            self._unconfirmed, read_at = False, time.monotonic()
+            self._renewal_unanswered, read_at = False, time.monotonic()
             try:
                 self.renew(budget)
             except DcsError:
                 # grpc-proxy needs 6 s to report that it cannot renew a lease, which may be more than retry_timeout.
-                only_renewal_hangs = self._unconfirmed and time.monotonic() - read_at > 10 * (read_at - sent_at)
+                # The read was answered, and the renewal has then waited more than ten times as long in vain.
+                only_renewal_hangs = self._renewal_unanswered and time.monotonic() - read_at > 10 * (read_at - sent_at)
                 if only_renewal_hangs and self._client.servers.settings.username:
                     self._stop_renewing("etcd answered a read but not the renewal of the lease")
-                self._unconfirmed = False  # A slow etcd may never answer both in turn within one budget.
+                self._renewal_unanswered = False  # A slow etcd may never answer both in turn within one budget.
                 raise
         leader_keys = answers[-1].kvs
         return answers[0], raw_key(leader_keys[0]) if leader_keys else None

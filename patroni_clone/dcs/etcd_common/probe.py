@@ -34,7 +34,13 @@ class _Answer(NamedTuple):
 
 
 def probe_servers(servers: Servers, seconds: float) -> list[DcsServer]:
-    """Test the configured addresses, or the advertised ones if they are more and this machine can reach any."""
+    """Return the state of each etcd server, for the reports.
+
+    1. Probe the configured addresses. If etcd advertises more addresses than are configured, probe those too, and use
+       them instead, provided that this machine can reach any of them.
+    2. Keep one address for each server, because several addresses may lead to the same server ID.
+    3. Add what a server's own metrics do not show: the alarm, and the running servers to which it is not connected.
+    4. Add the voters that were added to the cluster but have never run."""
     configured, advertised = set(servers.configured), servers.advertised
     extra = advertised if len(advertised) > len(configured) else frozenset()
     endpoints = sorted(configured | extra, key=str)
@@ -43,17 +49,17 @@ def probe_servers(servers: Servers, seconds: float) -> list[DcsServer]:
     chosen = extra if any(not answers[endpoint].server.error for endpoint in extra) else configured
     per_server = {answers[endpoint].identity: endpoint for endpoint in endpoints if endpoint in chosen}.values()
     running = [endpoint for endpoint in per_server if not answers[endpoint].server.error]
-    identified = [answers[endpoint] for endpoint in running if answers[endpoint].peers is not None]
+    with_metrics = [answers[endpoint] for endpoint in running if answers[endpoint].peers is not None]
 
-    def complete(endpoint: Endpoint) -> DcsServer:  # This adds what the server's own metrics do not show.
+    def complete(endpoint: Endpoint) -> DcsServer:
         identity, server, peers = answers[endpoint]
         if identity in servers.learners:  # After a restart, the metrics of etcd 3.4 no longer show that.
             server = replace(server, learner=True)
-        if endpoint in running[:1]:  # An alarm applies to all servers.
+        if endpoint in running[:1]:  # An alarm applies to all servers, so only the first one is asked.
             server = replace(server, alarm=_alarm(endpoint, servers.settings, seconds))
         if peers is None:
             return server
-        disconnected = (other.server.address for other in identified if other.identity not in (identity, *peers))
+        disconnected = (other.server.address for other in with_metrics if other.identity not in (identity, *peers))
         return replace(server, disconnected=tuple(disconnected))
 
     return [*map(complete, per_server), *_unstarted(servers, [answers[endpoint] for endpoint in per_server])]
@@ -73,7 +79,8 @@ def _unstarted(servers: Servers, answers: list[_Answer]) -> Iterator[DcsServer]:
 def _alarm(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> str | None:
     """Return the alarm that /health names, an empty string if there is none, or None if that is unknown."""
     with suppress(OSError, ValueError, HTTPException), closing(_connection(endpoint, settings, seconds)) as connection:
-        quorum_read = Deadline(1.0)  # Before 3.5, a read that takes this long has the same answer as an alarm.
+        # Before 3.5, etcd answers only "false": at once if it has an alarm, or after a second if its read times out.
+        quorum_read = Deadline(1.0)
         connection.request("GET", "/health?serializable=true")
         match json.loads(connection.getresponse().read(_MAX_BODY_BYTES)):
             case {"health": "true"}:
@@ -101,7 +108,7 @@ def _probe(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> _Answe
     except (OSError, ValueError) as problem:
         error = getattr(problem, "strerror", None) or str(problem)
     server = DcsServer(endpoint.address, error, certificate_expires=expires, certificate_lifetime=lifetime)
-    if settings.fixed:  # The address may be a proxy's, so its metrics are not used.
+    if settings.fixed:  # With `proxy` or `use_proxies`, the metrics may be a proxy's, so they are not used.
         return _Answer(endpoint.address, server)
     identity = re.search(r'\netcd_server_id\S+?"(\w+)"} 1', metrics)
     if identity and "\netcd_server_has_leader 0" in metrics:

@@ -2,7 +2,12 @@
 
 Lists, watch events and the responses to this member's own requests all arrive here, in any order. An older version of
 an object never replaces a newer one, except that a list replaces everything that was known before it was requested.
-The versions may have gone back if the API server's etcd was restored from a backup.
+The versions may have gone back if the API server's etcd was restored from a backup. The result of a read therefore
+replaces any entry that was stored before the read was sent (`asked_at`, a monotonic time), whatever its version.
+
+A cluster has four objects (`Part`), whose annotations hold the keys, and each pod holds a member key. Every update goes
+through `_set`, which derives the keys again and collects the changes by other clients, to wake the HA loop. The leader
+key is not stored, because it expires with time: `view` asks `lock`, which knows when the last renewal was seen.
 """
 
 from __future__ import annotations
@@ -89,6 +94,7 @@ class Cache:
             holder, record = self.holder(), self.lock.record
             if holder is not None and record is not None:
                 return {**self._keys, keys.LEADER: RawKey(holder, session=record.acquire_time)}
+            # The watch may have missed a renewal, so only a list that was requested after the expiry confirms it.
             unconfirmed = self.listed_at(self.layout.kind) < self.lock.expires_at(self._ttl()) < inf
             return None if unconfirmed else dict(self._keys)
 
@@ -115,6 +121,7 @@ class Cache:
         """Apply the result of a request for one object, which is None if it does not exist."""
         with self._changing() as to_report:
             cached = self._collections[kind].entries.get(name)
+            # A missing object keeps its last known version, so that an older watch event cannot bring it back.
             version = resource.version if resource else cached.version if cached else 0
             if cached is None or cached.stored_at < asked_at or version > cached.version:  # See the module's docstring.
                 self._set(kind, name, resource, version, to_report)

@@ -1,4 +1,8 @@
-"""Converts between the keys of a cluster and the annotations in which Patroni stores them. This module uses no I/O."""
+"""Converts between the keys of a cluster and the annotations in which Patroni stores them. This module uses no I/O.
+
+Most keys are one annotation of the same name. `/status`, `/sync` and `/failover` are split instead: the value
+`{"leader":"db1","quorum":0}` of `/sync` becomes the annotations `leader: db1` and `quorum: "0"` of the sync object.
+"""
 
 from __future__ import annotations
 

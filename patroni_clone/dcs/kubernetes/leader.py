@@ -1,4 +1,10 @@
-"""Acquires, renews and releases the leader lock. Each is one write, which includes the status and the address."""
+"""Acquires, renews and releases the leader lock. Each is one write, which includes the status and the address.
+
+The lock is a `Record` in the annotations of the leader object, which also has `/status` and `/failsafe`. With
+Endpoints, the object's `subsets` route the clients to the primary. Each operation gives `Writer.update` a `plan`, which
+gets the current object and is called again after each conflict. It returns the `Patch` to send, True if nothing is left
+to write, or False to refuse. `Cache.holder` is None if the lock was released or has expired.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +60,7 @@ class LeaderObject:
 
     def acquire(self, budget: Budget) -> bool:
         """Return False if the lock is held, or if its record changes between the check and the write."""
-        sent: list[Record] = []  # `Writer.update` calls `plan` again after each conflict.
+        sent: list[Record] = []  # These are the records that this call has tried to write.
         examined: list[Record | None] = []  # The first one is the record that this call has found free.
 
         def plan(current: Resource) -> Patch | bool:
@@ -62,7 +68,7 @@ class LeaderObject:
             if record in sent:
                 return True  # An earlier attempt has succeeded, although its response was lost.
             if self._cache.holder() is not None or examined[:1] not in ([], [record]):
-                return False
+                return False  # The lock is held, or another member has written the record since the first check.
             examined.append(record)
             sent.append(self._lock.next_record(datetime.now(UTC), self._ttl(), acquire=True))
             status = codec.carry_over_status(current.annotations, sent[-1].acquire_time)
@@ -95,14 +101,15 @@ class LeaderObject:
 
         def plan(current: Resource) -> Patch | bool:
             record = Record.read(current.annotations)
-            if record is not None and not record.leader:
+            if record is not None and not record.leader:  # The lock has been released already.
                 return True
-            if record is None:  # The object was deleted, but the next election needs the end of the WAL.
+            if record is None:  # The object was deleted. Write only `values`, because the election needs `/status`.
                 free = self._cache.holder() is None
                 return Patch(self._encode(values, current), values) if free and values else free
             if not (any_holder or self._lock.is_mine(record)):
                 return False
             changes = {**self._encode(values, current), "leader": None}
+            # The empty list removes the primary's address from the Endpoints.
             return Patch(changes, (keys.LEADER, *values), [] if self._cache.layout.use_endpoints else None)
 
         return self._writer.update("leader", plan, budget) is not None

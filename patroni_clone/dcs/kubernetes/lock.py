@@ -4,6 +4,11 @@ Nothing expires in Kubernetes. Each member counts `ttl` seconds on its monotonic
 received a record, and never compares `renewTime` with a clock. The leader's lease begins before it sends the record, so
 the lease ends before any other member considers the lock free. A member with an outdated view cannot acquire the lock,
 because its write names an old version of the object.
+
+The name in a record does not prove ownership, because a replaced pod has the same name and may still be running. Each
+write of this daemon therefore adds `holder`: `{"uid":<the pod's uid>,"renewTime":<that write's time>}`. Patroni renews
+without updating it, so `holder` counts only while its time equals the record's `renewTime`. If Patroni wrote the record
+and the daemon finds its server running as the primary at startup, it accepts the record as its own (`inherit`).
 """
 
 from __future__ import annotations
@@ -47,7 +52,7 @@ class Record(Struct, frozen=True):
     @property
     def names_its_pod(self) -> bool:
         """True if `holder` belongs to this renewal, and is not left over from before a renewal by Patroni."""
-        return self.holder.endswith(_holder("", self.renew_time).partition(",")[2])
+        return self.holder.endswith(_holder("", self.renew_time).partition(",")[2])  # This compares only the time.
 
 
 def _holder(uid: str, renew_time: str) -> str:
@@ -71,6 +76,7 @@ class LockObserver:
 
         Deleting the object does not release the lock, because the leader may still rely on its lease. The last renewal
         may have been missed, so the time starts again, even if the last known record has expired."""
+        # Another member's lock has vanished. Keep its record for one more ttl, counted from the first such call.
         if record is None and self.record is not None and self.record.leader and not self.is_mine(self.record):
             if not self._vanished:
                 self._vanished, self.seen_at = True, now
@@ -118,7 +124,7 @@ class LockObserver:
             with suppress(ValueError, TypeError, OverflowError):
                 wall = max(wall, datetime.fromisoformat(before.renew_time) + timedelta(microseconds=1))
         stamp = wall.isoformat(timespec="microseconds")
-        transitions = parse_int(before.transitions)
+        transitions = parse_int(before.transitions)  # This counts how often the leader has changed.
         if transitions is not None and before.leader != self.name:
             transitions += 1
         since = stamp if acquire else before.acquire_time

@@ -38,7 +38,10 @@ def member_key(status: str | None, *, own: bool) -> str | None:
 
 
 def duty(data: Mapping[str, Any], *, holds_lock: bool, standby_cluster: bool, terminating: bool) -> Duty | None:
-    """Return what the role label must say about a member with this key, or None if it must have no role label."""
+    """Return what the role label must say about a member with this key, or None if it must have no role label.
+
+    Services select pods by that label, so a pod that is being deleted loses it once its daemon announces its stop
+    (`leaving`). A lock holder in a standby cluster is a `standby_leader`, unless its server has been promoted."""
     if terminating and data.get("leaving"):
         return None
     if holds_lock:
@@ -49,7 +52,10 @@ def duty(data: Mapping[str, Any], *, holds_lock: bool, standby_cluster: bool, te
 
 
 def labels(roles: RoleLabels, current: Duty | None, state: object) -> Changes:
-    """Return the values of all labels that the daemon manages on its pod."""
+    """Return the values of all labels that the daemon manages on its pod. None removes a label.
+
+    `roles.name` is the role label, and `roles` has its configured value for each duty. `roles.temporary` is an optional
+    second label with the default values. The labels of `roles.bootstrap` exist only during a bootstrap or a clone."""
     result: Changes = {name: value if state in _BOOTSTRAP_STATES else None for name, value in roles.bootstrap.items()}
     if roles.temporary:
         result[roles.temporary] = current and getattr(_DEFAULTS, current)

@@ -1,4 +1,12 @@
-"""The checks before a daemon joins. Each mistake that they find could otherwise create a second cluster."""
+"""The checks before a daemon joins. Each mistake that they find could otherwise create a second cluster.
+
+A member with a different `use_endpoints` or different labels would not see the cluster's leader lock, and would create
+its own. `check_agreement` looks for three signs of such a lock:
+
+1. `_hidden_leader`: a lock is being renewed in the other kind of object (ConfigMap or Endpoints), or without labels.
+2. `_other_kind_in_use`: another pod's *mark*, the annotation `members.KIND`, names the other kind.
+3. `_unknown_primary`: this member sees no cluster, but another pod's REST API reports that it is the leader.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +119,10 @@ class Startup:
         return Record.read(found.annotations) if found else None
 
     def _first_renewed(self, *layouts: Layout) -> Layout | None:
-        """Return the first of these leader objects that is renewed, or None as soon as the first one's lock is free."""
+        """Watch the leader objects of these layouts, and return the first layout whose lock is seen to be renewed.
+
+        Nothing expires in Kubernetes, so only a renewal distinguishes a lock in use from a leftover. Return None once
+        the lock of `layouts[0]` is free or has been unchanged for its ttl."""
         observer, ttl = LockObserver(""), self._timing().ttl
         first_records = [self._record(layout) for layout in layouts]
         observer.observe(first_records[0], time.monotonic(), ttl)
@@ -127,7 +138,7 @@ class Startup:
     def _hidden_leader(self) -> str | None:
         """Describe a leader lock that is being renewed, but is in the other kind of object or lacks the labels."""
         ours, other = self._layout, self._layout.other_kind
-        if self._first_renewed(other, ours) == other:
+        if self._first_renewed(other, ours) == other:  # If ours is renewed first, the other one is a leftover.
             value = str(other.use_endpoints).lower()
             return f"the cluster's leader lock is in {other.kind}/{other.name('leader')} (use_endpoints: {value})"
         found = self._read_leader(ours)
@@ -140,13 +151,13 @@ class Startup:
         """Look at the marks of the other pods, because a Role usually does not allow reading the other kind."""
         other = self._layout.other_kind
         names = sorted(pod.name for pod in self._cache.all(PODS) if pod.annotations.get(members.KIND) == other.kind)
-        if not names or self._first_renewed(self._layout):
+        if not names or self._first_renewed(self._layout):  # A live lock of our kind overrules the marks.
             return None
         value = str(other.use_endpoints).lower()
         return f"the cluster is stored in {other.kind} (use_endpoints: {value}) according to {', '.join(names)}"
 
     def _unknown_primary(self, name: str) -> str | None:
-        """Ask the pods that claim to be the primary of a cluster that has no objects. Patroni marks no pod."""
+        """If this member sees no cluster, ask the pods that claim to be its primary. Patroni's pods have no mark."""
         view = self._reader.load(self._budget())
         if keys.INITIALIZE in view or keys.LEADER in view:
             return None

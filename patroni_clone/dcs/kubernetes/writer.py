@@ -55,8 +55,13 @@ class Writer:
     def update(self, part: Part, plan: Plan, budget: Budget) -> Resource | None:
         """Change an object, and return it. Return None if the plan refuses. Raises DcsError.
 
-        A conflict is not a refusal, because another annotation may have changed, or an earlier attempt of this write
-        may have succeeded. The plan therefore decides again, and it can refuse only after a fresh read."""
+        Each round shows the cached object to `plan`, and then does one of the following:
+
+        * It sends the plan's patch. A conflict is not a refusal, because another annotation may have changed, or an
+          earlier attempt of this write may have succeeded. The next round therefore plans again with the newer object.
+        * It accepts the plan's True or False, if the object has just been read from the API server. True is also
+          accepted after a patch was sent, because the plan has then found the wanted result in the object.
+        * Otherwise it reads the object and asks again, because the cache may be outdated."""
         with budget.holding(self._mutexes[part], f"an earlier write to {self._layout.name(part)} has not finished"):
             just_read = was_sent = False
             while True:
@@ -69,7 +74,7 @@ class Writer:
                     just_read, was_sent = False, True
                     if (self._cache.object(part) or current).version > current.version:
                         continue  # The watch has already delivered the change that caused the conflict.
-                elif just_read or (patch and was_sent):  # Any other verdict of the plan may rest on an outdated cache.
+                elif just_read or (patch and was_sent):  # Here `patch` is the plan's True or False.
                     return current if patch else None
                 self._reader.read(part, budget)
                 just_read = True
@@ -84,6 +89,7 @@ class Writer:
 
         def plan(current: Resource) -> Patch | bool:
             old = self._cache.key(key)
+            # The random serial shows that an earlier attempt has succeeded, or there is no key to delete.
             if current.annotations.get(serial_name) == serial or (value is None and old is None):
                 return True
             if not condition(old):
@@ -97,6 +103,7 @@ class Writer:
                 raise DcsError(f"{key} has changed, and it is unknown whether this member's write has succeeded")
             return None
         cached = self._cache.key(key)
+        # The cache may already have a later write by another member, whose revision must not be returned.
         return min(cached.revision, written.version) if cached else written.version
 
     def _send(self, part: Part, current: Resource, patch: Patch, budget: Budget) -> Resource | None:

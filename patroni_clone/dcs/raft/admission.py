@@ -28,7 +28,12 @@ _LOG_SECONDS, _MAX_LOGGED = 300.0, 10
 
 
 class Admission:
-    """The connections that a voter has accepted, but not yet admitted. Only the node's thread may call the methods."""
+    """The connections that a voter has accepted, but not yet admitted. Only the node's thread may call the methods.
+
+    A trusted address is admitted at once. An unknown one may be a second address of a voter, or a name that is still
+    being resolved. `examine` therefore starts an inquiry among the voters, at most once in `PAUSE_SECONDS`, and holds
+    the connection. `release` runs in each tick, and admits it if `Trust` has learned its address within
+    `_HOLD_SECONDS`."""
 
     def __init__(self, node: Voter) -> None:
         self._node = node

@@ -10,6 +10,9 @@ disk:
 3. Messages that depend on the write wait for it (`transport.Transport`), and the raft leader counts its own log only as
    far as it is on disk (`store.KVStoreTTL`).
 
+There are three files. The *journal* has the log, whose entries are (command, index, term). The *dump* is a snapshot
+of all keys, and replaces the log's older entries. The *vote file* (`meta`) has the term, the vote and the commit index.
+
 Only the end of the journal is changed in place. A truncated journal, the dump and the vote are each written to a new
 file that then replaces the old one. If the disk is too full for that, the vote is overwritten in place. The files have
 pysyncobj's formats.
@@ -53,7 +56,7 @@ _NO_REWRITE, _MAY_REWRITE, _MUST_REWRITE = 0, 1, 2
 class _Work(Struct):
     """One batch of writes for the disk thread."""
 
-    cuts: int  # This is the value of `Disk._cuts` when the batch was taken.
+    cuts: int  # This is the value of `Disk._truncations` when the batch was taken.
     snapshot: bytes | None
     needed: bool
     """True if the log does not contain the snapshot's entries, so that a failure to write it fails the batch."""
@@ -79,7 +82,7 @@ class Disk:
         self._changed = threading.Condition()
         self._new_entries: list[Record] = []
         self._rewrite = _NO_REWRITE
-        self._cuts = 0
+        self._truncations = 0
         """How often the log has been truncated. A write that started before a truncation does not advance
         `safe_index`."""
         self._new_snapshot: bytes | None = None
@@ -200,7 +203,7 @@ class Disk:
         """Replace the log with one that matches the current log only up to index `common`."""
         with self._changed:
             self.log, self._new_entries, self._rewrite = log, [], _MUST_REWRITE
-            self._cuts += 1
+            self._truncations += 1
             self.safe_index = min(self.safe_index, common)
             self._changed.notify_all()
 
@@ -251,7 +254,7 @@ class Disk:
         """Move all pending writes into a batch. It is allocated first, so that a MemoryError loses nothing."""
         nothing_new: list[Record] = []
         self._work = _Work(
-            self._cuts,
+            self._truncations,
             self._new_snapshot,
             self._snapshot_needed,
             self._rewrite,
@@ -344,7 +347,7 @@ class Disk:
             self._append(work.new)
         work.rewrite, work.log, work.new = _NO_REWRITE, [], []
         with self._changed:
-            if written and work.cuts == self._cuts:
+            if written and work.cuts == self._truncations:
                 self.safe_index = written[-1][1]
 
     def _write_votes(self, meta: bytes) -> None:

@@ -1,4 +1,14 @@
-"""Adds this voter to the raft cluster, removes its previous addresses, and logs why there is no raft leader."""
+"""Adds this voter to the raft cluster, removes its previous addresses, and logs why there is no raft leader.
+
+The thread asks the other voters for their status (a *survey*), and finds this voter in one of these states:
+
+1. *Unlisted*: the others do not count it as a voter. If it is new or has changed its address, it asks to be added.
+2. *Removed*: it is unlisted because an operator has removed it. It only logs an error.
+3. *Listed*: it asks the others to remove its former addresses, which it knows from the names of old journal files.
+4. *Settled*: it is listed, and its former addresses are gone. Further surveys run only while it hears no raft leader.
+
+The daemon's start waits for the event `joined`, which is set as soon as no former address counts as a voter.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +42,9 @@ class Voter(Protocol):
     def status(self) -> VoterStatus | None: ...
 
     @property
-    def in_touch(self) -> bool: ...
+    def in_touch(self) -> bool: ...  # It hears the raft leader or, as the leader, the majority.
 
-    def is_free(self, address: str) -> bool: ...
+    def is_free(self, address: str) -> bool: ...  # No other voter answers at this address.
 
 
 class Membership:
@@ -55,7 +65,7 @@ class Membership:
         silent_rounds = 0
         while not self._closing.is_set():
             silent_rounds = 0 if self._node.in_touch else silent_rounds + 1
-            # A listed voter that hears the raft leader needs no survey. `Contact` defines `unlisted` and `removed`.
+            # A listed voter that hears the raft leader needs no survey. The transport reads the two flags.
             if self._is_settled and not silent_rounds:
                 self._contact.unlisted = self._contact.removed = False
                 self._log.forget("wait")

@@ -428,7 +428,8 @@ class RaftNode:
             and tick.in_touch
             and tick.term == self._proven_term
             and time.monotonic() - self._unanswered_since < _UNANSWERED_SECONDS
-            and time.monotonic() - tick.at < self.settings.timers["max_timeout"]
+            and time.monotonic() - tick.at < self.settings.timers["max_timeout"]  # The process was not paused.
+            # It has applied all commits.
             and store.raftLastApplied >= min(self._contact.leader_commit, store.raftCommitIndex)
         )
 

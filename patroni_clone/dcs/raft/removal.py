@@ -24,22 +24,27 @@ def remove_voters(
     """Remove stopped voters, and return the remaining ones. An address that is no voter is skipped. Raises DcsError.
 
     With `force`, no majority is needed. The newest log of the voters that answer then becomes the log of the raft
-    cluster, and changes that only the removed voters had are lost."""
+    cluster, and changes that only the removed voters had are lost.
+
+    Each round asks all voters for their status, and takes one step. If there is a raft leader, it is asked to remove
+    one address. If the voters can still elect one, the round only waits. Otherwise the removal needs `force`."""
     unwanted = {parse_address("--remove-voter", address) for address in addresses}
     deadline, forced = Deadline(seconds), False
-    with _own_voter_running(settings, unwanted) as started:
+    with _own_voter_running(settings, unwanted) as own_voter:
         while not deadline.passed:
             found = survey(settings.as_observer())
-            listed = sorted(unwanted & found.voters)
-            _check(settings, found, listed)
-            if not listed and (found.has_leader or not forced):
-                if started is not None and found.has_leader:  # The voter must store the change before it stops.
-                    started.read_barrier("/", deadline.remaining())
+            still_voters = sorted(unwanted & found.voters)
+            _check(settings, found, still_voters)
+            # A forced removal is complete only when the remaining voters have also elected a raft leader.
+            if not still_voters and (found.has_leader or not forced):
+                if own_voter is not None and found.has_leader:  # The voter must store the change before it stops.
+                    own_voter.read_barrier("/", deadline.remaining())
                 return sorted(found.voters)
-            if listed and found.has_leader and found.newest is not None:
-                send_command(settings, found.newest.address, ["remove", listed[0]])
-            elif listed and not found.can_elect():
-                _remove_without_majority(settings, found, listed, force=force)
+            # `newest` is the raft leader if it answered.
+            if still_voters and found.has_leader and found.newest is not None:
+                send_command(settings, found.newest.address, ["remove", still_voters[0]])
+            elif still_voters and not found.can_elect():
+                _remove_without_majority(settings, found, still_voters, force=force)
                 forced = True
             time.sleep(_PAUSE_SECONDS)
     raise DcsError(f"The raft cluster has not confirmed the removal within {seconds:g} s. Repeat the command")
@@ -62,7 +67,7 @@ def _own_voter_running(settings: RaftSettings, unwanted: set[str]) -> Iterator[R
         node.close()
 
 
-def _check(settings: RaftSettings, found: Survey, listed: list[str]) -> None:
+def _check(settings: RaftSettings, found: Survey, still_voters: list[str]) -> None:
     if not found.answers:
         raise DcsError(
             f"No raft voter answers at {', '.join(settings.as_observer().partner_addrs)}. Check raft.password, and run "
@@ -70,19 +75,19 @@ def _check(settings: RaftSettings, found: Survey, listed: list[str]) -> None:
         )
     if refusal := found.describe_refusal():
         raise DcsError(refusal)
-    if running := [address for address in listed if address in found.answers]:
+    if running := [address for address in still_voters if address in found.answers]:
         raise DcsError(f"The voter {running[0]} is still running. Stop it, and repeat the command")
 
 
-def _remove_without_majority(settings: RaftSettings, found: Survey, listed: list[str], *, force: bool) -> None:
+def _remove_without_majority(settings: RaftSettings, found: Survey, still_voters: list[str], *, force: bool) -> None:
     missing, newest = ", ".join(found.missing), found.newest
-    assert newest is not None
+    assert newest is not None  # It is the voter with the newest log, and `_check` has ensured an answer.
     if not force:
         raise DcsError(
             f"The raft cluster has no majority, because there is no answer from {missing}. Start those voters, or add "
             "--force if they will never run again. If they are only cut off, --force causes split brain"
         )
-    if not found.can_elect(without=listed):
+    if not found.can_elect(without=still_voters):
         raise DcsError(
             f"The remaining voters would still have no majority, because there is no answer from {missing}. Start "
             "those that are not lost, and name all others with --remove-voter"
@@ -92,4 +97,4 @@ def _remove_without_majority(settings: RaftSettings, found: Survey, listed: list
             f"The voter {older[0]} runs Patroni or an earlier release, which cannot remove voters without a majority. "
             "Stop it, run patroni_raft_controller of this release in its place, and repeat the command"
         )
-    send_command(settings, newest.address, [FORCE_REMOVAL, *listed])
+    send_command(settings, newest.address, [FORCE_REMOVAL, *still_voters])

@@ -1,4 +1,16 @@
-"""Replacements for pysyncobj's journal and serializer, which never flush anything to disk."""
+"""Replacements for pysyncobj's journal and serializer, which never flush anything to disk.
+
+pysyncobj calls these classes, so it dictates their method names. `Journal` passes each change of the log to
+`disk.Disk`, whose thread writes it. The serializer keeps the log short by replacing old entries with a snapshot of all
+keys:
+
+1. pysyncobj calls `serialize` to take a snapshot, which `Dump` hands to the disk thread.
+2. It calls `checkSerializing` in each tick, and drops the old entries once that reports success. `Dump` reports success
+   only when the snapshot is on disk (`Disk.safe_snapshot`).
+
+A node that lags too far receives the raft leader's snapshot in parts, through `setTransmissionData`. Its log lacks
+those entries, so that snapshot is `needed`. A voter uses `Dump`, and a node without files uses `Snapshots`.
+"""
 
 from __future__ import annotations
 
