@@ -1,8 +1,19 @@
 """Arms, feeds and disarms the watchdog device or the guardian, whichever the settings call for.
 
-The HA loop calls `activate` before the server accepts writes, `keepalive` after each renewal of the leader lock, and
-`disable` after it has stopped. `since` is the monotonic time at which the last renewal began. The guardian is a
-process that replaces a missing device. `settings.Settings` defines `timeout`, `slack` and `latest`.
+The device resets the machine. The guardian is a process that kills only PostgreSQL, and replaces a missing device
+unless the mode is `required`. The HA loop calls `activate` before the server accepts writes, `keepalive` after each
+renewal of the leader lock, and `disable` after the server has stopped. `since` is the monotonic time at which the last
+renewal began.
+
+The watchdog fires `timeout` seconds after it was fed, and at most `latest` seconds after `since`. `slack` is `timeout`
+minus `loop_wait`. If it is negative, the watchdog would fire between two cycles, so it is not used.
+
+New settings pass through up to three stages:
+
+1. `_postponed` holds a section that requires an unusable device, if it arrives while the watchdog is armed. The running
+   primary keeps its previous settings (`spares_leader`), but the member is not `healthy` once it has stopped.
+2. `_wanted` holds the settings that `reload` has accepted, and `_section` is their source.
+3. `_settings` holds those in effect. The next `activate` or `keepalive` copies them from `_wanted`.
 """
 
 from __future__ import annotations
@@ -40,7 +51,7 @@ class Watchdog:
         again until the device is usable.
         """
         self._device: Device | None = None
-        self._unusable = False  # In automatic mode, a failed device is not tried again until the settings change.
+        self._device_given_up = False  # In automatic mode, a failed device is retried only with new settings.
         self._armed_timeout = 0  # This is the timeout that the device has accepted, in seconds.
         self._current_timeout = 0  # The device's current timeout, which is reduced after a late answer of the DCS.
         self._warning = LogOnce(logger, debug_repeats=False)
@@ -82,7 +93,7 @@ class Watchdog:
 
     @property
     def _device_expected(self) -> bool:
-        return self._wanted.driver != GUARDIAN and not self._unusable and os.access(self._wanted.device, os.W_OK)
+        return self._wanted.driver != GUARDIAN and not self._device_given_up and os.access(self._wanted.device, os.W_OK)
 
     @property
     def _guardian_armed(self) -> bool:
@@ -96,10 +107,12 @@ class Watchdog:
 
     @property
     def healthy(self) -> bool:
+        """False only if the watchdog is required and cannot be used."""
         return self._check_health()[0]
 
     @property
     def spares_leader(self) -> bool:
+        """True if a member that is already the leader may remain so, although it could not acquire the lock now."""
         return self._check_health()[1]
 
     def _check_health(self) -> tuple[bool, bool]:
@@ -147,7 +160,7 @@ class Watchdog:
                 self._section, self._postponed = section, None
             if new != self._wanted:
                 self._wanted = new
-                self._unusable = False
+                self._device_given_up = False
                 self._warning.forget()
             if new.mode is Mode.OFF:
                 self.disable()
@@ -180,7 +193,7 @@ class Watchdog:
                 self._section, self._wanted, self._postponed = self._postponed, new, None
             self._settings, self._since = self._wanted, since
             wants_device = self._settings.mode is not Mode.OFF and self._settings.driver != GUARDIAN
-            if self._device is None and wants_device and not self._unusable:
+            if self._device is None and wants_device and not self._device_given_up:
                 self._open()
             self._arm_guardian(since)
             return self.running or self._settings.mode is not Mode.REQUIRED
@@ -285,7 +298,7 @@ class Watchdog:
                 settings.timeout,
                 settings.timeout - settings.slack,
             )
-            self._unusable = automatic
+            self._device_given_up = automatic
             return
         if automatic and nowayout(settings.device):
             logger.warning(
@@ -294,7 +307,7 @@ class Watchdog:
                 "watchdog.mode to required",
                 settings.device,
             )
-            self._unusable = True
+            self._device_given_up = True
             return
         try:
             device = DRIVERS[settings.driver](settings.device)
@@ -306,7 +319,7 @@ class Watchdog:
                 settings.device,
                 error.strerror or error,
             )
-            self._unusable = automatic
+            self._device_given_up = automatic
             return
         self._device = device
         if not device.outlives_daemon:
@@ -374,7 +387,7 @@ class Watchdog:
     def _abandon_device(self) -> None:
         """Close a device that cannot be used. If it is required, the HA loop then demotes this member."""
         self._close()
-        self._unusable = self._settings.mode is Mode.AUTOMATIC
+        self._device_given_up = self._settings.mode is Mode.AUTOMATIC
 
     def _close(self) -> None:
         device, self._device, self._device_acts_at = self._device, None, None
