@@ -23,7 +23,10 @@ _deadlines: dict[int, float] = {}
 
 @contextmanager
 def waiting(seconds: float = DISK_SECONDS) -> Iterator[None]:
-    """Declare that the block may wait this long. The end of a nested wait is progress, so the time begins again."""
+    """Declare that the calling thread may block for this long inside the block, without counting as hung.
+
+    Blocks can be nested, as when a function that writes a file calls `fsync`. The end of the inner block shows that the
+    thread makes progress, so the outer block then gets another `DISK_SECONDS`."""
     thread = threading.get_ident()
     nested = thread in _deadlines
     _deadlines[thread] = time.monotonic() + seconds
@@ -42,7 +45,10 @@ def is_waiting(thread: int) -> bool:
 
 
 class DiskMutex:
-    """A reentrant mutex whose holder may wait for a disk. A thread that waits for the mutex shares that wait."""
+    """A reentrant mutex whose holder may wait for a disk.
+
+    A thread that waits for the mutex keeps copying the holder's deadline. The HA loop thus counts as waiting while
+    another thread holds the mutex and flushes a file, and as hung if that thread is not in a declared wait."""
 
     def __init__(self) -> None:
         self._lock, self._holder = threading.RLock(), 0

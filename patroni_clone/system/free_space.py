@@ -33,9 +33,10 @@ class DiskSpace(Struct, frozen=True):
         return self.free - size >= self.reserve
 
     def reserve_beside(self, size: int) -> int:
-        """Return the free space below which files of this size are deleted.
+        """Return the free space below which expendable files of this size are deleted.
 
-        Files that take less than is still free do not fill the disk, so they stay until it is about to be full."""
+        That is their own size, but at least 1 GB and at most `reserve`. On a disk of 1000 GB, an old data directory of
+        300 GB is deleted when less than 100 GB are free. One of 5 GB stays until less than 5 GB are free."""
         return min(self.reserve, max(size, _GIGABYTE))
 
     def needs_space_of(self, size: int) -> bool:
@@ -43,7 +44,10 @@ class DiskSpace(Struct, frozen=True):
         return self.free < self.reserve_beside(size)
 
     def reserve_for_optional_work(self, *, beside_kept_data: bool) -> int:
-        """Return the space that optional work must leave free. Beside kept data, it does not touch the reserve."""
+        """Return the space that optional work must leave free, which is normally `reserve`, but at most 10 GB.
+
+        `beside_kept_data` means that the disk also has expendable files. They may be deleted as soon as the free space
+        falls below `reserve`, so the work must then leave that much in addition."""
         return min(self.reserve, 10 * _GIGABYTE) + (self.reserve if beside_kept_data else 0)
 
 
