@@ -21,7 +21,7 @@ from .remarks import log_failure
 logger = logging.getLogger(__name__)
 
 _LEVELS = ("CRITICAL", "FATAL", "ERROR", "WARN", "WARNING", "INFO", "DEBUG", "NOTSET")
-_HEARTBEATS = ("no action. ", "PAUSE: no action")
+_HEARTBEATS = ("no action. ", "PAUSE: no action")  # These begin the line of a cycle in which nothing happens.
 _LOCK_OWNER = "Lock owner: "
 _WAITING_LINE = re.compile(
     f"({_LOCK_OWNER}.*)|(not healthy enough for leader race)"
@@ -78,7 +78,7 @@ class _QueueHandler(logging.Handler):
 
     With `hold_back`, a "Lock owner" line is delayed, and dropped if the next line is a "no action" heartbeat. With
     `deduplicate`, a heartbeat that repeats the previous line is dropped, and so are the unchanged lines of a cycle that
-    only waits. Without a leader the loop may run every second, but they appear no more often than in Patroni.
+    only waits. Without a leader the loop may run every second, so those lines are also limited to Patroni's pace.
 
     The lock of the handler, which is held during `emit`, protects all its state.
     """
@@ -133,11 +133,16 @@ class _QueueHandler(logging.Handler):
             self._pass_on(held, _message(held))
 
     def _pass_on(self, record: logging.LogRecord, message: str) -> None:
-        """Queue or write a record, unless it repeats a line of a cycle that only waits."""
+        """Queue or write a record, unless it repeats a line of a cycle that only waits.
+
+        Such a cycle logs up to three lines, for example "Lock owner: None; I am db1" and "waiting for leader to
+        bootstrap". `_wait_lines` remembers the last text of each, and any other record clears it. With `deduplicate`, a
+        repeated line is always dropped. Without it, the line is dropped only if there is no leader, and only for
+        `_REPEAT_SECONDS`."""
         waiting = _WAITING_LINE.fullmatch(message) if record.levelno == logging.INFO else None
         if not self._wait_lines or (not self.deduplicate and abs(record.created - self._wait_since) > _REPEAT_SECONDS):
             self._wait_lines, self._wait_since = {}, record.created  # The lines may appear again.
-        no_leader = self._wait_lines.get(1, "").startswith(f"{_LOCK_OWNER}None;")
+        no_leader = self._wait_lines.get(1, "").startswith(f"{_LOCK_OWNER}None;")  # Group 1 is the lock owner.
         if waiting is None:
             self._wait_lines.clear()
         elif (self.deduplicate or no_leader) and self._wait_lines.get(waiting.lastindex) == message:
@@ -240,7 +245,7 @@ class Logs:
             target.handle(record)
             if self.records_lost > self._reported_lost:
                 lost, self._reported_lost = self.records_lost - self._reported_lost, self.records_lost
-                text = f"QueueHandler has lost {lost} log records"
+                text = f"QueueHandler has lost {lost} log records"  # This is Patroni's text, and must stay.
                 target.handle(logging.LogRecord(__name__, logging.WARNING, __file__, 0, text, (), None))
 
     @staticmethod
