@@ -36,14 +36,19 @@ _warnings = LogOnce(logger)
 
 
 class MemberClient:
-    """Like `ApiClient`, for the requests on which failovers and switchovers depend. Thread-safe."""
+    """Like `ApiClient`, for the requests on which failovers and switchovers depend. Thread-safe.
+
+    `_trusting` normally accepts any certificate, `_verifying` connects only to a server whose certificate is from the
+    CA, and `_anonymous` never sends the password. `_from_ca` has no entry for an address until its first check."""
 
     def __init__(self, config: Mapping[str, Any], *, connections: int = 2) -> None:
         ctl, relaxed = mapping_at(config, "ctl"), among_members(config)
         self._scope = str(config.get("scope") or "")
         self._cafile = ctl.get("cacert") or mapping_at(config, "restapi").get("cafile")
+        # With `ctl.verify_members` (then `relaxed is config`) or a client certificate, `_trusting` verifies the CA
+        # itself. With `ctl.insecure`, the operator has turned verification off.
         already_decided = relaxed is config or ctl.get("certfile") or is_true(ctl.get("insecure"))
-        self._guards = bool(self._cafile and password_header(config) and not already_decided)
+        self._protects_password = bool(self._cafile and password_header(config) and not already_decided)
         self._next_check = Deadline(0)
         self._trusting = ApiClient(relaxed, connections=connections)
         self._verifying = ApiClient(relaxed, connections=connections, issuer_only=True)
@@ -81,6 +86,7 @@ class MemberClient:
         def send(client: ApiClient) -> Response:
             return client.request(method, url, body, max(deadline.remaining(), 0.001), headers, **options)
 
+        # There is nothing to protect, or the address is known to be a member with a certificate from elsewhere.
         if not self._is_guarded(url) or _from_ca.get(key := self._key(url)) is False:
             return send(self._trusting)
         try:
@@ -91,6 +97,7 @@ class MemberClient:
         else:
             _from_ca[key] = True
             return response
+        # The certificate is not from the CA. Only an address that has never shown a better one may still be a member.
         if key not in _from_ca and self._reports_scope(url, deadline):
             _from_ca[key] = False
             self._warn(url, "It reports that it is a member, so it gets", "Give it a certificate from that CA")
@@ -99,7 +106,7 @@ class MemberClient:
         return send(self._anonymous)
 
     def _is_guarded(self, url: str) -> bool:
-        return self._guards and url.lower().startswith("https://")
+        return self._protects_password and url.lower().startswith("https://")
 
     def _key(self, url: str) -> tuple[object, ...]:
         return endpoint_url(url, ""), self._cafile, file_version(self._cafile)

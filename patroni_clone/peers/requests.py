@@ -161,7 +161,10 @@ class Peers:
         return self._in_parallel(members, call, _no_answer, self._ask_seconds, enough)
 
     def request_votes(self, members: Sequence[Member], candidate: str, needed: int) -> dict[str, PeerAnswer]:
-        """Send POST /vote to all members, and return the answers once `needed` have detached from the old primary."""
+        """Send POST /vote to all members, and return the answers once `needed` have detached from the old primary.
+
+        In quorum mode, a standby votes for `candidate` by ceasing to stream from the old primary, which can then no
+        longer get that standby's acknowledgement of a commit. Its answer is then `detached`."""
 
         def call(client: MemberClient, member: Member, left: float) -> PeerAnswer:
             until, url = time.monotonic() + left, endpoint_url(member.api_url or "", "vote")

@@ -154,7 +154,14 @@ class Survey:
                 finished.get(timeout=max(0.0, deadline.remaining()))
 
     def _query(self, clients: _Clients, member: Member, deadline: Deadline, options: str) -> Iterator[MemberFacts]:
-        """Yield the facts again after each response. Their inspection lists what has not arrived as unchecked."""
+        """Ask one member, and yield its facts after each response, so that a timeout loses only the missing parts.
+
+        1. GET /health shows whether the right daemon answers. If it does not, nothing more is asked.
+        2. GET /inspection returns the results of the member's probes, and normally its status and remarks too.
+        3. GET /patroni and GET /remarks fetch those two if the inspection lacks them, or if the member runs Patroni.
+        4. GET /access tests the password.
+
+        The facts list the parts that have not arrived in `inspection.unchecked`, which the reports show."""
 
         def get(path: str, headers: Mapping[str, str] | None = None, query: str = "") -> Response:
             seconds = min(REQUEST_SECONDS + (_CHECK_SECONDS if query else 0), deadline.remaining())
@@ -174,14 +181,14 @@ class Survey:
         if facts.status is None:
             yield facts
             return
-        is_patroni_clone = bool(facts.reported.release)  # Patroni has no inspection, and cannot test a password.
+        is_patroni_clone = bool(facts.reported.release)  # Patroni reports no release, and lacks steps 2 and 4.
         not_arrived = [
             *[_PROBES] * is_patroni_clone,
             _STATUS,
             _REMARKS,
             *[_ACCESS] * (is_patroni_clone and bool(self._password)),
         ]
-        document: Any = {}
+        inspection_body: Any = {}
 
         def partial_facts() -> MemberFacts:
             unchecked = (*facts.inspection.unchecked, *not_arrived)
@@ -190,13 +197,13 @@ class Survey:
         def part(key: str, path: str) -> object:
             """Return a part of the inspection. It needs its own request if it was late, or under Patroni."""
             with suppress(ApiUnreachable):
-                return document[key] if key in document else get(path).json()
+                return inspection_body[key] if key in inspection_body else get(path).json()
             return None
 
         yield partial_facts()
         with suppress(ApiUnreachable):
             if is_patroni_clone and isinstance(found := get("inspection", query=options).json(), dict):
-                document, facts = found, replace(facts, inspection=read_inspection(found))
+                inspection_body, facts = found, replace(facts, inspection=read_inspection(found))
                 not_arrived.remove(_PROBES)
                 yield partial_facts()
         status = MemberStatus(part("status", "patroni"))  # This has the current WAL position.
@@ -221,6 +228,7 @@ class Survey:
             yield partial_facts()
 
     def _read(self, member: Member, answer: Response) -> MemberFacts:
+        """Interpret the response to GET /health. A daemon is `waiting` until it has reached the DCS after its start."""
         status = MemberStatus(answer.json())
         problem = wrong_member_message(member, self._scope, status)
         if status.waiting:
