@@ -23,7 +23,11 @@ _CONNECTION = "SELECT conninfo FROM pg_catalog.pg_stat_get_wal_receiver()"
 
 
 def detach(follower: Follower, upstream: Upstream | None, *, may_stop: bool) -> ServerSnapshot | None:
-    """Disconnect by a reload, or else stop the server if `may_stop`. Return its status, or None after a failure."""
+    """Make the standby stream only from `upstream`, or from no server if that is None.
+
+    Return its status after the old connection has closed, or None if that connection may still exist. A reload is tried
+    first. If that fails, or if only a restart could remove the old upstream, the server is stopped if `may_stop` allows
+    it."""
     if follower.change(upstream, Role.REPLICA) is RecoveryChange.RESTART:
         if upstream is not None:
             return None  # the loop restarts the server, and asks again afterwards
@@ -51,6 +55,7 @@ def _redirect(follower: Follower, upstream: Upstream | None) -> bool:
         if has_setting and not wait_until(lambda: names_upstream(_SETTING), _STEP_SECONDS):
             return False
         receivers = runtime.children(processes.WALRECEIVER_TITLE)
+        # A walreceiver that is connected to the new upstream already may stay.
         if receivers and upstream is not None and wait_until(lambda: names_upstream(_CONNECTION), _CONNECT_SECONDS):
             return True
     except (QueryError, OSError) as error:
@@ -62,7 +67,10 @@ def _redirect(follower: Follower, upstream: Upstream | None) -> bool:
 
 
 def _stop(follower: Follower) -> ServerSnapshot | None:
-    """Stop the server and return its last status. It receives no WAL after that status was read."""
+    """Stop the server and return its last status, or None if that fails.
+
+    The startup process and the walreceiver are suspended first, so that no WAL arrives after the status was read. They
+    are killed if the query shows a standby, and are otherwise resumed."""
     runtime = follower.runtime
     suspended = [*runtime.children(processes.STARTUP_TITLE), *runtime.children(processes.WALRECEIVER_TITLE)]
     snapshot = ServerSnapshot()

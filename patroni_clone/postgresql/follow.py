@@ -138,6 +138,7 @@ class Follower:
             runtime.set_without_archive(False)
             keep_before_following(runtime, may_copy=not running)
             runtime.set_archiver_terminated(False)
+        # Omit the archive if a promotion has given it up, or if a server with every commit starts without an upstream.
         if runtime.without_archive or (runtime.waiver is not Waiver.NONE and upstream is None and not running):
             wanted.pop("restore_command", None)
         with runtime.remarks.attempt("password file"):
@@ -169,7 +170,11 @@ class Follower:
         task: CriticalTask | None,
         callback: Action | None,
     ) -> StartResult:
-        """Start on the latest timeline, or on the cluster's if the latest one is foreign."""
+        """Start the server, and start it once more on a fixed timeline if the latest one was to blame for a failure.
+
+        The first start targets the latest timeline, or the cluster's if the next one is known to be foreign. The second
+        targets the cluster's timeline or the upstream's. `upstream.kept_timeline` replaces the latter if it is set. It
+        names a timeline with commits that the upstream may lack. `start(0)` targets the latest timeline."""
 
         def start(timeline: int) -> StartResult:
             target = {_TARGET: str(timeline or "latest")} if timeline or self._timeline else {}
@@ -183,6 +188,7 @@ class Follower:
         result = start(cluster_timeline)
         failed = result is StartResult.FAILED and self.runtime.state is PgState.START_FAILED
         has_kept_timeline = self.upstream is not None and self.upstream.kept_timeline
+        # Retry only for a standby that has failed on the latest timeline, and that has an archive or a kept timeline.
         if cluster_timeline or not failed or not wanted or not (has_kept_timeline or restores):
             return result
         if cluster_timeline := self._timeline_to_keep():  # The failed start may have fetched a foreign history file.

@@ -135,6 +135,7 @@ class Monitor:
         if snapshot.postmaster_alive and snapshot.role in (Role.REPLICA, Role.STANDBY_LEADER):
             streaming = snapshot.replication_state == "streaming"
             self.replication.restore_watch.check(self.configuration.recovery or {}, streaming=streaming)
+        # `control` is set only if the server was already down when the observation began.
         seemed_alive = snapshot.running or (snapshot.control is None and snapshot.data_dir is DataDir.PRESENT)
         if seemed_alive and not snapshot.postmaster_alive and not self._acting:
             snapshot = replace(self._observe(), error=snapshot.error)  # The postmaster exited during the observation.
@@ -150,7 +151,9 @@ class Monitor:
         return replace(snapshot, closing=True) if self.closing else snapshot
 
     def _warn_if_down(self, snapshot: ServerSnapshot) -> None:
-        """Log the warning on which Patroni's users alert, once for each failure and if the daemon finds it stopped."""
+        """Log a warning once for each failure, and if the daemon finds the server stopped.
+
+        Its wording is Patroni's and must stay, because users alert on it."""
         previous_since, self._seen_state_since = self._seen_state_since, snapshot.state_since
         is_new = previous_since is None or (previous_since != snapshot.state_since and snapshot.state in FAILED_STATES)
         if is_new and not snapshot.postmaster_alive and snapshot.data_dir is DataDir.PRESENT:

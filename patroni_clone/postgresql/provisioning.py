@@ -1,7 +1,9 @@
 """Creates, clears and abandons the data directory, and records how far that work has come.
 
-The record (see `directory.unfinished`) shows the next daemon whether the data directory is complete.
-"""
+The record is `runtime.unfinished`, and for the next daemon a *note* beside the directory; see `directory.unfinished`.
+`COPY` and `BOOTSTRAP` are `half_made`, which means that the files are incomplete. With `KEY` they are valid, but the
+DCS key `/initialize` may still be empty. `keep` is the reason why old data must be kept, or '', and `disposal` states
+when they may be deleted anyway. `creating` marks the first clone of a standby cluster, which counts as a bootstrap."""
 
 from __future__ import annotations
 
@@ -174,7 +176,10 @@ class Provisioner:
         return Keeper(self.settings).refusal(keep, self._clone_size(keep, source), disposal)
 
     def _protect(self, keep: str, source: Upstream | None, disposal: Disposal) -> tuple[str, Disposal]:
-        """Return `keep` and `disposal`, changed to protect the data if the source has a damaged page."""
+        """Return `keep` and `disposal`, changed to protect the data if the source has a damaged page.
+
+        The old data may then have the only good copy of that page. Nothing changes if they are protected already, if
+        the operator discards them, or if earlier data are being kept for this reason."""
         already_decided = disposal.discard or (keep and not disposal.expendable)
         if already_decided or source is None or not source.conn_kwargs.get("host"):
             return keep, disposal

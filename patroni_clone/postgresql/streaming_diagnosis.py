@@ -1,4 +1,9 @@
-"""Finds out why a standby does not stream, by repeating the request of its WAL receiver."""
+"""Finds out why a standby does not stream, by repeating the request of its WAL receiver.
+
+The WAL receiver reports its errors only in the server's log. The daemon therefore reads the awaited segment from the
+title of the startup process, connects with `primary_conninfo`, and runs START_REPLICATION itself. The result is an
+`Inspection` with `streaming_error`, and with `wal_removed` if the upstream no longer has the segment. It is empty if
+nothing is wrong, or if the standby is not waiting for a segment."""
 
 from __future__ import annotations
 

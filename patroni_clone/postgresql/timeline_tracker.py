@@ -1,4 +1,8 @@
-"""Determines the timeline of the running server where the monitoring statement does not show it."""
+"""Determines the timeline of the running server where the monitoring statement does not show it.
+
+That statement gets a standby's timeline from its walreceiver, which is gone after the primary has failed, just when the
+election needs it. The tracker then uses the last timeline that it has seen, and runs IDENTIFY_SYSTEM if pg_wal may have
+a later one. `control_timeline`, the timeline of the last restartpoint, is the fallback."""
 
 from __future__ import annotations
 
@@ -59,6 +63,7 @@ class TimelineTracker:
             return snapshot
         if snapshot.role is not Role.STANDBY_LEADER or not snapshot.control_timeline:
             return self._with_own_timeline(snapshot, deadline)
+        # A standby leader reports `control_timeline`. Its own timeline is only determined in order to remember it.
         if self._identify_failed_pid != self._pid():  # Each refused login would appear in the server's log.
             self._with_own_timeline(snapshot, deadline)  # `live_status` reuses the result.
         return replace(snapshot, timeline=snapshot.control_timeline)

@@ -100,6 +100,7 @@ def close(settings: PgSettings, commands: Commands, may_continue: Callable[[], b
     """
     directory, can_check = settings.wal_dir, remaining_wal.has_restore_command(settings)
     newest = newest_segment(directory)
+    # `skipped` has the placeholder history files for the timeline numbers that were in use on other members.
     skipped, mode = reserved_before(directory, newest), value_after_restart(settings, "archive_mode")
     if mode == "always":  # There is no gap, but a power failure may have lost the status of an archived file.
         remaining_wal.mark_already_archived(settings, commands, newest, may_continue)

@@ -115,6 +115,8 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, budget: Wal
                 return
             slow_after = time.monotonic() + min(_QUICK_SECONDS, timeout)
             if not archived and not _archive(command, settings, segment, commands, timeout, overdue):
+                # A quick failure may mean that the command refuses to overwrite a file that the archive has already. If
+                # restore_command returns the same file, the segment is marked as done below. Otherwise it stays ready.
                 may_check = time.monotonic() < slow_after and budget.allows(Share.NEW_COMMAND)
                 if not (may_check and is_archived(settings, path, commands, refused=True)):
                     if time.monotonic() >= slow_after:  # The failure was slow, so the archive is unreachable.
@@ -145,10 +147,11 @@ def would_overwrite(settings: PgSettings, path: str, commands: Commands, command
 
 
 def _archived_by_successor(settings: PgSettings, path: str, commands: Commands, command: str) -> bool:
-    """Return True if `command` would overwrite a file that a later primary may have archived.
+    """Return True if a later primary seems to have archived this file, so that `command` must not overwrite it.
 
-    That primary archives its history first. Without it, the file comes from a failed run on this member, which may
-    have missed a second archive."""
+    A later primary archives the history file of the next timeline first. If the archive has the segment but not that
+    file, the segment comes from a failed run of `command` on this member. That run may have missed a second archive, so
+    it must be repeated."""
     next_history = history_name(timeline_of(os.path.basename(path)) + 1)
     return would_overwrite(settings, path, commands, command) and can_restore(settings, next_history, commands)
 

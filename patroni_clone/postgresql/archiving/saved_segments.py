@@ -1,8 +1,11 @@
-"""The segments in `<data_dir>.unarchived`, where they are safe from a standby, which removes WAL without archiving it.
+"""Keeps the WAL that a former primary has not archived yet in `<data_dir>.unarchived`.
 
-They are copied there as far as `server.wal_budget` allows, and the others are given up.
-The WAL directory may have symbolic links to some of them, which release 1.8.0 left when it moved segments there.
-"""
+A standby removes old WAL without archiving it, so `save_unarchived` copies these segments before the server becomes
+one. `wal_backlog` archives and removes the copies once archive_command works again. Segments that exceed the time or
+disk space of `server.wal_budget` are not copied. The archive may then have a *gap*, which `report_gap` records in the
+note `<data_dir>.archive-gap` for `patronictl status`.
+
+Release 1.8.0 moved segments there instead, so the WAL directory may still have symbolic links to some of them."""
 
 from __future__ import annotations
 
@@ -56,6 +59,7 @@ def _is_own(settings: PgSettings, path: Path) -> bool:
         return False  # The archive never learned of this timeline, so a restore may have used its number again.
     with path.open("rb") as file:
         position, identifier, size = _HEADER.unpack(file.read(_HEADER.size))
+    # The segment must be from this cluster, have its full size, and begin at the position that its name shows.
     whole = str(identifier) == read_head(settings.data_dir).system_identifier and 0 < size == path.stat().st_size
     return whole and position_digits(position, size) == without_timeline(path.stem)
 

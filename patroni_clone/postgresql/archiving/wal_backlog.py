@@ -51,9 +51,11 @@ def _disk_is_full(settings: PgSettings) -> bool:
 
 
 def keep_before_following(runtime: ServerRuntime, *, may_copy: bool) -> None:
-    """Save a former primary's unarchived WAL if it fills the disk, or if the archiver had no chance to finish.
+    """Save a former primary's unarchived WAL before it becomes a standby, whose first restartpoint would remove it.
 
-    The first restartpoint would remove it. Copies take too long for the HA loop, which must not set `may_copy`."""
+    This is done only after a crash, after a shutdown that has terminated the archiver, or if the disk is full.
+    `may_copy` is False for a running server, because copies take too long for the HA loop. The possible gap is then
+    only reported."""
     settings = runtime.settings
     if not (unsaved := saved.unsaved(settings)):
         return
@@ -135,6 +137,7 @@ class WalBacklog:
         in_wal_dir = {name: Path(settings.wal_dir, name) for name in set(ready) - left_to_server - set(saved_files)}
         if not (saved_files or in_wal_dir) or not remaining_wal.archives_wal(settings):
             return
+        # Three passes each run until a failure. `min` picks the oldest name, and `max` the newest.
         for files, pick in ((saved_files, min), (saved_files, max), (in_wal_dir, min)):
             while files and self._may_act() and self._runtime.role is role:
                 path = files.pop(pick(files))
@@ -151,6 +154,7 @@ class WalBacklog:
 
     def _archive_saved(self, path: Path) -> bool:
         settings, receipt = self._runtime.settings, path.with_name(f"{path.name}.done")
+        # The file `receipt` shows that an earlier run has succeeded, perhaps after its daemon had stopped.
         with _linked(Path(settings.wal_dir, _SAVED_LINK), path.parent):
             if not receipt.exists() and not self._run(path, f"{_SAVED_LINK}/{path.name}", ["touch", str(receipt)]):
                 return False

@@ -23,8 +23,8 @@ def loadable(
 ) -> tuple[list[str], dict[str, str]]:
     """Return the loadable libraries in their order, and the error for each of the others.
 
-    With `certain`, only an explicit load failure counts, and not any other error that prevents the start.
-    """
+    `load` simulates a start that preloads the given libraries. If they fail together, they are added one at a time.
+    With `certain`, only an explicit load failure counts, and not any other error that prevents the start."""
     if not load(libraries).code:
         return list(libraries), {}
     good: list[str] = []

@@ -353,6 +353,10 @@ class Configuration:
             logger.error("The rejected pg_hba lines could not be applied again: %s", error)
 
     def _compare_and_apply(self, force: bool) -> None:
+        """Compare the wanted configuration with the running server, write the files that differ, and reload.
+
+        A new pg_hba.conf is checked twice: the server parses it before the reload, and the daemon tries to log in after
+        it. If either fails, the previous rules return, and the new ones count as *refused*."""
         runtime = self.runtime
         wanted = self.wanted()
         names = parameters.names_to_ask(wanted, self.written)
@@ -375,7 +379,7 @@ class Configuration:
             self._accepted_recovery()
             self._users_file.substitute(self._without_unknown(wanted))
         if not changed:
-            logger.info("No PostgreSQL configuration items changed, nothing to reload.")
+            logger.info("No PostgreSQL configuration items changed, nothing to reload.")  # Patroni's wording.
             return
         self.reload_server()
         if new_hba and former_hba:

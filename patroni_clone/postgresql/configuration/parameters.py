@@ -3,7 +3,9 @@
 The precedence, from lowest to highest, is: built-in defaults, dynamic configuration, local configuration, and the local
 section for the role. Parameters that must be equal on all members are protected: they come only from the dynamic
 configuration.
-"""
+
+The odd wording of several messages, such as "failed validation" and "Setting 'Pending restart' flag", is Patroni's. It
+must stay, because users search for it."""
 
 from __future__ import annotations
 
@@ -343,6 +345,7 @@ def changes(
             continue
         if row.context == "internal":  # It cannot be set.
             continue
+        # The server has read the wanted string from this file, and the parameter needs no restart.
         if value is not None and value == in_file.get(name) and row.context != "postmaster" and file == row.sourcefile:
             continue
         if value is None or not _same(row, value, running):

@@ -169,6 +169,10 @@ class Bootstrapper:
             return self._start({}, task)
 
     def _start(self, method: Mapping[str, Any], task: CriticalTask | None) -> bool:
+        """Start the new server for the first time. `method` is the section of a custom bootstrap, or empty.
+
+        A restored backup recovers with the method's `recovery_conf`. With `keep_existing_recovery_conf`, the settings
+        that the restore tool has written override those. With neither, it starts without recovery settings."""
         configuration = self.configuration
         recovery_values: dict[str, str] | None = None
         if self._has_custom_method:
@@ -212,9 +216,12 @@ class Bootstrapper:
 
     def waits_for(self, server: ServerSnapshot) -> str:
         """Return what the operator must do before the bootstrap can go on, or ''."""
+        # Only a custom bootstrap, which sets `trusting`, waits, and only while its server is in recovery.
         if not self.configuration.trusting or not server.postmaster_alive or server.in_recovery is False:
             return ""
-        return _PAUSED if server.held_by_operator else _ENDLESS if self._recovers_forever else ""
+        if server.held_by_operator:
+            return _PAUSED
+        return _ENDLESS if self._recovers_forever else ""
 
     # -- roles and the user's script
 

@@ -1,4 +1,7 @@
-"""Saves the commits that pg_rewind is about to discard, as WAL in `<data_dir>.saved-wal-<time>`."""
+"""Saves the commits that pg_rewind is about to discard, as WAL in `<data_dir>.saved-wal-<time>`.
+
+For example, the old primary wrote up to 0/5000000 on timeline 1, but its successor began timeline 2 at 0/4000000. The
+WAL after that *divergence point* exists only here. The rewind calls `save` first, and `report_discarded` later."""
 
 from __future__ import annotations
 
@@ -26,6 +29,7 @@ def divergence_point(timeline: int, history: tuple[HistoryLine, ...], primary: R
     for line in history:
         if line.timeline == primary.timeline:  # The primary is still on a timeline that this server has left.
             return HistoryLine(line.timeline, line.lsn)
+        # If the primary never had this timeline, the histories parted where it began.
         if (primary_end := primary.switchpoint(line.timeline) or begin) != line.lsn:
             return HistoryLine(line.timeline, min(primary_end, line.lsn))  # They left it at different positions.
         begin = line.lsn
@@ -36,7 +40,7 @@ class DivergedWal:
     """The WAL that a stopped server on `timeline` has and `primary` lacks."""
 
     def __init__(self, settings: PgSettings, timeline: int, primary: RemotePosition, *, replicated: bool) -> None:
-        """For `replicated`, see `Server.rewind`."""
+        """`replicated` means that the primary or the archive has every commit that has waited for a standby."""
         self._settings, self._timeline, self._replicated = settings, timeline, replicated
         self._point = divergence_point(timeline, local_history(settings.wal_dir, timeline), primary)
         self._unsaved, self._unsaved_bytes = Unsaved(), 0
@@ -46,6 +50,7 @@ class DivergedWal:
 
         `planned` is the number of bytes that pg_rewind will write."""
         settings, point = self._settings, self._point
+        # Nothing is lost if no WAL has diverged, all acknowledged commits are replicated, or that WAL has no commit.
         if point is None or (self._replicated and _commits_are_synchronous(settings)) or not self._has_commits(point):
             return
         start = f"{format_lsn(point.lsn)} on timeline {point.timeline}"

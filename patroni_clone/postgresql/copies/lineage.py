@@ -70,9 +70,9 @@ def same_wal(
 ) -> bool | None:
     """Return True if this server has the same WAL as the source, or None if that cannot be determined.
 
-    The comparison ends at the end of the local WAL, or where the source left the local timeline. `conn` is for SQL on
-    the source.
-    """
+    This compares the last bytes that both servers should have, from the start of a page on. They end at the end of the
+    local WAL, or where the source left the local timeline. `conn` is for SQL on the source. `local.was_primary` is True
+    for a former primary, whose WAL ends at `checkpoint_end`, and False for a standby, whose WAL ends at `lsn`."""
     control = read_control_data(settings)
     if not local.was_primary:
         if _restores_backup(settings, control) or control.system_identifier != remote.system_identifier:
@@ -104,11 +104,12 @@ def same_wal(
         return None  # Each server may encrypt the same WAL with a key of its own.
     if not local.was_primary and not (_is_page(here, start) and _is_page(bytes(there), start)):  # A page is recycled.
         return None
-    if here != bytes(there) and _both_idle(settings, conn, control, local, remote):
+    if here != bytes(there) and _both_idle(settings, conn, control, local, remote):  # Neither has changed any data.
         return True
     if here != bytes(there) and not local.was_primary and _has_later_copy(local_path):
         # Recovery prefers the later timeline's copy, so this one may end before the replayed position.
         last = last_received_record(settings, timeline_of(os.path.basename(local_path)), start)
+        # Compare only up to the header of the last record in this copy.
         return bytes(there).startswith(here[: last + _HEADER_BYTES - start]) if last else None
     return here == bytes(there)
 
@@ -116,8 +117,10 @@ def same_wal(
 def _both_idle(
     settings: PgSettings, conn: Mapping[str, Any], control: ControlData, local: LocalPosition, remote: RemotePosition
 ) -> bool:
-    """Return True if both servers began the local timeline after the same WAL, changed no data on it, and shut down
-    at the position where the source has left it."""
+    """Return True if the two servers' WAL differs, but their data cannot.
+
+    That requires that both began the local timeline after the same WAL, wrote only records that change no data on it,
+    and shut down at the position where the source has left it. `mine` and `theirs` read one WAL page each."""
     end = remote.switchpoint(local.timeline) or 0
     if not local.history or not remote.continues(local.history) or (local.checkpoint_end or local.lsn) > end:
         return False

@@ -80,7 +80,10 @@ def _replayed_timeline(
 
 
 def _stopped_position(settings: PgSettings, control: ControlData) -> LocalPosition | None:
-    """Return the position from the files, or None. A standby's lacks any WAL that it has not replayed yet."""
+    """Return the position from the files, or None. A standby's lacks any WAL that it has not replayed yet.
+
+    That is the minimum recovery point of a standby, the last record of a crashed primary, and otherwise the last
+    checkpoint. The positional `True` below is `was_primary`, and `end` is `checkpoint_end`."""
     labels = control.labels
     if not newest_segment(settings.wal_dir):
         return None  # its file system is not mounted

@@ -1,7 +1,10 @@
 """Compares how a standby and its source sort a sample of strings, and counts the indexes that are yet to be rebuilt.
 
-Versions of collations do not suffice, because older servers and some C libraries report none.
-"""
+If the source's machine has another version of the C library or of ICU, the indexes on text that it has built may be in
+the wrong order here. Versions of collations do not show that reliably, because older servers and some C libraries
+report none. `compare` therefore sorts a sample on both servers, and compares the hashes. For the collations that
+differ, it records the highest file number of their indexes. `COUNT_OUTDATED` later counts the indexes up to that
+number, which have not been rebuilt since."""
 
 from __future__ import annotations
 
@@ -31,6 +34,7 @@ SELECT md5(string_agg(word, '' ORDER BY word COLLATE %I.%I, word COLLATE "C"))
        replace(pattern, '_', chr(least(code, CASE WHEN getdatabaseencoding() = 'UTF8' THEN code
            WHEN pg_encoding_max_length(pg_char_to_encoding(getdatabaseencoding())) = 1 THEN 255 ELSE 126 END))) word
 """
+# Each row has a collation in use: its OID, its name, the hash of the sorted sample, and its indexes' top relfilenode.
 _ORDERS = f"""
 SELECT c.oid, collname::text, query_to_xml(format(%s, nspname, collname), false, true, '')::text,
        (SELECT max(relfilenode) FROM {_INDEXES} AND c.oid = ANY(indcollation))
@@ -71,13 +75,19 @@ def compare(source: Login, local: Login) -> Comparison:
     result = Comparison()
     for oid, database in databases:
         try:
-            there, here = (query({**login, "dbname": database}, _ORDERS, _SORTED_SAMPLE) for login in (source, local))
+            source_rows, local_rows = (
+                query({**login, "dbname": database}, _ORDERS, _SORTED_SAMPLE) for login in (source, local)
+            )
         except QueryError as error:
             result.error = f"database {database}: {error}"
             continue
-        orders = {collation: order for collation, _, order, _ in here}  # Rows: OID, name, order, relfilenode.
-        other = [(name, last or 0) for collation, name, order, last in there if orders.get(collation, order) != order]
-        result.differences += [f'"{name}" in database {database}' for name, _ in other]
-        if newest := max((last for _, last in other), default=0):
-            result.outdated[oid] = Outdated([name for name, _ in other], newest)
+        local_hash = {collation: order for collation, _, order, _ in local_rows}
+        differing = [
+            (name, last or 0)
+            for collation, name, order, last in source_rows
+            if local_hash.get(collation, order) != order
+        ]
+        result.differences += [f'"{name}" in database {database}' for name, _ in differing]
+        if newest := max((last for _, last in differing), default=0):
+            result.outdated[oid] = Outdated([name for name, _ in differing], newest)
     return result

@@ -59,7 +59,10 @@ def previous_locations(settings: PgSettings, source: Upstream, arguments: Sequen
 
 
 def staged(settings: PgSettings, arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with a subdirectory in place of each previous location that still contains other files."""
+    """Return the arguments with a subdirectory in place of each previous location that still contains other files.
+
+    pg_basebackup refuses a directory that is not empty. If `/wal` also has an operator's files, `--waldir=/wal`
+    therefore becomes `--waldir=/wal/patroni.clone`. After the backup, `removal.unstage` moves the files up."""
     shared = [path for path in _free_locations(settings).values() if not _is_empty(path)]
     if not shared:
         return list(arguments)

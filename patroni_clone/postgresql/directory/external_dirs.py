@@ -54,7 +54,10 @@ class _Record(Struct, frozen=True):
 
 
 class ExternalDirs:
-    """The external directories of a base backup into this data directory. Methods raise OSError unless noted."""
+    """The external directories of a base backup into this data directory. Methods raise OSError unless noted.
+
+    A backup calls `begin` first, and `end` if it succeeds. After a failure, `spare` runs before the data directory is
+    removed, and `empty` afterwards. `settle` takes their place if another database cluster has appeared there."""
 
     def __init__(self, data_dir: str, programs: Collection[str] = ()) -> None:
         """`programs` has any other names that the server and pg_basebackup have on this machine."""
@@ -126,10 +129,10 @@ class ExternalDirs:
         self.end()
 
     def spare(self, *, complete: bool) -> None:
-        """Unlink the directories that an incomplete backup has not filled, before it is removed with its targets.
+        """Remove the links to directories that an incomplete backup has not filled. Errors are logged.
 
-        `complete` means that the source has reported all its tablespaces. Errors are logged.
-        """
+        The caller removes the data directory next, which would also empty every directory that it still links to.
+        `complete` means that the source has reported all its tablespaces, so the record lacks only occupied ones."""
         record = self._read()
         directories = {os.path.realpath(path): identity for path, identity in record.identities.items()}
         for link, target in linked_directories(self._data_dir).items():

@@ -1,12 +1,16 @@
 """Keeps a replaced data directory that may hold the only copy of some data, and removes it when it expires.
 
-It is renamed to `<data_dir>.kept-<time>`. An external WAL directory and tablespaces get the same suffix. The table in
-`rules/startup/reason_to_keep.py` states what happens if there is no disk space for it.
+Before a clone, `Keeper.clear` renames the directory to `<data_dir>.kept-<time>`. An external WAL directory and
+tablespaces get the same suffix. The table in `rules/startup/reason_to_keep.py` states what happens if there is no disk
+space for it. If a directory cannot be kept, the WAL that the primary lacks is saved in `<data_dir>.saved-wal-<time>`.
 
-A kept directory is *protected*, or else *expendable*, which means that it may be deleted for disk space. An *interim*
-copy is protected until the primary has reached its position; see `Disposal`. If a directory cannot be kept, the WAL
-that the primary lacks is saved in `<data_dir>.saved-wal-<time>`.
-"""
+The caller's `Disposal` determines the kind of a kept directory, and a label file inside it records that kind:
+
+* A *protected* directory is deleted only by age, by count or on request. An *expendable* one also goes for disk space.
+* An *interim* copy is protected until the primary has reached the timeline and position in `superseded_at`.
+
+A *rebuild* is the automatic new clone of a standby whose needed WAL is gone. `BEFORE` and `FORMER` are the notes that
+name the data from before a major upgrade; see `replaced_version`."""
 
 from __future__ import annotations
 
@@ -413,7 +417,7 @@ class Keeper:
 
     def _due_deletions(self) -> Iterator[Callable[[], bool]]:
         """Yield the deletions that are due, the least valuable data first. The disks are measured again after each."""
-        data_dir, interim, expendable = self._data_dir, bool(self._interim()), self._expendable()
+        data_dir, has_interim, expendable = self._data_dir, bool(self._interim()), self._expendable()
         for_rollback = replaced_version.removable(data_dir, BEFORE)
         given_up = self._inventory.without_rollback  # the system identifier of a cluster that needs no rollback
         if given_up and noted_place(data_dir, BEFORE) and given_up == read_head(data_dir).system_identifier:
@@ -426,13 +430,14 @@ class Keeper:
             deciding = [*expendable[index:], for_rollback] if _is_from_rebuild(path) else [path]
             # An interim copy is about to yield its space, so more valuable data wait for that.
             due = (
-                self._must_yield_space(each, only_if_full=interim and not _is_from_rebuild(each)) for each in deciding
+                self._must_yield_space(each, only_if_full=has_interim and not _is_from_rebuild(each))
+                for each in deciding
             )
             if any(due) and not runs_in(path):
                 yield partial(self._delete, path, _SHORT)
         if self._must_yield_space(os.path.join(data_dir, removal.UPGRADE_WAL), only_if_full=False):
             yield self._delete_upgrade_wal
-        if self._must_yield_space(for_rollback, only_if_full=interim):
+        if self._must_yield_space(for_rollback, only_if_full=has_interim):
             yield partial(self._delete_replaced, BEFORE, f"{_SHORT} A rollback to these data is no longer possible.")
 
     def _must_yield_space(self, path: str, *, only_if_full: bool) -> bool:
@@ -488,7 +493,7 @@ class Keeper:
                 for p in paths
             }
             for index, path in enumerate(paths):
-                displacing = {other for other in paths[:index] if worth[other] >= worth[path]}
+                displacing = {other for other in paths[:index] if worth[other] >= worth[path]}  # These are newer.
                 expires = self.expiry(_kept_at(path))
                 if expires is not None and time.time() >= expires:
                     self._delete(path, f"It had expired, because {_SETTING}.days is {self.days}.")

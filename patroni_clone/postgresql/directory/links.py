@@ -1,7 +1,9 @@
 """Remembers where a replaced data directory had its WAL and its tablespaces, so that the new one has them there, too.
 
-The note `<data_dir>.links` lasts until the new data directory is complete, also across restarts of the daemon.
-"""
+For example, `pg_wal` is a link to `/wal`, and the member is reinitialized. Before the old data go, `remember` writes
+`{"pg_wal": "/wal"}` to the note `<data_dir>.links`, which also survives a restart of the daemon. The clone reads it
+with `remembered`. If the clone has still put its WAL inside the data directory, `restore` moves it to `/wal`. In any
+case `restore` removes the note."""
 
 from __future__ import annotations
 
@@ -40,7 +42,8 @@ def remember(data_dir: str) -> None:
     """
     links, half_removed = _current(data_dir), not os.path.exists(control_path(data_dir))
     for name, target in remembered(data_dir).items():
-        if half_removed or KEPT_SUFFIX.sub("", links.get(name, "")) == target:  # The link was removed or redirected.
+        # An interrupted attempt may have removed the link, or redirected it from `/wal` to `/wal.kept-<time>`.
+        if half_removed or KEPT_SUFFIX.sub("", links.get(name, "")) == target:
             links[name] = target
     _record(data_dir, links)
 
@@ -87,7 +90,7 @@ def default_to(data_dir: str, wal_dir: str, *, may_rename: bool) -> None:
     except OSError as error:
         logger.warning("The WAL stays in %s, because the waldir %s cannot be used: %s", data_dir, wal_dir, error)
         return
-    if not occupied or vacate(wal_dir, data_dir):
+    if not occupied or vacate(wal_dir, data_dir):  # `vacate` renames the content to `<wal_dir>.kept-<time>`.
         _record(data_dir, {**previous, WAL: target})
 
 

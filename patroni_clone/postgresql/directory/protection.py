@@ -73,7 +73,11 @@ def kept_beside(data_dir: str) -> list[str]:
 
 
 class Protection:
-    """The files that some data directories use. They are compared by inode, so no link or bind mount hides them."""
+    """The files that some data directories use. They are compared by inode, so no link or bind mount hides them.
+
+    For a tablespace in `/disk/ts`, the directory `/disk/ts/PG_16_...` is in `_trees`, so nothing in it may be removed.
+    `/disk/ts` and `/disk` are in `_parents`, so they must stay, but their other entries may go. Each table maps an
+    inode to the data directory that uses it."""
 
     def __init__(self, live: Iterable[str], discarded: str = "") -> None:
         """Protect the `live` directories, and all that are kept beside them or `discarded`, except for `discarded`.

@@ -1,8 +1,14 @@
 """Finds and removes the data of the major version that an upgrade or its rollback has replaced.
 
-The note `before` names these data while a rollback may use them, and the note `former` names them afterwards. Their
-removal needs neither disk space nor a running server.
-"""
+A *note* is a small file beside the live data directory. For a data directory `data`, the sequence is:
+
+1. The upgrade builds `data.new`, and renames the old pg_control to `pg_control.old`, so that no server starts there.
+2. It renames `data` to `data.replaced`, and `data.new` to `data`. If the two versions have different paths, the old
+   directory keeps its name. The note `data.before` gets the old data's path if they are kept for a rollback. Otherwise
+   the note `data.former` does, which means that they are to be removed.
+3. A rollback renames `data.replaced` to `data.new`, restores its pg_control, writes the note `data.upgrade`, and swaps
+   the directories as in step 2. Without a rollback, `release` eventually renames the note `before` to `former`.
+4. `remove` deletes the old data, and then the note. That needs neither disk space nor a running server."""
 
 from __future__ import annotations
 
@@ -38,7 +44,10 @@ def is_obsolete(path: str) -> bool:
 
 
 def removable(data_dir: str, note: str) -> str:
-    """Return the directory that a note names, or '' if an operator or an unfinished conversion may be using it."""
+    """Return the directory that a note (`BEFORE` or `FORMER`) names, or '' if there is none or it may be in use.
+
+    It is in use during an upgrade or rollback, and if an operator has restored its pg_control. A directory that is
+    missing is returned too, so that its note gets removed, unless a rollback has just renamed it (step 3)."""
     path = noted_place(data_dir, note)
     is_unused = path and (is_obsolete(path) or not (os.path.lexists(path) or os.path.lexists(_in_rollback(path))))
     return path if is_unused and not upgrading(data_dir) else ""
@@ -68,7 +77,7 @@ def remove(data_dir: str, note: str) -> tuple[str, int]:
                 release(data_dir)
             except OSError:  # Some file systems need space even for a rename.
                 Note(data_dir, BEFORE).remove()
-        obsolete, size = is_obsolete(path), size_of(path)
+        obsolete, size = is_obsolete(path), size_of(path)  # Data that have a pg_control again stay.
         removed = obsolete and removal.remove_data_directory(path, [data_dir])
         if obsolete and not removed:
             logger.warning("%s could not be removed. Remove it manually, because it occupies disk space", path)

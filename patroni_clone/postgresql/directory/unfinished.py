@@ -1,9 +1,14 @@
 """Records beside the data directory that a clone or a bootstrap has begun, so that an interrupted one starts over.
 
 That loses nothing: an incomplete clone is never the only copy of any data, and no client has written to an incomplete
-cluster. The record is the *note* `<data_dir>.unfinished`, which contains an `Unfinished` value. A note about a clone or
-bootstrap applies only to a pg_control that was created after it; see `Note.older_than`.
-"""
+cluster. The record is the *note* `<data_dir>.unfinished`, which contains an `Unfinished` value:
+
+* `COPY` means that the files are an incomplete clone. A clone calls `begin` first, and `end` when it is complete.
+* `BOOTSTRAP` means that they are an incomplete new cluster. `mark_complete` turns this note into `KEY`.
+* `KEY` means that any data are valid, but that this member may have left the DCS key `/initialize` empty. That key is
+  empty during a bootstrap, and gets the system identifier afterwards. `key_settled` then removes the note.
+
+`COPY` and `BOOTSTRAP` apply only to a pg_control that was created after the note; see `Note.older_than`."""
 
 from __future__ import annotations
 
@@ -90,8 +95,8 @@ def may_hold_cluster(data_dir: str) -> bool:
     control = control_path(data_dir)
     if not os.path.lexists(control):
         return False
-    unknown = not os.access(control, os.R_OK) or _note(data_dir).older_than(control)
-    return unknown or bool(read_head(data_dir).system_identifier)
+    unreadable_or_older = not os.access(control, os.R_OK) or _note(data_dir).older_than(control)
+    return unreadable_or_older or bool(read_head(data_dir).system_identifier)
 
 
 def clusters_below(data_dir: str) -> list[str]:
@@ -149,7 +154,7 @@ def mark_complete(data_dir: str) -> None:
 
 
 def key_settled(data_dir: str) -> None:
-    """Turn an incomplete bootstrap's note into that of a clone, or remove a note about only the initialize key."""
+    """Record that `/initialize` is no longer this member's to remove. Incomplete files still count as incomplete."""
     text = (_note(data_dir).read() or "").strip()
     if text == Unfinished.KEY:
         end(data_dir)

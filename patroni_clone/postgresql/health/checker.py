@@ -82,7 +82,11 @@ class HealthChecker:
             self._prober.resumed()
 
     def freeze(self) -> bool:
-        """Suspend the server and read its flush LSN. If a suspended process blocks that query, resume and retry."""
+        """Suspend the server so that no client can commit, and record where its WAL ends. Return True on success.
+
+        The walsenders and the daemon's own session keep running. If a suspended process blocks that session's query,
+        the server is resumed and suspended again. The last attempt may read the position from the WAL files instead.
+        If the disk hangs, the last known position has to do."""
         postmaster, runtime = self._runtime.postmaster(), self._runtime
         if postmaster is None:
             return False
@@ -106,7 +110,7 @@ class HealthChecker:
         positions = runtime.positions or Positions()
         self._flushed = positions.flushed
         # If the server did not answer before it was frozen, another moment will not help.
-        futile = self._short_failover and not positions.answered
+        retry_is_futile = self._short_failover and not positions.answered
         for attempt in range(1, _TRIES + 1):
             self._prober.frozen = True
             senders = [pid for pid in positions.senders if _SENDER.search(processes.title(pid))]  # Pids are reused.
@@ -115,7 +119,7 @@ class HealthChecker:
             if frozen is None:
                 break
             self._frozen = frozen
-            from_files = futile or attempt == _TRIES
+            from_files = retry_is_futile or attempt == _TRIES
             if self._query_flush_lsn() or runtime.disk_silent() or (from_files and self._read_wal_end()):
                 return True
             self.thaw()

@@ -1,4 +1,9 @@
-"""Decides whether a primary can commit, and runs a test commit (see `commit`) if its WAL does not advance."""
+"""Decides whether a primary can commit, and runs a test commit (see `commit`) if its WAL does not advance.
+
+In each cycle, `check_wal` counts it as a success if the flush position has advanced or no WAL is waiting. Otherwise it
+starts one test commit in a thread. `history.begun` is set while that runs, and it counts as failed from
+`history.late_at` on. A commit may be merely slow, so the other checks look for an explanation, and restart that timeout
+with `note_progress`. `leads` means that this member holds the leader lock."""
 
 from __future__ import annotations
 
@@ -60,7 +65,7 @@ class CommitProbe:
         since = self._runtime.held_up_since
         if since is None or not leads:
             self.history.forget()
-        elif self.history.begun is None or self._session is not None:
+        elif self.history.begun is None or self._session is not None:  # The shutdown is not being timed yet.
             self._serial += 1  # the session of the last test commit is terminated with the others
             self._session = self._children = None
             self.history.begin(since)

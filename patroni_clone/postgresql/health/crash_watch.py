@@ -1,4 +1,8 @@
-"""Detects a crash from which the server recovers by itself within a second, by waiting for the checkpointer's exit."""
+"""Detects a crash from which the server recovers by itself within a second, by waiting for the checkpointer's exit.
+
+After a backend crash, the postmaster survives and replaces all its children. The prober's thread sees the checkpointer
+exit, and calls `note_exit`. A shutdown looks the same at first, so `check` is then called until the case is clear. A
+new checkpointer under the same postmaster means a crash, which is recorded with the time of the exit."""
 
 from __future__ import annotations
 

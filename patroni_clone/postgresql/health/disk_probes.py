@@ -73,7 +73,9 @@ class DiskProbes:
     def reserved(self) -> bool | None:
         """False if a disk has no space for its ballast file, and otherwise None while a file is pending."""
         reserves = {prober.reserved for prober in self.probers.values()}
-        return False if False in reserves else None if None in reserves else True
+        if False in reserves:
+            return False
+        return None if None in reserves else True
 
     def answered_since_crash(self) -> list[bool]:
         """Return for each disk whether it has answered a probe that began after the last crash."""
@@ -109,7 +111,10 @@ class DiskProbes:
             history.skipped(now)
 
     def start_if_due(self, period: float, now: float) -> float:
-        """Start the probes that are due, and return when to check again."""
+        """Start the probes that are due, and return when to check again.
+
+        A probe starts early if the child has not answered a read check (see `Prober.ask_disk`), if the disk has become
+        full, or if the server has crashed since the last probe. In the first case, it is dated from that check."""
         for probe, prober in self.probers.items():
             history, read_since = self.histories[probe], prober.read_check_since
             silent = read_since is not None and now >= read_since + SILENT_SECONDS
@@ -164,11 +169,11 @@ class DiskProbes:
             history.succeeded(now)
             if reserve:
                 self._maintain_ballast(prober, answer)
-            elif answer.reserved:
+            elif answer.reserved:  # A ballast file exists but is not wanted, and the size 0 removes it.
                 prober.reserve(0)
         if probe is Probe.DATA:
             self._update_wal_prober(answer.apart)
-            if answer.spaces:
+            if answer.spaces:  # The server has tablespaces.
                 self.tablespaces.ask_tablespaces(now)
 
     def _is_full(self, probe: Probe, answer: DiskAnswer) -> bool:
@@ -182,6 +187,7 @@ class DiskProbes:
         return answer.free < SCARCE or (needs_segment and not segment_fits(answer.free, self.wal_segment))
 
     def _update_wal_prober(self, apart: bool) -> None:
+        """Start or stop the second child process. `apart` means that pg_wal is on another file system."""
         if apart and Probe.WAL not in self.probers:
             directory = wal_dir(self._runtime.settings.data_dir, self._runtime.known_major)
             self.probers[Probe.WAL] = DiskProber(directory, watch_space=True)

@@ -28,6 +28,7 @@ class LibraryCheck:
 
     def __init__(self, runtime: ServerRuntime, installed: InstalledVersion, on_change: Callable[[], None]) -> None:
         self._runtime, self._installed, self._on_change = runtime, installed, on_change
+        # The running and the installed version at the last check, and the libraries that did not load then.
         self._result: tuple[tuple[int, int], tuple[str, ...]] = (0, 0), ()
         self._ended, self._busy = -inf, False
 
@@ -38,6 +39,7 @@ class LibraryCheck:
         versions, found = self._result
         is_current = versions == (seen.server_version, seen.installed_version)
         urgent = seen.in_recovery and not seen.receiving and not is_current
+        # While the installed version differs from the running one (`outdated`), the check is repeated periodically.
         due = seen.outdated and (not is_current or time.monotonic() >= self._ended + MAX_AGE_SECONDS)
         if (urgent or due) and seen.in_recovery is not None and not self._busy:
             self._busy = True

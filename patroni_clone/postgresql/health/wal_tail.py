@@ -1,8 +1,9 @@
 """Reads the last WAL of a crashed primary, and writes it into the `pg_wal` of a standby.
 
+This lets a standby get the last commits without waiting for the primary's crash recovery. On the primary, `flush` finds
+the end of the WAL, and `read` returns it in pieces. The standby passes each piece to `store`, and finally an empty one.
 Only complete records that are flushed on the primary are copied. The primary keeps exactly these bytes if it recovers,
-so a late or repeated copy writes what a WAL receiver would write.
-"""
+so a late or repeated copy writes what a WAL receiver would write."""
 
 from __future__ import annotations
 
@@ -57,14 +58,14 @@ def _find_end(settings: PgSettings, timeline: int, position: int) -> int:
     options = ("-x", _NO_TRANSACTION, "-e", format_lsn(limit), *names)
     done = controldata.run_waldump(settings, timeline, first, *options, timeout=_READ_SECONDS)
     if (found := _LAST_VALID.search(done.stderr)) and not _NO_MEMORY.search(found[2]):
-        end = wal.end_of(parse_lsn(found[1]))
+        end = wal.end_of(parse_lsn(found[1]))  # The usual case: the error names the last valid record.
         wal.check_readable(end)
     elif not done.ok:
         raise OSError(f"pg_waldump has not found the end of its WAL ({done.tail() or 'it has timed out'})")
     elif limit < files_end:  # The valid records continue beyond the limit.
         raise OSError(f"the standbys lack more than {MAX_TAIL_BYTES >> 20} MB of WAL")
     else:
-        end = wal.last_end(limit)
+        end = wal.last_end(limit)  # The records are valid up to the end of the last segment.
     # A server that has recovered meanwhile may have removed the segments before its new checkpoint.
     checkpoint = controldata.read_control_data(settings).labels.get("Latest checkpoint location", "")
     if end < position or end <= parse_lsn(checkpoint):

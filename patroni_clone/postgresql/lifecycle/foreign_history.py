@@ -1,4 +1,8 @@
-"""Finds the history file of a foreign timeline before a standby follows it, and reports that file."""
+"""Finds the history file of a foreign timeline before a standby follows it, and reports that file.
+
+For example, the cluster is on timeline 5, and an operator restores a backup elsewhere with archiving still on. That
+copy archives `00000006.history`, and a standby that targets the latest timeline would follow it. Timeline 6 counts as
+*foreign* if it begins before `ClusterWal.position`, which the cluster's primary has reached on timeline 5."""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ def timeline_to_keep(runtime: ServerRuntime, wal: ClusterWal, control: ControlDa
         return 0  # If this standby is past the branch, it must not start, or it would be promoted and undo the restore.
     following = wal.timeline + 1
     lines = _history(runtime, following, control)
-    if not lines or not wal.excludes(following, lines[-1].lsn):
+    if not lines or not wal.excludes(following, lines[-1].lsn):  # There is no next timeline, or it is not foreign.
         return 0
     if wal.timeline > 1 and not _history(runtime, wal.timeline, control):
         return 0  # PostgreSQL would refuse that number as its target.

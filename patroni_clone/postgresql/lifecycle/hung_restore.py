@@ -1,8 +1,12 @@
 """Interrupts a `restore_command` that hangs, for example because the archive was on the machine that has failed.
 
-PostgreSQL asks the archive for several files before it streams or is promoted, and has no timeout for that. A
-silent archive may still have commits, so a command is interrupted only if those can be had otherwise, or on request.
-"""
+PostgreSQL asks the archive for several files before it streams or is promoted, and has no timeout for that. A silent
+archive may still have commits, so a command is interrupted only in these cases:
+
+* A standby could stream the WAL from its upstream instead (`RestoreWatch`).
+* The rules have found that a server which is being promoted has every commit, and have set `runtime.waiver`. After a
+  few seconds of hanging, `enforce_waiver` then sets `runtime.without_archive`. An operator's request sets that flag
+  too. While it is set, `unblock_promotion` interrupts every command at once."""
 
 from __future__ import annotations
 
@@ -40,10 +44,9 @@ _LATER_SHARE = 1 / 30
 
 
 def unblock_promotion(runtime: ServerRuntime) -> None:
-    """Interrupt every command once the operator has given up the archive. WAL that only the archive has is lost.
+    """Interrupt every command once the archive has been given up. WAL that only the archive has is lost.
 
-    If its shell must be killed too, the server exits, and is started again without the archive.
-    """
+    If its shell must be killed too, the server exits, and is started again without the archive."""
     if not runtime.without_archive:
         return  # Even a synchronous standby can lack commits, because any session can lower synchronous_commit.
     for shell in running_commands(runtime, 0):

@@ -205,7 +205,7 @@ def end_slot_sync(postmaster: Postmaster) -> None:
 
 
 def _terminate_conflicts(runtime: ServerRuntime, previous_lsn: int) -> int:
-    """Terminate the queries that block the replay, and return the replay LSN. `before` is the previous result.
+    """Terminate the queries that block the replay, and return the replay LSN. `previous_lsn` is the last result.
 
     Even after a promotion request, the replay waits for them as long as `max_standby_streaming_delay` allows.
     """

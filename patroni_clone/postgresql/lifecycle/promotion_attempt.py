@@ -1,4 +1,7 @@
-"""Keeps the archive's segments out of a promotion that does not need them, and reports why a promotion has failed."""
+"""Keeps the archive's segments out of a promotion that does not need them, and reports why a promotion has failed.
+
+`promote` calls `begin` before it signals the server, and `end` after any outcome. `runtime.waiver` differs from `NONE`
+if the rules have found that this server has every commit, and so needs no segment from the archive."""
 
 from __future__ import annotations
 
@@ -62,6 +65,7 @@ class PromotionAttempt:
         self.failed(why)
 
     def _wrong_size(self) -> str:
+        """Fetch the last two segments again, and return PostgreSQL's error message if one is truncated, or else ''."""
         settings, before = self._runtime.settings, self._standby
         size = 0 if self._runtime.disk_silent() else controldata.read_control_data(settings).segment_size
         if not size or before.position <= size:

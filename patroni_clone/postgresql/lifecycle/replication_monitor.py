@@ -69,7 +69,12 @@ class ReplicationMonitor:
     """Watches one server in a separate thread. The loop reports to it through `seen` and `upstream_at`.
 
     `on_stream` is called when a disconnected standby is streaming again.
-    """
+
+    In each cycle, `seen` records three kinds of suspicion, and wakes the thread, whose `_check` verifies them:
+
+    * A process in `_suspects` is terminated after `UNACKNOWLEDGED` retransmissions.
+    * With `_falls_behind`, the silent walreceiver is terminated if the upstream answers on a new connection.
+    * With `_lost`, which the walreceiver's exit also sets, the startup process is woken once the upstream answers."""
 
     def __init__(self, runtime: ServerRuntime, on_stream: Callable[[], None] = lambda: None) -> None:
         self._runtime, self._on_stream = runtime, on_stream
@@ -169,6 +174,7 @@ class ReplicationMonitor:
                         self._lost, self._falls_behind = True, False
                         self._fast_until = time.monotonic() + FAST_PERIOD_SECONDS
                         steady_at = self._received_since + self._runtime.settings.limits.steady_walreceiver
+                        # If the connection had worked and was not refused, the pause between attempts is reset.
                         if self._has_received or time.monotonic() >= steady_at:
                             self._retry_seconds, self._next_reconnect_at, self._report_at = MIN_RETRY_SECONDS, 0.0, 0.0
                 continue  # a failover may need the CPU now

@@ -156,12 +156,14 @@ class Stopping:
             now = time.monotonic()
             self._call_on_shutdown()
             if now >= next_client_check:
-                left = self._has_clients()
-                self._note_held_up(left)
+                clients_left = self._has_clients()
+                self._note_held_up(clients_left)
                 next_client_check = (
-                    now + (_BACKENDS_EVERY if self.request.on_safe else _CLIENTS_EVERY) if left else float("inf")
+                    now + (_BACKENDS_EVERY if self.request.on_safe else _CLIENTS_EVERY)
+                    if clients_left
+                    else float("inf")
                 )
-                if not left and self.postmaster.alive:  # A dead postmaster has no children, but backends may survive.
+                if not clients_left and self.postmaster.alive:  # The backends of a dead postmaster may survive unseen.
                     self._call_on_safe()
             if now >= next_signal:
                 next_signal = now + _SIGNAL_EVERY
@@ -169,6 +171,8 @@ class Stopping:
             if self.consumers and now - self.began >= self._limits.logical_consumers:
                 self._terminate_consumers()
             stuck = False
+            # Three findings end a clean shutdown early: a server that stays idle for several checks, a standby whose
+            # processes do not exit, and an archiver or walsender that has survived both interruptions.
             if quit_at is None and now >= next_idle_check:
                 next_idle_check, idle_checks = now + 1.0, idle_checks + 1 if self._shutdown_is_stuck() else 0
                 stuck = idle_checks == _IDLE_TIMES

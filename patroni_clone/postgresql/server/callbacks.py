@@ -108,7 +108,9 @@ class CallbackRunner:
             code = child.wait() if child else 0  # this also waits for an unkillable one, such as a child of sudo
             with self._changed:
                 if self._next is None:  # A script that the next event has killed is no failure.
-                    failure = f"exited with code {code}" if code else "" if child else "could not be run"
+                    failure = f"exited with code {code}" if code else ""
+                    if not child:
+                        failure = "could not be run"
                     self._remarks.put(self._name, failure and _remark(argv, failure))
                 self._child, self._busy = None, False
                 self._changed.notify_all()

@@ -1,7 +1,9 @@
 """Limits the disk space and the time that a member spends on saving WAL before it follows a primary.
 
-Unarchived and diverged WAL share this budget. Writes matter more than either copy, and commits may need the member.
-"""
+A former primary may have segments that are not archived yet, and diverged WAL with commits that the new primary lacks.
+Both would be lost when it rejoins, so the daemon first runs archive_command, and copies the rest aside. Meanwhile the
+cluster may be unable to commit, because it has no other leader yet, or needs this member as a synchronous standby.
+Accepting writes matters more than saving this WAL, so all that work shares one time limit, 15 seconds by default."""
 
 from __future__ import annotations
 
@@ -26,7 +28,10 @@ _DEFAULT_MAX_WAL_MB = 1024
 
 
 class Share(Enum):
-    """The part of the time after which each kind of work ends. The rest is left for the more valuable kinds."""
+    """The fraction of the time limit after which each kind of work ends, so that the later kinds still get time.
+
+    With 15 seconds, no archive_command starts after 3 seconds, and a running one is terminated after 8.25. Unarchived
+    WAL is copied until second 12, and diverged WAL until the end."""
 
     NEW_COMMAND = 0.2
     """A terminated `archive_command` may leave a short file, so none is started shortly before the end of its time."""

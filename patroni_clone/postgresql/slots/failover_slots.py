@@ -72,8 +72,9 @@ class FailoverSlots:
     def maintain(self, plan: SlotPlan, snapshot: ServerSnapshot, first_seen: dict[str, LeaderSlot]) -> dict[str, int]:
         """Replace or drop the leftovers where that loses nothing, and return the LSNs to advance the others to.
 
-        `first_seen` has the slots of the current primary as they were first read, and is updated. Raises QueryError.
-        """
+        `first_seen` has the slots of the current primary as they were first read, and is updated. Raises QueryError. An
+        *original* is the primary's slot of the same name. `plan.remote` is the source of a standby cluster,
+        `plan.tether` is this standby's physical slot on the leader, and `plan.keep_all` forbids dropping any slot."""
         slots, settings = leftovers(snapshot), self._runtime.settings
         source = plan.remote or (plan.leader if plan.leader_is_primary else None)
         if not slots or source is None or plan.keep_all:
@@ -94,6 +95,7 @@ class FailoverSlots:
             if plan.remote:  # `status` compares only the slots of this cluster's members.
                 for name in sorted({slot.name for slot in slots} - first_seen.keys()):
                     self._warn(name, _ONLY_HERE.format(name))
+            # These leftovers stop the synchronization, because their originals are failover slots too.
             blocking = [slot for slot in slots if slot.name in originals and originals[slot.name].failover]
             positions = {slot.name: originals[slot.name].confirmed_flush_lsn or 0 for slot in blocking}
             ready = blocking and synchronizing and streams_directly and self._replaceable(blocking, originals)

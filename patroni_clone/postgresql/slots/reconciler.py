@@ -1,9 +1,11 @@
 """Creates, advances and drops the local server's replication slots until they match a plan.
 
 The rules make the plan. This module carries it out one slot at a time, so that an error with one does not block the
-others. `SlotPlan` documents the plan. Normally only *managed* slots are dropped, which the daemon has planned at some
-time; see `managed.py`.
-"""
+others. Normally only *managed* slots are dropped, which the daemon has planned at some time; see `managed.py`.
+
+`plan.physical` maps each wanted slot to the position to advance it to, and `plan.logical` to its definition. Slots in
+`plan.retained` stay unchanged. A standby is expected to use those in `plan.active`, so they are not advanced, unless
+they follow a base backup (`plan.cloning`). `SlotPlan` documents the other fields."""
 
 from __future__ import annotations
 
@@ -326,6 +328,7 @@ class Slots:
 
     def _create_physical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], snapshot: ServerSnapshot) -> None:
         to_advance: dict[str, str] = {}
+        # A slot may still be physical although the plan has it as logical. A standby keeps advancing such a slot.
         wrong_type = [name for name in plan.logical if name in existing and existing[name].type == "physical"]
         copies = {name: plan.logical[name].get("lsn") for name in wrong_type if snapshot.in_recovery}
         for name, position in {**copies, **plan.physical}.items():
