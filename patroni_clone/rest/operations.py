@@ -162,7 +162,10 @@ def change_config(
 
 
 def _refuse_harmful_change(node: Node, before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
-    """Raise a Reply with status 412 if the change would leave the cluster without its primary or its data."""
+    """Raise a Reply with status 412 if the change would leave the cluster without its primary or its data.
+
+    One such change makes the cluster a standby of its own member. Another ends a pause although a primary without the
+    lock (`suspects`) has other data or an old timeline, or the leader cannot use its required watchdog."""
     status = node.status()
     refusal = config_changes.own_source(status.cluster, before, after) if status.cluster else ""
     if config_changes.ends_pause(before, after):  # The daemons will act on what was done by hand during the pause.
@@ -460,7 +463,10 @@ class SwitchoverHandler:
     def _wait_for_outcome(self, before: Cluster, seconds: float, serial: int) -> Response:
         """Wait up to `seconds` for a new leader, or until the failover key is cleared without one, which is a failure.
 
-        The DCS is read after each status newer than `serial`, and at least every `POLL_SECONDS`."""
+        Normally the key appears, the leader stops and releases the lock, and the winner takes the lock and clears the
+        key. A leader that refuses clears the key instead, and may publish its reason in its member key. `before` is the
+        view from before the request. The DCS is read after each status newer than `serial`, and at least every
+        `POLL_SECONDS`."""
         began, former_leader, extended_seconds = time.monotonic(), before.leader_name, seconds + PREPARATION_SECONDS
         extended_seconds += handover_readiness.wait_seconds(dynamic_of(before, self._node), self._replay_wait)
         request_seen, wait_note, cluster = False, "", before

@@ -133,11 +133,12 @@ class Reporter:
         return replace(found, age=round(time.monotonic() - at, 3))
 
     def last_summary(self) -> Summary | None:
-        """Return the last summary without waiting. If it is older than the previous call, start to renew it.
+        """Return the summary for /metrics without waiting, and start a renewal in the background if one is due.
 
-        If there is no recent summary, or the leader or the access to the DCS has changed since, the result is derived
-        from the member keys. They can show a fault, but never a healthy cluster. Without the DCS, that result is None.
-        """
+        A scrape therefore shows what the previous scrape has caused to be collected. The renewal (`_refresh`) takes the
+        leader's summary, or else surveys the members itself. A cached summary is shown for up to `METRIC_SECONDS`,
+        unless the leader or the access to the DCS has changed. Without one, the result is derived from the member keys,
+        which can show a fault, but never a healthy cluster. Without the DCS too, the result is None."""
         now, basis = time.monotonic(), _basis(self._node.status())
         scrape_interval, self._scraped_at = now - self._scraped_at, now
         # A result may be as old as the previous scrape. The first scrape, or one after a long gap, needs a new one.

@@ -1,4 +1,9 @@
-"""Find the settings in a dynamic configuration that run a program, load a library, admit a login or end backups."""
+"""Find the settings in a dynamic configuration that run a program, load a library, admit a login or end backups.
+
+An API without a password refuses such changes from unknown clients, because `archive_command`, for example, amounts to
+shell access. `content` is the request's body, which is walked together with the `current` configuration. Each name is
+looked up in the table of known settings (`schema`), whose `Key` says whether it is privileged. A name that the table
+lacks counts only in a section that accepts any name, such as `postgresql.parameters`."""
 
 from __future__ import annotations
 

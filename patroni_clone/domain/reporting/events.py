@@ -56,13 +56,15 @@ class Selection(Struct, frozen=True):
     def parts(self, own: Sequence[Incident]) -> list[Incident]:
         """Return those of one member's incidents that `incidents` may need once all members' have been combined.
 
-        An interruption of the primary has another kind and other times on each member, so these are not compared."""
+        Each member records its own view of an interruption of the primary. One failure can be a `crash` on the primary
+        and a slightly later `failover` on a standby. Selecting by kind or time here could drop half of it, so the
+        newest interruptions before `until` and the one after are all returned. `own` is ordered by time."""
         if self.kinds and set(self.kinds).isdisjoint(PRIMARY_KINDS):
             return self.incidents(own)
         interruptions = [one for one in own if one.of_primary]
-        stop = sum(self.until is None or one.began < self.until for one in interruptions)
-        # Send the newest ones and the next one. The kinds are only compared later, so with `kinds` more are needed.
-        nearby = interruptions[max(0, stop - (MAX_LIMIT if self.kinds else self.limit)) : stop + 1]
+        end = sum(self.until is None or one.began < self.until for one in interruptions)
+        # The kinds are compared only later, so with `kinds` more than `limit` are needed.
+        nearby = interruptions[max(0, end - (MAX_LIMIT if self.kinds else self.limit)) : end + 1]
         return sorted((*nearby, *self.incidents(one for one in own if not one.of_primary)), key=lambda one: one.began)
 
     @property

@@ -35,7 +35,10 @@ def access_rules_of(member: str) -> str:
 def fitted(
     result: CheckResult, facts: Collection[MemberFacts] = (), leader: str | None = None, *, pods: bool = False
 ) -> CheckResult:
-    """Return the result with the logs, the unit and the access rules of its member."""
+    """Return the result with the logs, the unit and the access rules of its member.
+
+    For example, "Read its log (journalctl -u patroni)" becomes "Read its log (journalctl -u patroni@main)" if that unit
+    receives the member's output, or names the log files. `facts` has what the members report about such locations."""
     locations = {each.name: each.inspection.locations for each in facts}
     pods = pods or any(each.inspection.pod for each in facts)
     member = leader if _LOG_OF_LEADER.search(result.remedy) else result.member
@@ -54,9 +57,9 @@ def _fit(text: str, member: str | None, locations: dict[str, Locations], *, pods
     own = locations.get(member or "", Locations())
 
     def specific(found: re.Match[str]) -> str:
-        if found["owner"]:
+        if found["owner"]:  # The match names the access rules of that member.
             return _rules(found, locations)
-        if found["verb"]:
+        if found["verb"]:  # It is a command for the daemon's unit, such as (systemctl start patroni).
             return f"(systemctl {found['verb']} {shlex.quote(own.unit)})" if own.unit else f"({_UNKNOWN_UNIT})"
         if found["service"]:  # `setup` names the units of a cluster's other services after the daemon's unit.
             units = [own.unit] if member else [each.unit for each in locations.values()]
@@ -65,7 +68,7 @@ def _fit(text: str, member: str | None, locations: dict[str, Locations], *, pods
                 return f"look for this cluster's {found['service']} unit"
             service = shlex.quote(f"{found['service']}-{unit}")
             return f"systemctl {found['action']} {service}"
-        pod = f"kubectl logs {shlex.quote(member or 'POD')}" if pods else ""
+        pod = f"kubectl logs {shlex.quote(member or 'POD')}" if pods else ""  # The remaining match is a log.
         return f"({_logs(text[: found.start()], own, pod)})"
 
     return _GENERAL.sub(specific, text)

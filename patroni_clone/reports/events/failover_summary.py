@@ -38,7 +38,11 @@ class Sentence(Struct, frozen=True):
 
 
 class LeaderChange(Struct, frozen=True):
-    """One change of the leader, from the first sight of the free lock until the new leader is known or promoted."""
+    """One change of the leader, from the first sight of the free lock until the new leader is known or promoted.
+
+    On the winner, it is created when the lock is first seen free, and then gets `kind`, `won` and `promoted` in that
+    order, usually over several decisions. It is dropped once the server is the primary and the outage has been logged.
+    On the other standbys, it is dropped as soon as another member holds the lock."""
 
     free_since: float
     kind: str = ""
@@ -46,7 +50,7 @@ class LeaderChange(Struct, frozen=True):
     won: Observation | None = None
     """The observation with which this member decided to acquire the lock."""
     unproven: bool = False
-    """See `steps.Acquire`."""
+    """The operator has accepted the loss of acknowledged commits that this member may lack."""
     promoted: Observation | None = None
     """The observation with which this member began its promotion."""
 
@@ -91,7 +95,7 @@ def _summarize(summary: SummaryState, obs: Observation, decision: s.Decision) ->
         return _note_leader(SummaryState(), obs), []
     if obs.cluster.unlocked:
         return _without_leader(summary, obs, decision)
-    if obs.owner and not remote.configured(obs):
+    if obs.owner and not remote.configured(obs):  # This member holds the lock, and not as a standby leader.
         return _as_leader(summary, obs, decision)
     settled = replace(summary, incident=None, history_reason="", failover_from="", lossless=False)
     return _note_leader(settled, obs), _new_leader(summary, obs)
@@ -165,8 +169,12 @@ def _without_leader(
     request = requested(obs.cluster)
     answer = obs.answers.peers.get(summary.leader or "")
     still_primary = answer is not None and not answer.error and not answer.in_recovery
-    replacing = summary.leader not in (None, obs.name) and not still_primary and (request is not None or not obs.pause)
-    if not incident.kind and (acquire is not None or (replacing and decision.message is not None)):
+    # Another member has led and does not answer as a primary. While paused, only a request can replace it.
+    leader_is_replaced = (
+        summary.leader not in (None, obs.name) and not still_primary and (request is not None or not obs.pause)
+    )
+    # Log the cause when this member tries to take the lock, or else with the cycle's last decision.
+    if not incident.kind and (acquire is not None or (leader_is_replaced and decision.message is not None)):
         incident = replace(incident, kind=_kind(summary, obs))
         sentences.append(_sentence(incident.kind, cause(summary, obs), warning=request is None and stop is None))
     if acquire is not None:

@@ -91,8 +91,13 @@ def advance(
 ) -> tuple[Tracker, list[Incident]]:
     """Return the tracker after this decision, and the reports to record.
 
-    `before` and `after` are the states of `failover_summary` before and after the decision. The interruption is updated
-    first, and then the absence, a restore, the wait for the first commit, and a stall. Only changes are reported."""
+    `before` and `after` are the states of `failover_summary` before and after the decision. Only changes are reported.
+    An interruption passes through up to four stages, each of which rewrites the same `Incident`:
+    1. It begins on the primary with a crash, a demotion or a handover (`_primary_stops`).
+    2. The leader lock is free (`_lock_is_free`). For a standby, the interruption begins only here.
+    3. A member holds the lock, and the interruption ends when its server runs as the primary (`_with_leader`).
+    4. If commits then wait for a synchronous standby, it stays open as `Tracker.blocked` (`_first_commit`).
+    The absence, a restore and a stall are followed separately."""
     begun = next((step.procedure for step in decision.steps if isinstance(step, s.Begin)), None)
     interruption, absence = (_reclassified(one, tracker, obs) for one in (tracker.interruption, tracker.absence))
     former = tracker.former
@@ -100,6 +105,7 @@ def advance(
         tracker = replace(tracker, writes=replace(tracker.writes, doubtful=True))  # This cycle is late.
     crash, demotes = _crash(tracker, obs), any(isinstance(step, s.Demote) for step in decision.steps)
     cancelled = []
+    # The primary has crashed while a switchover still waited for its candidate. Close that, and report the crash.
     if crash is not None and tracker.serving and interruption is not None and _only_waited(interruption, obs):
         what = f"The switchover was cancelled, because PostgreSQL on {obs.name} went down."
         outage = "The switchover itself stopped no writes."
@@ -117,16 +123,16 @@ def advance(
         interruption = _with_leader(interruption, former, obs, begun, before, tracker.writes)
     if tracker.interruption is None and (tracker.restore_seen is not None or failover_summary.commits_restore(obs)):
         interruption = None  # The restore has its own incident.
-    if absence is None and crash is not None and not tracker.serving:
+    if absence is None and crash is not None and not tracker.serving:  # A standby has crashed.
         absence = replace(crash, what=f"The standby {obs.name} serves no queries until it has recovered.")
     absence = _absence(absence, tracker, obs, begun)
     changes = ((interruption, tracker.interruption), (absence, tracker.absence))
     reports = [new for new, old in changes if new is not None and new != old]
-    restore_seen, of_restore = _restore(tracker.restore_seen, obs)
-    blocked, of_blocked = _first_commit(tracker, interruption, obs, before)
+    restore_seen, restore_reports = _restore(tracker.restore_seen, obs)
+    blocked, blocked_reports = _first_commit(tracker, interruption, obs, before)
     if blocked is not None and interruption is not None:  # The primary runs, but its commits still wait.
         reports = [replace(one, status=IN_PROGRESS, ended=None) if one is interruption else one for one in reports]
-    stall, of_stall = _stall(tracker, obs, interrupted=interruption is not None or blocked is not None)
+    stall, stall_reports = _stall(tracker, obs, interrupted=interruption is not None or blocked is not None)
     updated = Tracker(
         interruption=_if_open(interruption),
         former=former,
@@ -137,7 +143,7 @@ def advance(
         stall=stall,
         acted=(begun or obs.action) is not None and interruption is None,
     )
-    return _with_server(updated, tracker, obs), of_blocked + of_stall + cancelled + reports + of_restore
+    return _with_server(updated, tracker, obs), blocked_reports + stall_reports + cancelled + reports + restore_reports
 
 
 def _stall(tracker: Tracker, obs: Observation, *, interrupted: bool) -> tuple[stalls.StallWatch, list[Incident]]:
@@ -390,7 +396,10 @@ def _caveat(writes: _Writes, obs: Observation, facts: outcome.Facts | None) -> s
 def _first_commit(
     tracker: Tracker, interruption: Incident | None, obs: Observation, summary: SummaryState
 ) -> tuple[_Blocked | None, list[Incident]]:
-    """Keep an interruption open while commits wait for a standby. Return it, and its last report once they return."""
+    """Keep an interruption open while commits wait for a standby. Return it, and its last report once they return.
+
+    In a synchronous mode, clients cannot commit on a new primary until a standby has connected. When an interruption
+    ends in that state, it is put aside as a `_Blocked`. A later call adds the wait to the length of the outage."""
     blocked = tracker.blocked
     if interruption is not None or not tracker.serving:  # An earlier wait is over, and a new one may begin.
         superseded = [replace(blocked.incident, ended=obs.wall)] if blocked else []

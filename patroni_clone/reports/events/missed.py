@@ -1,7 +1,13 @@
 """Report each scheduled switchover or restart that does not run as an incident.
 
 The member that discards the operation reports it, with the kind `switchover` or `restart`.
-"""
+
+A scheduled switchover is the DCS key `/failover` with a time in `scheduled_at`. Normally it takes this course:
+1. Every member remembers the request in `Watch.switchover`.
+2. When it is due, the leader rewrites it without the time. That step is a `ClearFailover` with `keep_leader`.
+3. The leader begins to step down (`GracefulDemote`), and forgets the request.
+
+It does not run if another request replaces it, or if a `ClearFailover` without `keep_leader` removes it first."""
 
 from __future__ import annotations
 
@@ -68,24 +74,24 @@ def _missed(kind: str, members: str, at: datetime, status: str, why: str) -> Inc
 
 
 def _discarded(
-    known: Failover, clear: s.ClearFailover, watch: Watch, obs: Observation, decision: s.Decision
+    request: Failover, clear: s.ClearFailover, watch: Watch, obs: Observation, decision: s.Decision
 ) -> Iterator[Incident]:
     """Yield why this member removes the request, unless it has run."""
-    at = obs.cluster.failover.scheduled_at if obs.cluster.failover else None
+    scheduled_at = obs.cluster.failover.scheduled_at if obs.cluster.failover else None
     if commits_restore(obs):
-        yield _switchover(known, CANCELLED, "A restore has replaced the primary.")
+        yield _switchover(request, CANCELLED, "A restore has replaced the primary.")
     elif clear.after_acquire or not obs.owner:  # The leader has changed, perhaps through this very switchover.
         # Patroni leaves the time in the request when it hands over, and stays registered.
-        if at is not None and (obs.wall < at or obs.cluster.member(known.leader) is None):
-            yield _switchover(known, CANCELLED, f"{known.leader} lost the leader lock before it could hand over.")
-    elif known.leader != obs.name:
-        yield _switchover(known, FAILED, f"The leader was {obs.name}, not {known.leader}.")
-    elif at is not None:  # The leader never turned it into an immediate request, so it was missed.
-        yield _switchover(known, FAILED, _why_late(at, watch, obs))
-    else:
+        if scheduled_at is not None and (obs.wall < scheduled_at or obs.cluster.member(request.leader) is None):
+            yield _switchover(request, CANCELLED, f"{request.leader} lost the leader lock before it could hand over.")
+    elif request.leader != obs.name:
+        yield _switchover(request, FAILED, f"The leader was {obs.name}, not {request.leader}.")
+    elif scheduled_at is not None:  # The leader never turned it into an immediate request.
+        yield _switchover(request, FAILED, _why_late(scheduled_at, watch, obs))
+    else:  # It became due, but the leader has refused it.
         reasons = [reason.text for reason in candidacy.in_plain_words(decision.reasons, obs)]
         reasons = reasons or [step.text for step in decision.steps if isinstance(step, s.Log)][:1]
-        yield _switchover(known, FAILED, f"{obs.name} refused it: {'; '.join(reasons)}.")
+        yield _switchover(request, FAILED, f"{obs.name} refused it: {'; '.join(reasons)}.")
 
 
 def _why_late(at: datetime, watch: Watch, obs: Observation) -> str:

@@ -115,8 +115,11 @@ def commits_wait(obs: Observation) -> bool:
 def _last_sign_of_life(facts: Facts) -> tuple[float | None, str]:
     """Return when the former primary last worked and what shows it, or else None and why that is unknown.
 
-    There are two signs, the last replayed commit and the last response of the former primary's daemon. The later one is
-    used, unless the server may have failed unnoticed between the commit and a response soon after it."""
+    There are two signs. The last replayed commit proves that writes worked, but an idle primary may have worked much
+    longer. The last response of its daemon covers idle time, but the server may already have failed unnoticed. So:
+    1. The commit is used if it is the later sign, or the only one.
+    2. It is also used if the response is doubtful, and came less than `_NOTICE_SECONDS` after it.
+    3. Otherwise the response is used. It is ignored if synchronous commits may have been waiting for this member."""
     obs, signs = facts.primary, facts.signs
 
     def if_recent(at: float | None) -> float | None:
@@ -141,7 +144,10 @@ def _last_sign_of_life(facts: Facts) -> tuple[float | None, str]:
 
 
 def _may_have_failed_unnoticed(facts: Facts, reply_at: float) -> bool:
-    """Return False if the former primary has stopped cleanly, or was last seen when it last renewed its lock."""
+    """Return True if the server may have stopped writing although its daemon still responded at `reply_at`.
+
+    That is assumed unless it has stopped cleanly, or its lock has expired about `ttl` after that response, as it does
+    when the whole machine fails. It is always assumed if the member had reported a fault."""
     timing = facts.won.dynamic.timing
     silent_until_expiry = facts.free_since - reply_at >= timing.ttl - timing.loop_wait - _EXPIRY_SECONDS
     return _reported_fault(facts) or not (silent_until_expiry or clean_stop.last(facts.won))
@@ -162,11 +168,13 @@ def loss(facts: Facts) -> tuple[str, bool | None]:
     if affected := lost_wal.missing_witnesses(won):  # A member that confirmed commits has lost WAL since.
         return f"acknowledged commits may be lost, because {lost_wal.describe(affected)}", False
     known_end = _known_end(won)
+    # The former primary was elected again, on its own timeline, and no member is known to have more WAL.
     if facts.own_timeline == won.server.timeline >= max(newest_timeline, 1) and end >= known_end:
         return f"no commit was lost, because {me} was the last primary", True
     if (won.sync_active or won.quorum_active) and not facts.unproven:
         if last_view is not None and (unprotected := local_commits.names(last_view)):
             return f"the last commits of {unprotected} may be lost, because they did not wait for a standby", False
+        # `in_touch` is False if this member has neither led nor streamed since its daemon started or regained the DCS.
         if won.cluster.sync.leader == me and not won.memory.election.in_touch:
             return f"{me} was the last primary, so it has every commit unless its disk has lost the last writes", True
         text = "no commit that waited for synchronous replication was lost"

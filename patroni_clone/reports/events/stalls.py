@@ -1,4 +1,10 @@
-"""Report a stall, which is a time in which the primary keeps running, but commits do not return."""
+"""Report a stall, which is a time in which the primary keeps running, but commits do not return.
+
+No client is observed. Commits count as waiting if the health probes fail, if too few synchronous standbys are
+connected, or if they have yet to confirm a WAL position from an earlier observation. The watch has three states:
+1. Commits return. `worked_at` advances, and `waiting_since` is None.
+2. Commits wait. `waiting_since` is set, but nothing is reported, because short waits are normal.
+3. They have waited for `COMMIT_SECONDS`. `incident` is open until they return, and counts from `worked_at`."""
 
 from __future__ import annotations
 
@@ -22,7 +28,7 @@ class StallWatch(Struct, frozen=True):
     worked_at: float | None = None
     """The last time at which commits are known to have returned. A new strict cluster has none yet."""
     flushed: tuple[int, float] | None = None
-    """See `Timers.flushed`."""
+    """A flushed WAL position, and when it was observed. It is renewed when the standbys have confirmed it."""
     seen_at: float | None = None  # This is the time of the last observation.
     waiting_since: float | None = None  # Commits have not returned since then. It is None while they do.
     caveat: str = _CONTINUED
@@ -61,7 +67,8 @@ def advance(watch: StallWatch, obs: Observation) -> tuple[StallWatch, list[Incid
 
 
 def _worked_at(watch: StallWatch, obs: Observation) -> float | None:
-    """Return the new `worked_at` of a primary whose standbys have confirmed the WAL of the last observation."""
+    """Return the new `worked_at`. A confirmation shows that commits worked when its position was observed."""
+    # Strict mode has yet to name a standby, or a health probe has begun to fail.
     if (obs.dynamic.strict and not obs.server.synchronous_standby_names) or obs.memory.faults.health.since is not None:
         return None if watch.incident else watch.worked_at  # In these states, the confirmation proves nothing.
     return watch.flushed[1] if watch.flushed and watch.waiting_since is None else obs.now

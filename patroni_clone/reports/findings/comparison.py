@@ -73,7 +73,10 @@ def differences(now: Situation, name: str) -> Iterator[CheckResult]:
 
 
 def _recently_changed(*sides: Inspection) -> Iterator[str]:
-    """Yield the parameters and files whose last change may not have reached both fingerprints yet."""
+    """Yield the parameters and files whose last change may not have reached both fingerprints yet.
+
+    `age` is the age of a fingerprint, so the change happened `age + seconds` ago. Both fingerprints must have been
+    taken at least `_ROLLING_SECONDS` after it."""
     ages = [side.ages.get(SETTINGS, 0.0) for side in sides]
     for side, age in zip(sides, ages, strict=True):
         changes = side.fingerprint.unchanged_for if side.fingerprint else {}
@@ -81,27 +84,33 @@ def _recently_changed(*sides: Inspection) -> Iterator[str]:
 
 
 def _compare_rules(file: str, own: Sequence[AccessRule], primary: Sequence[AccessRule]) -> tuple[str, bool]:
-    """Describe the most serious difference, and return whether it takes away what a rule of the primary admits."""
+    """Describe the most serious difference, and return whether the standby may refuse a client that the primary admits.
+
+    `own` has the standby's rules. Clients may be refused if it lacks a rule that admits them, or if one of its `reject`
+    rules precedes such a rule and does not on the primary. Other missing, added or reordered rules are less serious."""
     without_address = {rule.digest: rule.for_members for rule in (*own, *primary) if rule.for_members}
-    here: dict[str, AccessRule] = {}
-    there: dict[str, AccessRule] = {}
-    for distinct, rules in ((here, own), (there, primary)):  # Rules that differ only in a member's address are equal.
+    on_standby: dict[str, AccessRule] = {}
+    on_primary: dict[str, AccessRule] = {}
+    for distinct, rules in ((on_standby, own), (on_primary, primary)):  # Members' addresses count as equal.
         for rule in rules:
             distinct.setdefault(without_address.get(rule.digest, rule.digest), rule)
-    missing = [rule for key, rule in there.items() if key not in here]
+    missing = [rule for key, rule in on_primary.items() if key not in on_standby]
     if admitting := [rule.line for rule in missing if not rule.rejects]:
         return f"lacks {_lines(admitting)} of the primary's {file}", True
-    order, wanted = list(here), list(there)
-    for position, (key, rule) in enumerate(here.items()):
+    own_order, primary_order = list(on_standby), list(on_primary)
+    for position, (key, rule) in enumerate(on_standby.items()):
         if rule.rejects:  # The first match wins, so check which of the primary's rules this one wrongly precedes.
-            overtaken = set(wanted[: wanted.index(key)] if key in there else wanted).intersection(order[position:])
-            if any(not there[other].rejects for other in overtaken):
+            should_precede = primary_order[: primary_order.index(key)] if key in on_primary else primary_order
+            overtaken = set(should_precede).intersection(own_order[position:])
+            if any(not on_primary[other].rejects for other in overtaken):
                 return f"has a reject rule in line {rule.line} of its {file}, where the primary has none", True
     if missing:
         return f"lacks {_lines([rule.line for rule in missing])} of the primary's {file}", False
-    if added := [rule.line for key, rule in here.items() if key not in there]:
+    if added := [rule.line for key, rule in on_standby.items() if key not in on_primary]:
         return f"has {_lines(added)} in its {file}, which the primary lacks", False
-    return (f"has the rules of the primary's {file} in another order" if file == HBA and order != wanted else ""), False
+    if file == HBA and own_order != primary_order:
+        return f"has the rules of the primary's {file} in another order", False
+    return "", False
 
 
 def _describe(here: Parameter, there: Parameter, leader: str) -> str:

@@ -1,6 +1,10 @@
 """Find what a report could not check.
 
-A result that is merely late or lost makes the overall state `unknown`. A check that can never run is only listed."""
+A result that is merely late or lost makes the overall state `unknown`. A check that can never run is only listed.
+
+Each member runs probes, such as a login on the primary, and returns the results in its *inspection*. `now` holds the
+DCS keys and these responses. `now.facts` lacks a member that was not asked, and `now.status` is empty for one that did
+not respond. A probe that has neither passed nor failed is a gap, and so is one that should exist but does not."""
 
 from __future__ import annotations
 
@@ -41,8 +45,8 @@ def may_hide_outage(now: Situation, primary: str) -> bool:
     """Return True if a result is missing about the primary itself, or from each standby that could try to reach it."""
     found = missing(now)
     standbys = {name for name in now.facts if name != primary and now.status(name)}
-    unsure = {gap.member for gap in found if gap.target == primary or gap.topic == _ALL}
-    return any(gap.member == primary and not gap.target for gap in found) or bool(standbys and standbys <= unsure)
+    no_result = {gap.member for gap in found if gap.target == primary or gap.topic == _ALL}
+    return any(gap.member == primary and not gap.target for gap in found) or bool(standbys and standbys <= no_result)
 
 
 def unchecked(now: Situation, asked: Collection[str] | None = None) -> tuple[str, ...]:
@@ -88,10 +92,10 @@ def _of_member(now: Situation, member: Member) -> Iterator[Gap]:
 
 
 def _probes_in_current_role(now: Situation, member: Member) -> bool:
-    """Return False if a daemon has not yet noticed its server's role or the leader, so that it omits probes."""
+    """Return False if a primary has yet to probe its login, or a standby the address of the current leader."""
     tried = {(probe.need, probe.target) for probe in now.inspection(member.name).probes}
     leader = now.cluster.leader_name
     if member.name in now.primaries:
         return (Need.LOGIN, "") in tried
-    direct = member.running and member.name != leader and not (member.tags.nostream or member.tags.replicatefrom)
-    return not (direct and now.leader_serves) or (Need.PRIMARY_ADDRESS, leader) in tried
+    follows = member.running and member.name != leader and not (member.tags.nostream or member.tags.replicatefrom)
+    return not (follows and now.leader_serves) or (Need.PRIMARY_ADDRESS, leader) in tried

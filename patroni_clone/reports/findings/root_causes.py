@@ -1,7 +1,10 @@
 """Reduce the results of the checks to what an operator must read.
 
 Symptoms whose cause is reported are omitted, and equal results of several members are merged. The operator can also
-silence a finding by listing its ID in the setting `accepted_findings`."""
+silence a finding by listing its ID in the setting `accepted_findings`.
+
+An ID is the finding's `kind`, followed by its slot or role (`subject`) or else by its member, as in `lag:db2`. The kind
+alone accepts all such findings. A remark that only its text identifies (`by_text`) also has a checksum in its ID."""
 
 from __future__ import annotations
 
@@ -75,7 +78,11 @@ def _explains(other: CheckResult, symptom: CheckResult) -> bool:
 
 
 def merged(results: Sequence[CheckResult]) -> list[CheckResult]:
-    """Return one result for those that differ only in their member, slot or role. It has the remedy of the first."""
+    """Return one result for those that differ only in their member, slot or role. It has the remedy of the first.
+
+    For example, the lag of db2 and of db3 becomes "lags by ..., and db3 has the same problem". Results are equal if
+    they have the same text or, for a definition that is `alike`, the same kind. `number` counts a member's equal
+    results, so that its first one merges with the others' first ones, and its second with their second ones."""
     groups: dict[object, list[CheckResult]] = {}
     counts: Counter[object] = Counter()
     for result in results:
@@ -94,7 +101,7 @@ def _with_others(first: CheckResult, others: Sequence[CheckResult]) -> CheckResu
         return first
     by_subject = not first.member or any(other.subject != first.subject for other in others)
 
-    def label(result: CheckResult) -> str:
+    def label(result: CheckResult) -> str:  # This is the connection, or else the slot or role, or else the member.
         if result.peer:
             return f"{result.member} to {result.peer}"
         return (by_subject and first.subject and result.subject) or result.member or label(first)

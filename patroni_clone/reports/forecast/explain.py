@@ -1,7 +1,10 @@
 """Explain the state of the cluster and what would happen next, by evaluating the same rules that run the election.
 
 The explanation uses one view of the DCS and one round of answers from the members. Nothing is written.
-"""
+
+Without `facts.request`, it predicts what a failure of the leader would cause. With one, it is the dry run of a
+switchover (the request names a `leader`) or of a manual failover (it names none). `facts.silent` means that the DCS is
+unreachable, so the view is `facts.age` seconds old. `facts.answers` has the members' responses, or their errors."""
 
 from __future__ import annotations
 
@@ -23,24 +26,32 @@ from .explanation import AwaitedLines, ExplainFacts, Explanation
 def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explanation:
     """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
     refusal = candidacy.refusal(facts) if facts.request else ()
-    now = risks.situation(facts)
-    stop = () if refusal else _stops_commits(facts)  # This has the reason if commits would not return afterwards.
-    if facts.request and facts.request.leader:  # It refuses a switchover, but is only a fault for a failover.
-        refusal, stop = refusal or stop, ()
-    writes = verdict.writes_now(now)
-    faults = (*([writes.statement] if writes.results else ()), *(reason.text for reason in stop), *facts.trouble)
-    effective = replace(facts, request=None) if refusal else facts
-    candidates = candidacy.candidacies(effective)
+    situation = risks.situation(facts)
+    commit_obstacle = () if refusal else _stops_commits(facts)
+    # If commits would hang on the new primary, a switchover is refused. A failover only lists that among the faults.
+    if facts.request and facts.request.leader:
+        refusal = refusal or commit_obstacle
+        commit_obstacle = ()
+    writes = verdict.writes_now(situation)
+    faults = (
+        *([writes.statement] if writes.results else ()),
+        *(reason.text for reason in commit_obstacle),
+        *facts.trouble,
+    )
+    assumed = replace(facts, request=None) if refusal else facts
+    candidates = candidacy.candidacies(assumed)
     candidate = facts.request and facts.request.candidate
+    # Without a named candidate, a successor is a member that would win, or that loses only to a better member.
     successors = [candidate] if candidate else [c.name for c in candidates if c.able or c.yields_to]
-    faults += tuple(overview.faults_of(now, successors))
-    expected = risks.of_request(effective, candidates) or risks.of_failure(effective, candidates)
-    unchecked = gaps.unchecked(now, [each.name for each in facts.members])
-    if now.leader_serves and not (facts.silent or effective.request):
-        unchecked += verdict.after_loss_of_leader(now, candidates).unchecked
+    faults += tuple(overview.faults_of(situation, successors))
+    expected = risks.of_request(assumed, candidates) or risks.of_failure(assumed, candidates)
+    unchecked = gaps.unchecked(situation, [each.name for each in facts.members])
+    if situation.leader_serves and not (facts.silent or assumed.request):
+        unchecked += verdict.after_loss_of_leader(situation, candidates).unchecked
     awaited = _awaited(facts, features)
-    advice = "" if facts.silent or facts.request else overview.failover_advice(now, facts.wall)
-    if not facts.silent and (archive := waits.for_archive(now, facts.cluster, shlex.quote(facts.scope))):
+    advice = "" if facts.silent or facts.request else overview.failover_advice(situation, facts.wall)
+    # If a promotion is stuck in restore_command, that wait is listed first, and its remedy replaces the advice.
+    if not facts.silent and (archive := waits.for_archive(situation, facts.cluster, shlex.quote(facts.scope))):
         awaited, advice = (
             (f"the WAL archive, because {archive.cause}", *awaited),
             "" if facts.request else archive.action,
@@ -51,7 +62,7 @@ def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explana
         _describe_leader(facts),
         candidates,
         awaited,
-        risks.with_unlogged_tables(replay_times.added_to(expected, effective, candidates), effective),
+        risks.with_unlogged_tables(replay_times.added_to(expected, assumed, candidates), assumed),
         round(facts.age, 3),
         _describe_request(facts.request) if facts.request else None,
         refusal,
@@ -65,7 +76,7 @@ def explain(facts: ExplainFacts, *, features: Iterable[AwaitedLines]) -> Explana
 
 
 def _stops_commits(facts: ExplainFacts) -> tuple[Reason, ...]:
-    """Return the reason if commits would not return after the request. It refuses only a switchover."""
+    """Return the reason if commits would not return on a member that the request may promote."""
     if facts.request is None or not facts.members:
         return ()
     successors = verdict.requested_successors(facts.cluster, facts.request, candidacy.candidacies(facts))

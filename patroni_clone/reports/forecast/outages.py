@@ -79,17 +79,21 @@ def _awaits_former_primary(cluster: Cluster, dynamic: Dynamic) -> bool:
 
 
 def _crash(dynamic: Dynamic, estimate: float | None, pre_promote: bool) -> Outage:
+    """Return the outage after a crash of PostgreSQL alone. `estimate` is the expected recovery time in seconds.
+
+    The primary normally recovers. With `crash_failover_after`, a standby may replace it if recovery outlasts that
+    limit, and at once if the estimate is far beyond the limit. A `pre_promote` script turns that off."""
     seconds = None if estimate is None else ceil(estimate) + _START_SECONDS
     recovery = "an unknown time" if seconds is None else f"currently about {seconds} s"
-    limit_ms, fast = None if pre_promote else dynamic.crash_failover_after, _CRASH_FAILOVER_SECONDS
+    limit_ms, failover_seconds = None if pre_promote else dynamic.crash_failover_after, _CRASH_FAILOVER_SECONDS
     if not dynamic.primary_start_timeout:
-        seconds, text = fast, f"up to {fast} s, because primary_start_timeout is 0"
+        seconds, text = failover_seconds, f"up to {failover_seconds} s, because primary_start_timeout is 0"
     elif limit_ms is None or dynamic.unable_mode == "off" or (estimate is not None and estimate * 1000 <= limit_ms):
         text = f"{recovery} for crash recovery"
     else:
         if not crash_failover.skips_recovery(estimate or 0.0, limit_ms / 1000):
-            fast = max(fast, ceil(limit_ms / 1000) + _STOP_SECONDS)
-        text = f"{recovery} for crash recovery, or up to {fast} s if a standby has every commit"
+            failover_seconds = max(failover_seconds, ceil(limit_ms / 1000) + _STOP_SECONDS)
+        text = f"{recovery} for crash recovery, or up to {failover_seconds} s if a standby has every commit"
         if dynamic.crash_failover_send_wal:
             text += f", plus up to {TAIL_SECONDS:g} s to send the standbys the WAL that they lack"
     return Outage("crash", seconds, f"if PostgreSQL crashes: {text}")
@@ -98,7 +102,10 @@ def _crash(dynamic: Dynamic, estimate: float | None, pre_promote: bool) -> Outag
 def _cannot_write(dynamic: Dynamic, changes: int, synchronous: bool, obstacle: str) -> list[Outage]:
     """Return the outages of a primary that runs but cannot write. `changes` counts the recent changes of the leader.
 
-    `obstacle` is why the failover of a hung primary may have to wait for primary_start_timeout, or an empty string."""
+    Each outage is the sum of the time until the fault is noticed, the time for which the primary tolerates it, and the
+    handover. That tolerance is `unable_primary.after`, doubled for each recent change of the leader. A full or broken
+    disk gets at most half of it. `obstacle` is why a hung primary may instead be tolerated for `primary_start_timeout`,
+    or an empty string. `unable_may_lose` is the setting with which the operator waives that longer wait."""
     timeout = leader_changes.doubled_timeout(dynamic, changes)
     interval = Watch(True, timeout, often=assessment.probes_often(dynamic)).leader_interval
     noticed = max(2 * dynamic.timing.loop_wait, min(interval, 3))  # Two cycles show that no WAL is flushed.

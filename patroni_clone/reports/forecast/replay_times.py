@@ -31,7 +31,11 @@ class _Delay(NamedTuple):
 
 
 def added_to(found: Guarantees, facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
-    """Return `found` with the replay time of the slowest member that could be promoted."""
+    """Return the expectations `found`, with the delays that the standbys' WAL replay adds. There are two cases.
+
+    1. A switchover with a replay wait keeps the primary running until its quickest candidate has caught up. That delays
+       the switchover, but adds no outage.
+    2. Otherwise writes wait while the winner, and perhaps its confirmer, replays. The slowest successor is assumed."""
     successors = [m for m in facts.cluster.members if any(c.name == m.name and _may_win(facts, c) for c in candidacies)]
     if not successors or found.takeover_seconds is None or facts.dynamic.standby_cluster is not None:
         return found
@@ -55,6 +59,7 @@ def _with_rewind(found: Guarantees, facts: ExplainFacts, successors: list[Member
     """Warn if the first commit depends on standbys that cannot win the election, and so may be ahead of the winner."""
     non_strict = facts.dynamic.synchronous_mode == "on" and not facts.dynamic.synchronous_mode_strict
     groups = ((_possible_confirmers if non_strict else _confirmers)(facts, successor) for successor in successors)
+    # Each successor has one group of confirmers. Name those of the groups that contain no other successor.
     names = sorted({m.name for group in groups if not any(m in successors for m in group) for m in group})
     if not names:
         return found
@@ -70,8 +75,8 @@ def _with_rewind(found: Guarantees, facts: ExplainFacts, successors: list[Member
 
 def _may_win(facts: ExplainFacts, candidacy: Candidacy) -> bool:
     """Return True if the member could be promoted. Which streaming standby has most WAL changes with every commit."""
-    rival = facts.request is None and candidacy.yields_to and facts.answer_of(candidacy.name).streaming
-    return candidacy.able or bool(rival)
+    may_overtake = facts.request is None and candidacy.yields_to and facts.answer_of(candidacy.name).streaming
+    return candidacy.able or bool(may_overtake)
 
 
 def _with_delay(outage: Outage, delay: _Delay) -> Outage:

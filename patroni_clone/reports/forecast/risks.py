@@ -1,4 +1,8 @@
-"""State what a failover or switchover would lose and how long it would take. `explain` shows it as "What to expect"."""
+"""State what a failover or switchover would lose and how long it would take. `explain` shows it as "What to expect".
+
+`of_failure` assumes that the leader's machine fails now, and `of_request` that a requested change is carried out. A
+`Candidacy` is one standby's predicted result in the election, and `able` means that it would win. The result is
+`Guarantees(loss_bytes, takeover_seconds, texts, outages)`, where None means that no figure can be promised."""
 
 from __future__ import annotations
 
@@ -133,7 +137,7 @@ def situation(facts: ExplainFacts) -> Situation:
 def _if_dcs_survives(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) -> Guarantees:
     """Return what follows if the leader fails now, provided that the DCS survives."""
     dynamic = facts.dynamic
-    if facts.silent:
+    if facts.silent:  # The DCS is unreachable.
         text = "other members may still reach the DCS, and may have elected a new leader"
         return Guarantees(None, None, (text,))
     if unsettled := tuple(filter(None, (only_copy_warning(facts), *_role_change(facts)))):
@@ -144,15 +148,16 @@ def _if_dcs_survives(facts: ExplainFacts, candidacies: tuple[Candidacy, ...]) ->
         effect = f"does not follow {source}" if source else "accepts no writes"
         return Guarantees(None, None, (f"{cause}, so without a leader the cluster {effect}",))
     dcs_seconds = _dcs_election_seconds(facts)
-    seconds, times = _failover_time(dynamic, dcs_seconds)
+    seconds, times = _failover_time(dynamic, dcs_seconds)  # Its two sentences are on an election and on a crash.
     leader = facts.answers.get(facts.cluster.leader_name or "")
     running = leader is not None and not leader.error
+    # The lock is free, or its holder does not answer, or has yet to be promoted.
     if facts.cluster.unlocked or (leader is not None and (leader.error or (leader.in_recovery and not source))):
         running, times = False, ()  # The outage has begun, and `Explanation.advice` has the time that is left.
     if source:  # This is a standby cluster.
         return Guarantees(0, seconds, ("no commit is lost, because the primary cluster has all of them", *times[:1]))
     if dynamic.crash_failover_after is not None:
-        times = times[:1]  # The second case applies only if the leader's daemon awaits every recovery.
+        times = times[:1]  # The sentence on a crash would be wrong, because a failover may come earlier.
     leader_inspections = (each.inspection for each in facts.members if each.name == facts.cluster.leader_name)
     has_pre_promote = any(probe.need == Need.PRE_PROMOTE for each in leader_inspections for probe in each.probes)
     expected: tuple[outages.Outage, ...] = ()

@@ -1,7 +1,10 @@
 """Runs this member's checks in parallel, and shares their results among all clients.
 
 `plan` lists the checks that apply, and each has a `Schedule`, which keeps its last result. A check runs when a client
-asks and its result is too old (`inspect`), or in a periodic round (`after_cycle`)."""
+asks and its result is too old (`inspect`), or in a periodic round (`after_cycle`).
+
+All results belong to a *basis*, which is the configuration, the server's state and role, the long action and the
+leader. A promotion, for example, changes the basis, so the old results no longer count and every check is due."""
 
 from __future__ import annotations
 
@@ -89,7 +92,10 @@ class Inspector:
             self._pool.submit(self._run_round)
 
     def inspect(self, request: InspectionRequest | None = None) -> Inspection:
-        """Repeat the checks whose results are outdated, and wait a limited time for them."""
+        """Repeat the checks whose results are outdated, and wait a limited time for them.
+
+        An operator's command needs recent results. A `monitoring` client accepts older ones, and starts no readiness
+        probes if they are turned off. With a `successor`, only the probes for a switchover to that member run."""
         request, status = request or InspectionRequest(), self._node.status()
         basis = self._basis(status)
 

@@ -63,7 +63,9 @@ class _Run(NamedTuple):
 class Schedule:
     """The runs of one check. If the check hangs, it occupies only one thread.
 
-    A `basis` describes the configuration and the roles. A result is valid only for the basis with which it began."""
+    For a request, the inspector calls `start_if_due`, `wait` and `result`, while a worker thread executes `_run`. A
+    `basis` is any value that changes with the configuration or the roles. A result counts only for the basis of its
+    start."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock, self._last = clock, _Run()
@@ -95,7 +97,12 @@ class Schedule:
         self._idle.wait(max(0.0, self._began + seconds - self._clock()))
 
     def result(self, check: Check, basis: object, interval: float) -> Inspection:
-        """Return the last result. If it is outdated, its failures still count, but its successes do not."""
+        """Return what can be reported now. `interval` is the age that the client accepts, and `inf` if probes are off.
+
+        1. Without a result for this basis, the check is reported as unfinished.
+        2. A result that is at most `valid_seconds` old is returned with its age, even while the check is repeated.
+        3. Of an older one, the failures still count, but the successes become unfinished.
+        `repeating` tells the client that a newer result is about to arrive, so that it can ask again."""
         running, last = not self._idle.is_set(), self._last
         age = self._clock() - last.ended if basis == last.basis else inf
         if interval == inf and age > _RETRY_SECONDS:

@@ -24,15 +24,17 @@ _DECISIVE = (Need.REPLICATION, Need.START)  # Only fresh results of these probes
 def probe_switchover(survey: Survey, scope: str, cluster: Cluster, successors: Sequence[str]) -> str:
     """Return why commits would not return on one of the `successors`, or '' if they would or if that is unknown.
 
-    The former primary can normally confirm the commits. The other members are asked only if it cannot, so that a
-    member that is down delays no ordinary switchover."""
+    `successors` are the members that the switchover may promote. The question arises only if commits need a standby.
+    1. The primary tests whether it could restart and stream from each successor. If so, and if the settings let it
+       confirm commits, that is enough. A standby that is down therefore delays no ordinary switchover.
+    2. Otherwise the standbys run the same tests, and `verdict` judges all fresh results."""
     leader, others = cluster.leader_member, [m for m in cluster.members if m.name != cluster.leader_name]
     if leader is None or not successors or not handover_readiness.needs_standby(settings_of(cluster)):
         return ""
     fresh = _probe(survey, [leader], successors)
-    all_standbys = [member.name for member in others]
-    leader_may_do = all(verdict.commits_with(name, cluster, (), all_standbys).works is not False for name in successors)
-    if leader_may_do and not any(result.failed for result in fresh[leader.name]):
+    all_standbys = [member.name for member in others]  # They count as lost below, so that only the leader is left.
+    may_confirm = all(verdict.commits_with(name, cluster, (), all_standbys).works is not False for name in successors)
+    if may_confirm and not any(result.failed for result in fresh[leader.name]):
         return ""
     fresh |= _probe(survey, others, successors)
     facts = []

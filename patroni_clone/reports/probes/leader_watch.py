@@ -1,4 +1,8 @@
-"""Sends `GET /primary` to the leader regularly, so that the reports know when a failed leader last worked."""
+"""Sends `GET /primary` to the leader regularly, so that the reports know when a failed leader last worked.
+
+A failover's report counts the outage from that time. A standby asks at most every `_PAUSE_SECONDS`, and saves the
+request while the leader's member key shows progress (`_follow_key`). The result is a `LeaderContact` with two monotonic
+times: when the leader's daemon last responded, and when it last reported a server that could commit."""
 
 from __future__ import annotations
 
@@ -65,9 +69,9 @@ class LeaderWatch:
         The DCS may deliver a write late, even after the primary has failed. But the primary sends a write only after
         the previous one, so two advances show that it has worked since the read before them."""
         leader = obs.cluster.leader_member
-        doubtful = obs.owner or obs.dcs_error is not None or obs.dcs_outdated or may_block_commits(obs)
+        no_evidence = obs.owner or obs.dcs_error is not None or obs.dcs_outdated or may_block_commits(obs)
         healthy = leader is not None and leader.role == "primary" and leader.running and not leader.trouble
-        if doubtful or leader is None or not healthy or leader.name != self._leader or not leader.lsn:
+        if no_evidence or leader is None or not healthy or leader.name != self._leader or not leader.lsn:
             self._positions = []
             return
         self._positions = [*self._positions[-2:], (leader.lsn, obs.cluster_at)]
@@ -76,6 +80,7 @@ class LeaderWatch:
                 self._asked_at, self._contact = read_at, LeaderContact(leader.name, read_at, read_at)
 
     def _ask(self, leader: Member, *, blocked: bool) -> None:
+        """Send one request. `blocked` means that the commits of even a healthy primary may wait for this standby."""
         sent_at = time.monotonic()
         try:
             answer = self._client.request(

@@ -200,7 +200,12 @@ class Recorder:
         return self._flight.path, self._decision_log.path
 
     def decided(self, obs: m.Observation, decision: s.Decision) -> None:
-        """Record an observation and the decision that the rules made for it."""
+        """Record an observation and the decision that the rules made for it.
+
+        Decisions collect in `_recent`. A cycle makes several, and its last one determines what happens to them:
+        1. If the cycle has changed or reported something new, it becomes an entry of the decision log, and all of
+           `_recent` goes into the flight recording as its history.
+        2. Otherwise they stay in memory, and are saved in the idle file after `SAVE_SECONDS`."""
         self._recent.append((obs, decision))
         self._member, self._leader, self._cycle_time = obs.name, obs.cluster.leader_name, obs.wall
         if obs.pause is not self._paused:

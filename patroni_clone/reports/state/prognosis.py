@@ -37,7 +37,11 @@ class Prognosis(Struct, frozen=True):
 
 
 def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
-    """Return the prospects of a running failover or switchover. `successors` are the possible new leaders."""
+    """Return the prospects of a running failover or switchover. `successors` are the possible new leaders.
+
+    The time left is the longest normal failover minus the time for which the outage has lasted. The operator must act
+    if none is left, or if no successor can write. Otherwise the first known obstacle is named, with the time left. A
+    *veto* is a member's own reason for not taking the free lock, and `stale` means that its HA loop has stopped."""
     settings, leader = now.settings, now.leader
     lasted = outage_seconds(now)
     limit = risks.failover_seconds(settings)  # After the lock is free, a candidate may wait `ttl` for another one.
@@ -65,7 +69,7 @@ def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
         answer = verdict.as_primary(now, name)
         if answer.works is False:
             return Prognosis(seconds, answer.cause)
-    if (leader_silent := _silent_seconds(now)) is None:  # If it is known, it allows a closer estimate.
+    if (leader_silent := _silent_seconds(now)) is None:  # No member knows when the leader last responded.
         return Prognosis(seconds)
     expected = risks.failover_seconds(settings) + outages.DCS_ELECTION_SECONDS - leader_silent
     if expected <= 0:
@@ -112,6 +116,7 @@ def excuse_transients(now: Situation, results: Sequence[CheckResult], *, failing
     limit = max(_JOIN_SECONDS, 3 * now.settings.timing.loop_wait)
     joining_seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
     joining = {name for name, lasted in joining_seconds.items() if lasted is not None and lasted < limit}
+    # Waiting does not help a standby that has diverged, stays stopped in a pause, has a full disk or a lasting error.
     joining -= {m.name for m in now.cluster.members if m.diverged or (now.paused and not m.running)}
     joining -= {m.name for m in now.cluster.members if cannot_store_wal(now, m) or quotes.lasting_cause(now, m)}
     joining -= {now.cluster.leader_name, *now.out_of_service}

@@ -1,4 +1,9 @@
-"""Measure how long an outage, a rejoin or a commit has lasted. Only the reports use these times."""
+"""Measure how long an outage, a rejoin or a commit has lasted. Only the reports use these times.
+
+Each of these is normal for a moment, and a fault only if it lasts. The loop calls `advance` for each status, which sets
+a timer to the current monotonic time when its condition begins, and to None when it ends. `inspection` turns the timers
+into durations. Commits are not observed directly. Instead the primary remembers one flushed WAL position with its time
+(`Timers.flushed`), and replaces it only when the synchronous standbys have confirmed it."""
 
 from __future__ import annotations
 
@@ -23,23 +28,23 @@ def advance(status: NodeStatus) -> Timers:
         leader = None  # From here on, `leader` is None unless it works.
     if leader is not None and leader.name == status.name and leader.role == "primary" and server.in_recovery:
         leader = None  # This member has been unable to update its key.
-    outage, joining = before.outage_since, before.joining_since
-    if leader is not None or status.dcs_error or status.dynamic.pause:
-        outage = None
-    elif outage is None:
-        outage = now
+    outage_since, joining_since = before.outage_since, before.joining_since
+    if leader is not None or status.dcs_error or status.dynamic.pause:  # A leader works, or none may be elected.
+        outage_since = None
+    elif outage_since is None:
+        outage_since = now
 
     if leader is None or leader.name != before.leader or server.progress or server.state is PgState.CREATING_REPLICA:
-        joining = now  # The standby cannot be expected to stream yet, so its time starts again.
+        joining_since = now  # The standby cannot be expected to stream yet, so its time starts again.
     elif not server.running:
-        joining = now if joining is None else joining
+        joining_since = now if joining_since is None else joining_since
     elif leader.name == status.name or (
         server.receiving and server.timeline == leader.timeline and _has_synchronous_standby(status)
     ):
-        joining = None  # This member is the leader, or has finished joining.
+        joining_since = None  # This member is the leader, or has finished joining.
 
     flushed = oldest_unconfirmed(before.flushed, server, now)
-    return Timers(leader.name if leader else None, outage, joining, flushed, _behind(status, leader))
+    return Timers(leader.name if leader else None, outage_since, joining_since, flushed, _behind(status, leader))
 
 
 def oldest_unconfirmed(
@@ -68,13 +73,14 @@ def _has_synchronous_standby(status: NodeStatus) -> bool:
     return status.dynamic.synchronous_mode == "off" or bool(status.cluster and status.cluster.sync.voters)
 
 
-def _awaited(settings: ServerSnapshot, server: ServerSnapshot, position: int) -> tuple[str, ...] | None:
+def _awaited(configured: ServerSnapshot, live: ServerSnapshot, position: int) -> tuple[str, ...] | None:
     """Return the connected standbys for which a commit at this position waits, or None if it does not wait."""
-    required = parse_standby_names(settings.synchronous_standby_names or "")
-    if required is None or not required.count or settings.synchronous_commit in ("off", "local"):
+    # The parameters come from the snapshot `configured`, and the standbys' positions from `live`, which may be newer.
+    required = parse_standby_names(configured.synchronous_standby_names or "")
+    if required is None or not required.count or configured.synchronous_commit in ("off", "local"):
         return None
-    standbys = [sender for sender in server.walsenders if sender.sync_state in SYNCHRONOUS]
-    write_suffices = settings.synchronous_commit == "remote_write"
+    standbys = [sender for sender in live.walsenders if sender.sync_state in SYNCHRONOUS]
+    write_suffices = configured.synchronous_commit == "remote_write"
     late = [s.application_name for s in standbys if ((s.write_lsn if write_suffices else s.flush_lsn) or 0) < position]
     return None if len(standbys) - len(late) >= required.count else tuple(sorted(late))
 

@@ -5,7 +5,10 @@ no only for a known cause. If a fact that it needs is missing, it is unknown, an
 
 The answers follow from the effects of all findings. The rules here add only what depends on several members together:
 who would be elected, who would confirm commits, and whether the DCS would keep its majority.
-"""
+
+`now` is the `Situation`, with the DCS keys and the members' responses. Each rule returns an `Answer`, and `_worst`
+combines them, so that a no outweighs an unknown, and an unknown a yes. A *symptom* is a finding that several faults can
+cause, and a *latent* finding interrupts nothing yet."""
 
 from __future__ import annotations
 
@@ -172,7 +175,7 @@ def writes_now(now: Situation) -> Answer:
     for need in (Need.PRIMARY_ADDRESS, Need.VIRTUAL_ADDRESS):
         if not any(failed_probes.passed(now, name, need) for name in now.facts):  # One success clears the address.
             blockers += [result for name in now.facts for result in failed_probes.failures(now, name, [need])]
-    if blockers:
+    if blockers:  # What is left is latent, uncertain, about the whole cluster, or about an address.
         answer = _given_obstacles(blockers)
         if all(map(failed_probes.is_about_connection, blockers)):
             return replace(answer, effect=NO_CONNECTION)

@@ -158,7 +158,11 @@ def _blocked_port(now: Situation, primary: str, cluster: str) -> Wait | None:
 
 
 def _election(now: Situation, cluster: str) -> Wait | None:
-    """Return the wait of the standby whose promotion would lose the fewest commits."""
+    """Return the wait of the standby whose promotion would lose the fewest commits.
+
+    The lock is free, and no member takes it. Usually the best standby reports a veto, such as too much lag. The advice
+    then has two parts: `first_steps`, such as starting a member that is down, and the remedy from `_VETOES`, which
+    works without that member. That is often a forced failover, which may lose commits."""
     members = now.all_members
     down = [m.name for m in members if m.state in (UNREACHABLE, MISSING)]
     first_steps = f"Start {listed(down)}. " if down else ""
