@@ -83,6 +83,11 @@ class _Swap:
         self._new, self._old, self._given, self._timeout = new, old, given, timeout
 
     def run(self, *, dry_run: bool, force: bool) -> None:
+        """Check both clusters, and carry out the steps of the swap that remain.
+
+        An earlier run may have been interrupted, so the sections `standby_cluster` show where to begin. If only `new`
+        has one, nothing has happened yet. If both have one, `old` is demoted, and no cluster accepts writes. If only
+        `old` has one, `new` is promoted, and it only remains to wait for the replication."""
         old_config = self._old.read_config()  # The demotion fails if this key changes after the checks.
         self._new.read_config()
         new, old = self._new.snapshot(), self._old.snapshot()

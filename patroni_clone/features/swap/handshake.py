@@ -1,6 +1,11 @@
 """The writes to the `/config` keys of both clusters. Even two runs in opposite directions never promote both.
 
-A cluster's *section* is its `standby_cluster`, whose removal promotes it. `yields` there lets the other be promoted.
+A cluster's *section* is its `standby_cluster`, whose removal promotes it. The flag `yields` in a section means "the
+other cluster may be promoted". A swap from the primary cluster A to the standby cluster B takes these steps:
+* `demote` gives A a section with `yields`. Both clusters are now standby clusters.
+* `claim` makes sure that only A has `yields`. That matters if an interrupted swap is reversed or rolled back.
+* `promote` removes B's section as soon as B has all WAL of A.
+
 Every write is a compare-and-set, and every read is linearizable. A run removes the section of its target only if
 
 1. it has read that section without `yields`,
@@ -10,8 +15,8 @@ Every write is a compare-and-set, and every read is linearizable. A run removes 
 If two opposite runs both pass 1 and 2, one of the keys has got `yields` after its own run has read it, so that run
 fails at 3.
 
-`yields` outlasts the swap, so it does not show that a swap is under way. `swap_id` does: the demoted cluster gets a
-copy of the standby cluster's value, and a promotion removes one of the two copies together with its section.
+A keeps `yields` after the swap, so that flag does not show that a swap is under way. `swap_id` does: `demote` puts the
+same value into both sections, and the promotion removes one of them.
 """
 
 from __future__ import annotations
@@ -79,6 +84,7 @@ def promote(target: ConfigKey, other: ConfigKey, has_all_wal: Callable[[], bool]
         return True  # The target has been promoted already.
     if ours is None or is_true(ours.get(YIELDS_KEY)) or theirs is None or not is_true(theirs.get(YIELDS_KEY)):
         raise Conflict  # Condition 1 or 2 in the module's docstring does not hold.
+    # The comparison of the WAL counts only if the other cluster's key has stayed the same meanwhile.
     if not has_all_wal() or other.read_config().revision != other_config.revision:
         return False
     return target.write_config(_without(config.data, "standby_cluster") or NOTHING_SET, config.revision)

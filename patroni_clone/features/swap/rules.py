@@ -93,7 +93,9 @@ def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
 
 
 def _is_midway(new: Snapshot, old: Snapshot) -> bool:
-    """Return True if this command, or `demote-cluster`, has made two standby clusters wait for each other."""
+    """Return True if two standby clusters are halfway through a swap: one is demoted, the other not yet promoted.
+
+    After this command's demotion, both have the same `swap_id`. After `demote-cluster`, each follows only the other."""
     new_section, old_section = new.settings.standby_cluster or {}, old.settings.standby_cluster or {}
     same_swap = bool(new_section.get(SWAP_ID_KEY)) and new_section[SWAP_ID_KEY] == old_section.get(SWAP_ID_KEY)
     return same_swap or (_names_only_members(new_section, old) and _names_only_members(old_section, new))
@@ -149,7 +151,10 @@ def slot_obstacle(new: Snapshot, name: str) -> str | None:
 
 
 def mirrored_slot(new: Snapshot) -> dict[str, str]:
-    """Return `primary_slot_name` for the demoted cluster, if `new` will have a slot like the one that it now uses."""
+    """Return `primary_slot_name` for the demoted cluster, or nothing if `new` has no slot prepared for it.
+
+    `new` now streams through a slot of `old`. If `new` defines a permanent slot of the same name for the time when it
+    is the primary cluster, the demoted cluster uses that one."""
     name = str((new.settings.standby_cluster or {}).get("primary_slot_name") or "")
     slot = new.settings.slots.get(name)
     prepared = isinstance(slot, Mapping) and slot.get("cluster_type") == "primary" and not slot_obstacle(new, name)
@@ -176,7 +181,10 @@ def addresses(cluster: Cluster) -> dict[str, Any]:
 
 
 def wal_end(demoted: Snapshot) -> WalEnd | str:
-    """Return the end of a cluster's WAL if no member can write any more, or else what must happen first."""
+    """Return the end of a cluster's WAL if no member can write any more, or else what must happen first.
+
+    The end is the highest position on the highest timeline. A member that does not answer counts with the position in
+    its member key, unless that key shows that it may still be a primary."""
     if demoted.leader is None:
         return demoted.describe()
     lock_holder = demoted.cluster.leader_member
@@ -195,7 +203,9 @@ def wal_end(demoted: Snapshot) -> WalEnd | str:
         if not member.diverged:  # WAL past a divergence point does not count.
             published = WalEnd(member.timeline or 0, member.lsn or 0, 0)
             ends.append(published if answer.error else WalEnd(answer.timeline, answer.position, answer.replayed))
-    demotion = demoted.cluster.status.demotion  # This covers a former primary that has disappeared after its shutdown.
+    # The DCS records where the demoted primary's WAL has ended, which covers one that has disappeared since. A `closed`
+    # record is from a demotion after which the other cluster has already been seen as the primary.
+    demotion = demoted.cluster.status.demotion
     if demotion is not None and demotion.phase != "closed":
         ends.append(WalEnd(demotion.timeline, demotion.position, 0))
     newest = [end for end in ends if end.timeline == max(ends).timeline]

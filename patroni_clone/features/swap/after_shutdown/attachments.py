@@ -1,4 +1,13 @@
-"""The daemon's part of the promotion. It serves `POST /source` (see `orders`), and watches the former source."""
+"""The daemon's part of `promote-cluster --after-shutdown`. The *source* is the server that the cluster follows.
+
+The command sends `POST /source` for one of three purposes:
+* With neither field, it gets the initial checks.
+* With only `fence`, it has an *order* such as `create-1f3a9c2e` carried out. That creates or removes the *fence*, a
+  file that makes the source start as a standby. The DCS must have the same order in `standby_cluster.fence`.
+* With `timeline`, it asks whether the source has stopped, and whether its shutdown checkpoint has been replayed.
+The leader also probes a fenced or former source every few seconds, and publishes in its member key if that server runs
+again. `findings` turns this into a warning or an error.
+"""
 
 from __future__ import annotations
 
@@ -136,9 +145,10 @@ class SourceWatch:
         return state if state == "standby" else ""
 
     def _state_of(self, section: Mapping[str, Any]) -> str:
-        """Return the state to publish. The address may meanwhile lead to this cluster.
+        """Return `primary` if the former source accepts writes, `rejecting` if it refuses the login, and otherwise ''.
 
-        The timeline does not show that, because a fenced source that is promoted chooses the same one."""
+        The operator may have moved the source's address to this cluster, so a primary that is this member's own server
+        does not count. The timeline cannot tell them apart, because a promoted source chooses the same one."""
         conn = {key: str(section[key]) for key in ("host", "port", "sslmode", "sslrootcert") if section.get(key)}
         source = Upstream(findings.KEY, conn, remote=True)
         found = probe.ask_source(source, self._server.settings)

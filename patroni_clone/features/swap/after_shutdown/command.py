@@ -162,7 +162,7 @@ class _Promotion:
     def __init__(self, side: Side, leader: Member, section: Section) -> None:
         self._side, self._leader, self._section = side, leader, section
         self._source = f"the source at {section.get('host') or 'localhost'}, port {section.get('port') or 5432}"
-        self._order, self._may_have_begun = "", False
+        self._order, self._may_have_begun = "", False  # The order is empty unless this run fences the source.
 
     def _ask(self, timeline: int, seconds: float | None = None) -> Link:
         """Send `POST /source` to the leader. The timeline 0 requests the initial checks, or carries out the order."""
@@ -220,7 +220,13 @@ class _Promotion:
         return f"When the source is running and reachable, run: {command}"
 
     def promote_after_shutdown(self, source: Source, grace: float | None) -> None:
-        """Remove `standby_cluster` directly after a last look at the source. Raises Unsafe."""
+        """Wait until the operator has stopped the source, and then promote the cluster. Raises Unsafe.
+
+        Two conditions must hold in the same round of the loop:
+        1. `rules.Shutdown` finds that the source has stopped cleanly and stays down, so `waits_for` is None.
+        2. An earlier round has found that the members have the WAL up to the shutdown checkpoint, and has set
+           `checked_config`. The promotion removes `standby_cluster` from it with a compare-and-set.
+        The members are asked in advance, so that the promotion follows directly after the last look at the source."""
         shutdown = rules.Shutdown(source, grace or (0 if self._order else _GRACE_SECONDS), fenced=bool(self._order))
         progress = Progress(report)
         shutdown.pending(self._ask(source.timeline), time.monotonic())  # The watch begins before the prompt.
@@ -228,19 +234,19 @@ class _Promotion:
             f"The cluster has caught up. Keep {self._source}, from starting again, "
             "and then stop it cleanly. Leave its machine running.\nWaiting for the source to shut down. Ctrl-C cancels."
         )
-        config, checked_lsn = None, 0  # `config` is set while the members have the WAL up to `checked_lsn`.
+        checked_config, checked_lsn = None, 0  # The members were checked for the WAL up to `checked_lsn`.
         while True:
             link = self._ask(source.timeline)
             waits_for = shutdown.pending(link, time.monotonic())
-            if not link.at_shutdown or link.replayed != checked_lsn:
-                config = None
-            if waits_for is None and config is not None:
-                if self._promote(config, source):
+            if not link.at_shutdown or link.replayed != checked_lsn:  # The check was for another end of the WAL.
+                checked_config = None
+            if waits_for is None and checked_config is not None:
+                if self._promote(checked_config, source):
                     return
-                config = None  # The key has changed, so the check is repeated.
-            if link.at_shutdown and config is None:  # This overlaps with the grace period.
-                result, checked_lsn = self._readiness(WalEnd(source.timeline, link.replayed, 0)), link.replayed
-                config, waits_for = (None, result) if isinstance(result, str) else (result, waits_for)
+                checked_config = None  # The key has changed, so the check is repeated.
+            if link.at_shutdown and checked_config is None:  # This overlaps with the grace period.
+                readiness, checked_lsn = self._readiness(WalEnd(source.timeline, link.replayed, 0)), link.replayed
+                checked_config, waits_for = (None, readiness) if isinstance(readiness, str) else (readiness, waits_for)
             if waits_for:
                 progress.report(waits_for, interval=0)
             time.sleep(_RUNNING_POLL if link.source.state == "primary" else _STOPPING_POLL)

@@ -59,18 +59,23 @@ def obstacles(own: Snapshot, source: Source) -> Iterator[str]:
         yield f"{leader.name} cannot be a primary: {leader.trouble or 'its watchdog fails'}. See patronictl status"
     healthy = [each for each in own.answers.values() if each.streaming and each.able is not False]
     caught_up = {each.name for each in healthy if each.position >= min(source.position, leader.replayed)}
+    # Forecast the commits after a promotion, if the standbys that have not caught up were lost.
     if_promoted = replace(own.cluster, config=ClusterConfig({**own.settings.data, "standby_cluster": None}, 0))
     if commits_with(leader.name, if_promoted, (), lost=own.answers.keys() - caught_up).works is False:
         yield "Commits would wait in strict mode, because no standby could confirm them. See patronictl status"
 
 
 class Shutdown:
-    """Follows the observations of a source, which must begin while it is a running primary.
+    """Decides from repeated observations whether the source has stopped for good, and this cluster has all its WAL.
 
-    A shutdown checkpoint does not prove by itself that the WAL ends there, because the source may have started again
-    while the standby was disconnected. The checkpoint must therefore be later than the last position that the running
-    source has reported, and the source must have been watched ever since. A fenced source may start again, because it
-    then writes no WAL."""
+    The *source* is the server that the cluster follows. Each `Link` has its state, and the WAL that the standby leader
+    has received and replayed. Normally the source is first `primary`, then `rejecting` (its port is open, but logins
+    fail) while it shuts down, and then `stopped` (its port is closed). The promotion is safe if:
+    1. The last replayed record is a shutdown checkpoint, beyond the last position that the running source reported.
+    2. The source has been watched without a gap since it was a running primary. Otherwise it may have started again
+       and committed while the standby was disconnected.
+    3. It has stayed down for `grace` seconds, so that the stop is not part of a restart.
+    A `fenced` source starts as a standby and writes no WAL, so it counts as stopped even if it has started again."""
 
     def __init__(self, source: Source, grace: float, *, fenced: bool = False) -> None:
         self._running, self._grace, self._fenced = source, grace, fenced  # `_running` is its last state as a primary.
@@ -82,7 +87,7 @@ class Shutdown:
     def pending(self, link: Link, now: float) -> str | None:
         """Return what has yet to happen, or None if the cluster may be promoted. Raises Unsafe."""
         source = link.source
-        restarted = source.state != "stopped" and self._stopped_at is not None
+        restarted = source.state != "stopped" and self._stopped_at is not None  # It was stopped at the last look.
         self._may_have_run |= (restarted and not self._fenced) or now - self._seen_at > _GAP_SECONDS
         self._seen_at = now
         if source.state == "stopped" or (self._fenced and self._is_behind_fence(link)):
@@ -96,12 +101,12 @@ class Shutdown:
             raise Unsafe("The server at the source's address has another role, timeline or system identifier now")
         if self._fenced and self._has_stopped:
             raise Unsafe("The source has started as a primary, so another program has removed the fence")
-        self._running, self._may_have_run = source, False
+        self._running, self._may_have_run = source, False  # The WAL must now pass this newer position.
         return "the source is running"
 
     def _is_behind_fence(self, link: Link) -> bool:
         """Return True if the source has stopped writing, although its port is open."""
-        if link.source.state == "rejecting":
+        if link.source.state == "rejecting":  # It is shutting down or starting, so only its WAL can tell.
             return self._has_all_wal(link)
         return replace(self._running, state="standby", position=link.source.position) == link.source
 
@@ -112,7 +117,7 @@ class Shutdown:
     def _while_stopped(self, link: Link, now: float) -> str | None:
         if self._may_have_run:
             raise Unsafe("The source could not be watched all the time, so it may have run again after its shutdown")
-        if self._stopped_at is None or link.replayed != self._replayed:
+        if self._stopped_at is None or link.replayed != self._replayed:  # The stop is new, or the replay advances.
             self._replayed, self._progress_at = link.replayed, now
         if self._stopped_at is None:
             self._stopped_at, self._has_stopped = now, True
