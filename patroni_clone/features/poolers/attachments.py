@@ -93,17 +93,21 @@ class Poolers:
 
 
 def _resume(pooler: Pooler, passfile: str, occasion: Occasion, found: Inspection) -> Inspection:
-    """Resume the paused databases that are this cluster's or listed, and a pooler that a hold may have paused."""
-    members = {(address.host, address.port) for address in occasion.servers.members.values()}
-    ours = [db for db in found.databases if db.routing or (db.host, db.port) in members or pooler.databases]
-    names = [db.name for db in ours if db.paused and not db.foreign]
-    resume_whole = bool(pooler.target and names) and len(ours) == len(found.databases) and pooler.databases is None
+    """Carry out `patronictl poolers --resume` for one pooler, and return its updated inspection.
+
+    A PgBouncer may serve other clusters too. A database is therefore resumed only if it routes to the primary, has a
+    member's address, or is listed in the pooler's `databases`, and never if it leads to another cluster. A hold also
+    pauses a pooler as a whole if all its databases follow the `target` file, so that pause is ended too."""
+    member_addresses = {(address.host, address.port) for address in occasion.servers.members.values()}
+    ours = [db for db in found.databases if db.routing or (db.host, db.port) in member_addresses or pooler.databases]
+    to_resume = [db.name for db in ours if db.paused and not db.foreign]
+    resume_whole = bool(pooler.target and to_resume) and len(ours) == len(found.databases) and pooler.databases is None
     failure = ""
     if pooler.command:
         failure = run_event(pooler.command, "release", occasion.variables(0, occasion.servers.primary), TIMEOUT)
     try:
         with closing(Console(pooler, passfile)) as console:
-            for name in names:
+            for name in to_resume:
                 console.resume(name)
             if resume_whole:
                 console.resume(WHOLE)
@@ -111,5 +115,5 @@ def _resume(pooler: Pooler, passfile: str, occasion: Occasion, found: Inspection
         failure = str(error)
     if failure:
         return replace(found, problems=(*found.problems, PoolerProblem(pooler.name, f"it was not resumed: {failure}")))
-    databases = tuple(replace(db, paused=db.paused and db.name not in names) for db in found.databases)
-    return replace(found, databases=databases, resumed=tuple(names), paused=found.paused and not resume_whole)
+    databases = tuple(replace(db, paused=db.paused and db.name not in to_resume) for db in found.databases)
+    return replace(found, databases=databases, resumed=tuple(to_resume), paused=found.paused and not resume_whole)

@@ -145,7 +145,13 @@ class _Hold:
         self._refuse_or_warn([problem for result in self._ask_parties("prepare") for problem in result.problems])
 
     def pause(self) -> None:
-        """Pause all poolers. Raises Refusal. A daemon that is shutting down neither waits nor retries."""
+        """Pause all poolers, directly before the primary stops. Raises Refusal.
+
+        1. Wait a limited time while a transaction is open that has already lasted longer than `drain`.
+        2. Pause the poolers. Their transactions get `drain` seconds to finish.
+        3. If a pooler fails, resume all of them, and try once more.
+        4. If that fails too, the mode `must` resumes them and refuses the stop. `try` leaves them paused, and warns.
+        A daemon that is shutting down cannot refuse its stop (`may_refuse` is false), so it skips steps 1 and 3."""
         may_wait = self.plan.may_refuse
         wait_limit = Deadline(_LONG_TRANSACTION_SECONDS if may_wait else 0)
         surveys = self._survey()

@@ -1,6 +1,12 @@
 """Points the poolers at the current leader, and closes their connections to a primary that has failed.
 
-All of it runs on threads of its own and after the promotion, so a pooler cannot delay a failover.
+A pooler may have a `target` file, which the daemon writes with the primary's address and PgBouncer includes. When a new
+leader accepts clients, each member does the following:
+1. It rewrites the `target` files, and reloads the poolers that have not loaded them.
+2. After a failover, it *redirects* its poolers, which closes their server connections to the failed primary.
+3. If `after_failover` is `free`, it disconnects the clients whose server connections are still stuck a second later.
+During a *hold*, the pause of the poolers for a planned stop, nothing is done here, because the holder process reloads
+them. All of this runs on threads of its own and after the promotion, so a pooler cannot delay a failover.
 """
 
 from __future__ import annotations
@@ -96,6 +102,7 @@ class LeaderFollower:
         if cluster is None or leader is None or self.participant.fallback.holds_target:
             return
         old_leader, self._last_leader = self._last_leader, leader
+        # A change of the leader is no failover if a hold has announced it, or if the cluster is paused.
         planned = time.monotonic() < self.participant.planned_until or context.state.dynamic(cluster).pause
         failed_over = old_leader not in ("", leader) and not planned and settings.after_failover != "off"
         occasion = context.occasion(os.urandom(8).hex(), "failover", cluster, old_leader)
@@ -201,7 +208,9 @@ def _routes_to(primary: Address | None, template: Mapping[str, str], databases: 
 def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Occasion, before: list[Any]) -> list[str]:
     """Move the databases that route to the primary off the failed server. Return a message for each disconnection.
 
-    `before` lists the server connections at the promotion. Paused databases belong to an operator and are skipped."""
+    `before` lists the server connections at the promotion. Paused databases belong to an operator and are skipped.
+    A database has a `routing` once its address leads to the new primary. A load balancer may need time for that, so the
+    inspection is repeated."""
     stale_at = Deadline(_STALE_SECONDS)
     handled: set[str] = set()
     messages: list[str] = []
@@ -210,7 +219,7 @@ def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Oc
         due = [db for db in databases if db.routing and not db.paused and db.name not in handled]
         for database in due:
             handled.add(database.name)
-            if database.routing != "target":  # RELOAD has the same effect
+            if database.routing != "target":  # With a `target` file, the reload has closed the connections.
                 console.reconnect(database.name)
         if due and settings.after_failover == "free":
             time.sleep(stale_at.remaining())

@@ -49,7 +49,13 @@ class Order(Struct, frozen=True):
 
 
 class Holder:
-    """Carries out the steps `prepare`, `survey` and `pause`. A signal sets `terminated`, which ends the pause."""
+    """Carries out the steps that the daemon sends. A signal sets `terminated`, which ends the pause.
+
+    A `Unit` is what one command pauses: a database, a whole PgBouncer, or a pooler with a script (`database` is None).
+    1. `prepare` inspects the poolers, and finds the units that route to the primary.
+    2. `survey` chooses those that are not paused already.
+    3. `pause` starts a `Pause`, whose threads resume each unit when it reaches the new primary, or at the time limit.
+    If transactions do not finish in time, the pause is *withdrawn*, and the leader may repeat steps 2 and 3."""
 
     def __init__(self, order: Order) -> None:
         self._order, self._occasion = order, order.occasion
@@ -65,6 +71,7 @@ class Holder:
         idle_since = time.monotonic()
         while not self.terminated:
             active = self._pauses[-1] if self._pauses and not self._pauses[-1].withdrawn else None
+            # The hold is over when its pause has resumed all units or, without a pause, when no step arrives.
             if active.finished if active else time.monotonic() > idle_since + _IDLE_SECONDS:
                 break
             try:
@@ -107,7 +114,10 @@ class Holder:
         return Result()
 
     def _prepare(self, step: Step) -> Result:
-        """Find the units. The `direct` ones need logins to the members, because no route shows the new primary."""
+        """Find the units, and return the problems of their poolers.
+
+        If a unit's `routing` is `probe`, a login at its own address shows when the new primary is there. The others, in
+        `direct`, need logins directly to the members' servers, and are dropped if those logins fail."""
         order = self._order
         problems: list[PoolerProblem] = []
         inspections = map_in_parallel(
@@ -122,7 +132,7 @@ class Holder:
                 if result.can_hold(database):
                     self._units.append(Unit(pooler, database, order.passfile))
                     self._old_start_time = self._old_start_time or database.started
-            if result.dedicated:
+            if result.dedicated:  # All its databases follow the `target` file, so it is also paused as a whole.
                 self._units.append(Unit(pooler, replace(result.databases[0], name=WHOLE), order.passfile))
         direct = [unit for unit in self._units if unit.database is None or unit.database.routing != "probe"]
         if direct and (failure := self._check_members()):

@@ -1,4 +1,14 @@
-"""One member's part in a hold. It runs the holder process, which pauses its poolers, and records the outcome."""
+"""One member's part in a *hold*, the pause of the poolers during a planned stop of the primary.
+
+A *local* pooler is paused by its own member. A *shared* one, from the dynamic configuration, is paused by the leader.
+The leader sends these steps:
+1. `prepare` starts the *holder*, a child process that sends PAUSE and RESUME even if the daemon dies.
+2. `survey` asks the holder which databases it would pause.
+3. `announce` passes those and the shared databases to `Fallback`, which resumes them if the holder dies.
+4. `pause` makes the holder pause them. It resumes them by itself when there is a new primary or its time is over, and
+   then exits, which calls `_holder_exited`.
+If the pause fails, `resume` undoes it for another attempt, and `cancel` ends the holder.
+"""
 
 from __future__ import annotations
 
@@ -124,8 +134,8 @@ class Participant:
         if is_current and self.hold is not None and self.hold.seconds is None:
             self.hold = replace(self.hold, seconds=outcome.seconds)
             self._context.state.wake()
-        if is_current and not outcome.stuck:
-            self._on_resumed()
+        if is_current and not outcome.stuck:  # `stuck` names the poolers that may still be paused.
+            self._on_resumed()  # On the leader, this tells the other members that the hold is over.
         self._hold_ended()
         if outcome.poolers:
             self._record(occasion.reason, outcome)

@@ -132,13 +132,16 @@ class Console:
     def pause(self, database: str, timeout: float) -> None:
         """Pause a database, and wait until its transactions have finished. After an error it may be paused anyway.
 
-        In session mode only new sessions wait. Nothing is done if an operator has paused the whole pooler."""
+        PgBouncer normally answers PAUSE when the server connections are closed. In session mode that may never happen,
+        because open sessions continue and only new ones wait. If `prepare_pause` has found that risk, the answer is not
+        awaited, and the server connections are polled instead."""
         self._wait_for_logins(database)
         limit = Deadline(timeout)
         try:
             reply_timeout = min(_POLL_SECONDS, timeout) if self._pause_may_block else timeout
             self._pause_session.query(_statement("PAUSE", database), timeout=reply_timeout)
         except QueryError as error:
+            # PgBouncer has refused because an operator has paused the whole pooler, so the clients wait anyway.
             if error.sqlstate and (_PAUSED_AS_A_WHOLE in str(error) or self.is_paused_as_a_whole()):
                 return
             if error.sqlstate or not self._pause_may_block:  # Only an answer of PgBouncer has an SQLSTATE.

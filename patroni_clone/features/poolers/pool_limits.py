@@ -84,7 +84,8 @@ class PoolLimits:
             if old_size == max_size:
                 text = "The pools were reduced to %d connections each, because %d of the primary's %d are in use. %s"
                 logger.warning(text, size, used, limit, "Raise max_connections, or lower --pool-size")
-        # A pool closes only its idle surplus, and a busy one has none. RECONNECT could disconnect waiting clients.
+        # PgBouncer closes only the idle connections above a lowered size, so a busy pool would stay too large. A short
+        # server_lifetime shrinks it. RECONNECT would do so too, but could disconnect waiting clients.
         oversized = size < max_size and any(_connections(pool) > size for pool in pools)
         if oversized != (current["server_lifetime"] == _SHORT_LIFETIME):
             usual_lifetime = configured.get("server_lifetime", _DEFAULT_LIFETIME)
@@ -102,10 +103,12 @@ class PoolLimits:
             self.console.set("server_reset_query", reset)
 
     def _end_stalls(self, pools: Sequence[Any], current: Settings) -> None:
-        """Disconnect the waiting clients of the pools that have gained no server connection since the previous call.
+        """Disconnect the clients that wait in a stalled pool, for example because the server refuses their role.
 
-        In transaction mode, a pool that has any connection serves its clients in turn. The timeout applies to all
-        pools, so it is set above the longest wait in the others."""
+        A pool is *stalled* if it had waiting clients at this call and the previous one, and has gained no server
+        connection. In transaction mode, only an empty pool counts, because any other serves its clients in turn. The
+        clients are disconnected by lowering `query_wait_timeout` for a moment. That setting applies to all pools, so
+        its value is chosen above the longest wait in the other pools."""
         waits = {(pool.database, pool.user): pool.maxwait for pool in pools}
         if current["pool_mode"] != "session":  # The user that looks up the passwords may wait for its own limit.
             pools = [pool for pool in pools if not _connections(pool) and pool.user != current["auth_user"]]
@@ -115,6 +118,7 @@ class PoolLimits:
         timeout = _STALLED_SECONDS + max((wait for key, wait in waits.items() if key not in stalled), default=0)
         if not (overdue := [key for key in stalled if waits[key] >= timeout]):
             return
+        # During a pause, the clients wait on purpose.
         if any(row.paused for row in self.console.databases().values()) or self.console.is_paused(WHOLE):
             return
         for database, user in overdue:
@@ -131,13 +135,15 @@ def _connections(pool: Any) -> int:
     return int(pool.sv_active + pool.sv_idle + pool.sv_used + pool.sv_tested)
 
 
-def _pool_size(pools: Sequence[Any], current: int, max_size: int, used: int, limit: int, members: int) -> int:
-    """Return the largest size up to `max_size` that leaves the reserve free.
+def _pool_size(pools: Sequence[Any], old_size: int, max_size: int, used: int, limit: int, members: int) -> int:
+    """Return the `default_pool_size` with which this pooler leaves `_RESERVE` connections of the primary free.
 
-    All poolers share the spare connections. Direct clients cannot push a pooler below its equal share."""
+    Each of the `members` runs a pooler. This one's budget is its present connections plus its share of the spare ones,
+    or minus the whole shortfall. It is at least an equal share of the limit, so that direct clients cannot starve it.
+    The result is the largest size with which the pools, each filled only to its demand, fit into the budget."""
     spare = limit - _RESERVE - used
     budget = max(sum(map(_connections, pools)) + min(spare, spare // members), (limit - _RESERVE) // members)
     demands = [_connections(pool) + pool.cl_waiting for pool in pools]
     size = next((size for size in range(max_size, 1, -1) if sum(min(size, demand) for demand in demands) <= budget), 1)
     # The pools do not shrink while the reserve is free, and do not grow while it is in use.
-    return min(max_size, max(size, current)) if spare >= 0 else min(max_size, size, current)
+    return min(max_size, max(size, old_size)) if spare >= 0 else min(max_size, size, old_size)
