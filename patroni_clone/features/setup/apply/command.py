@@ -165,7 +165,8 @@ class _Round:
         self._dry_run_output: dict[Member, list[str]] = {}
         """The output of each machine's dry run."""
         self._awaits_restore = False  # The members stay empty until the operator restores a backup.
-        # A skipped member may still present a certificate of a previous CA.
+        # A certificate of the operator's own CA is introduced in the steps trust, switch and forget, one per round.
+        # With --skip, the previous CA is not forgotten, because a skipped member may still present its certificate.
         self.last_certificate_step: company_certificate.Step = "switch" if options.skip else "forget"
         self.certificate_step: company_certificate.Step = self.last_certificate_step
 
@@ -215,7 +216,10 @@ class _Round:
         self._refuse_if_any(order.obstacles_to_stopping(reports, self._former))
 
     def _check_founders(self) -> None:
-        """Require `--new-cluster` if no member could create the cluster, and allow it only on empty machines."""
+        """Require `--new-cluster` if all machines are empty and none may create the cluster. Allow it on no others.
+
+        Only a *founder* may run initdb, and the plan of an existing cluster may have none left. With `--new-cluster`,
+        `__init__` has made all members founders in `plan`, which then differs from `_stored_plan`."""
         occupied = {member: report for member, report in self._reports.items() if not report.empty}
         if not self._options.skip and all(map(self.plan.is_witness, occupied)):  # No member is installed.
             link.check_new_cluster(self._stored_plan)

@@ -22,11 +22,14 @@ def departing(plan: Plan, installed: Iterable[Plan | None]) -> list[Member]:
 
 
 def pending_in_order(reports: Reports) -> list[Member]:
-    """Return the members that need an installation: running standbys, the primary, stopped and new members.
+    """Return the machines that need an installation, in the order in which they get it.
 
-    A faulty change thus stops before it reaches the primary, and a new member starts after the primary admits it.
-    A repetition begins with the member at which the change has stopped. A witness that still runs the DCS from before
-    a recovery precedes all others, which would mistake its server for one of theirs."""
+    The criteria are these, beginning with the most important:
+    1. A witness that still runs the DCS from before a recovery is first. The others would mistake it for their own.
+    2. New members (not `installed`) are last, so that they start after the primary admits them.
+    3. A member whose check `needs_others` follows those that can be installed now.
+    4. A member at which an earlier run has stopped (`begun`) precedes the others.
+    5. Running standbys precede the leader, so a faulty change stops before it gets there. Stopped members follow."""
 
     def rank(member: Member) -> tuple[bool, ...]:
         report = reports[member]
@@ -52,7 +55,7 @@ def obstacles(reports: Reports) -> dict[Member, str]:
 
 
 def obstacles_to_stopping(reports: Reports, former: Reports) -> dict[Member, str]:
-    """Return the reasons why departing members that still run cannot be stopped without an outage."""
+    """Return why a departing machine in `former` cannot be stopped without an outage of those in `reports`."""
     active_ips = {ip for report in reports.values() for ip in report.active_former}
     up_ips = {member.ip for member, report in reports.items() if report.ready}
     with_data = sum(report.ready and not report.witness for report in reports.values())
@@ -60,7 +63,7 @@ def obstacles_to_stopping(reports: Reports, former: Reports) -> dict[Member, str
     for member, report in former.items():
         if member.ip not in active_ips:
             continue
-        if report.installed is None:
+        if report.installed is None:  # Its own check has failed or was skipped.
             found[member] = f"It leaves the cluster, but still runs and cannot be stopped. {report.error}"
             continue
         plan = report.installed

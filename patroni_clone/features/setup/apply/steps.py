@@ -1,7 +1,10 @@
 """The remote side of `apply`, which runs as root on each machine as `patronictl setup apply-step STEP`.
 
 A step reads a `Request` from standard input, checks or changes this machine, and prints a `Report`. A member gets the
-steps `check`, `install` and, if that reports `pending`, `wait`. A *receipt* file shows which bundle is in effect.
+steps `check` (a dry run), `install` and, if that reports `pending`, `wait`. Its *record* has the plan that was last
+installed. The *receipt*, the file `applied`, has the hash of a bundle, and shows how far that bundle has come:
+1. Before the installation on a *ready* member (one that is the leader or streams), it gets the prefix `begun`.
+2. When the member is ready with the new bundle, `_finish` writes the plain hash. Until then, `check` says `pending`.
 """
 
 from __future__ import annotations
@@ -153,9 +156,10 @@ def _install_options(request: Request, installed: Record | None, warn: Callable[
 
 
 def _check(request: Request) -> Report:
-    """Describe the machine unless it `joins` anew (see `Report.installed`), and run the checks of `install`."""
+    """Describe the machine, and run the checks of `install` as a dry run. `pending` means that it needs the bundle."""
     with _exclusive(request):
         record, wanted = _record(request), _bundle(request)
+        # The machine joins anew if it is empty, has missed a recovery, or changes between witness and member.
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
         report = replace(report, witness=wanted.is_witness, locale="" if record else installed_locales.default())
@@ -207,7 +211,10 @@ def _is_active(former: Member, request: Request, record: Record) -> bool:
 
 
 def _install(request: Request) -> Report:
-    """Install the bundle, and wait for the member unless it may need the bundles of other members to become ready."""
+    """Install the bundle, and wait until the member is ready, so that a faulty bundle reaches no further member.
+
+    The wait is left to the step `wait` if the member may need the bundles of other members. That is so if there is no
+    leader, or if the member was running without being ready before this bundle was first tried."""
     with _exclusive(request):
         prior = _record(request)
         was_ready = prior and (witness.has_vote(prior) if prior.is_witness else _is_ready(_status(prior)))

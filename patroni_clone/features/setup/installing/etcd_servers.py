@@ -142,7 +142,11 @@ class EtcdServers:
         return bool(settings and entries(Path(settings.get("wal-dir") or f"{settings.get('data-dir')}/member/wal")))
 
     def _configure(self, *, alone: bool) -> None:
-        """Write the configuration of a server without data, after adding it to the running etcd if there is one."""
+        """Write the configuration with which this machine's stopped server can start.
+
+        * A server with data keeps its configuration. If etcd has removed it, it sets its data aside and begins anew.
+        * If any listed server has served clients, the etcd exists, and a new server is added to it as a learner.
+        * Otherwise the server takes part in creating the etcd, with the planned servers or `alone`."""
         listed = self._read_member_list()
         if self._has_data():
             if not listed or self._find(listed, self._member):
@@ -299,9 +303,10 @@ def _names_from_dns(plan: Plan, hosts_file: str) -> list[Member]:
 
 
 def _current_list(own_list: list[_Listed], other_lists: Sequence[list[_Listed]]) -> list[_Listed]:
-    """Choose among the servers' member lists. A new server goes through all earlier lists while it catches up.
+    """Return the member list that is most likely the current one, from those that the servers have reported.
 
-    So the most frequent list in which a server has run counts. This machine's server, which may be new, loses a tie."""
+    The lists can differ, because a new server goes through all earlier lists while it catches up. A list in which some
+    server has run is preferred, then the most frequent one, and then another machine's, since this one may be new."""
     lists = [listed for listed in (*other_lists, own_list) if listed]
 
     def rank(listed: list[_Listed]) -> tuple[int, ...]:

@@ -30,26 +30,28 @@ _KEY = "founding_members"
 
 
 def as_installed(previous: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the previously generated configuration, with the founding members that the file `current` has.
+    """Return the configuration that the last installation is assumed to have written to the file `current`.
 
-    A merge then replaces that list instead of keeping it as the operator's. Release 1.1.0 wrote no list, and a killed
-    `install --new-cluster` may have left a short one, or the whole section. Likewise, a missing `dcs_on_members`,
-    `etcd_servers` or `virtual_ip` was not removed by the operator, because earlier releases did not write it."""
-    result, generated, section = dict(previous), previous["bootstrap"], current.get("bootstrap")
+    `previous` is what this release generates from the installed plan. An update treats each difference between that and
+    `current` as the operator's edit, and keeps it. These differences are no edits, so the result is made to match:
+    * Earlier releases did not write `dcs_on_members`, `etcd_servers` and `virtual_ip`.
+    * Release 1.1.0 wrote no `founding_members`, so a member that is no founder had no `bootstrap` at all.
+    * A killed `install --new-cluster` may have left a list with only this member, and a founder's whole `bootstrap`."""
+    result, generated_bootstrap, found_bootstrap = dict(previous), previous["bootstrap"], current.get("bootstrap")
     postgresql = current.get("postgresql")
     if isinstance(postgresql, Mapping) and "dcs_on_members" not in postgresql and "postgresql" in previous:
         result["postgresql"] = {key: value for key, value in previous["postgresql"].items() if key != "dcs_on_members"}
     for key in {"etcd_servers", "virtual_ip"} - current.keys():
         result.pop(key, None)
-    is_joiner = list(generated) == [_KEY]  # A member that is no founder has nothing else in `bootstrap`.
-    if not isinstance(section, Mapping):
+    is_joiner = list(generated_bootstrap) == [_KEY]  # A member that is no founder has nothing else in `bootstrap`.
+    if not isinstance(found_bootstrap, Mapping):
         if is_joiner:
             del result["bootstrap"]
-    elif is_joiner and list(section.get(_KEY) or ()) == [previous["name"]]:  # A killed run has left it.
-        result["bootstrap"] = section
+    elif is_joiner and list(found_bootstrap.get(_KEY) or ()) == [previous["name"]]:  # A killed run has left it.
+        result["bootstrap"] = found_bootstrap
     else:
-        other_keys = {key: value for key, value in generated.items() if key != _KEY}
-        result["bootstrap"] = {**other_keys, _KEY: section[_KEY]} if _KEY in section else other_keys
+        other_keys = {key: value for key, value in generated_bootstrap.items() if key != _KEY}
+        result["bootstrap"] = {**other_keys, _KEY: found_bootstrap[_KEY]} if _KEY in found_bootstrap else other_keys
     return result
 
 

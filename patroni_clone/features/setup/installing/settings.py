@@ -48,14 +48,20 @@ def previous_config(before: Record, current: Mapping[str, Any]) -> dict[str, Any
 
 
 def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration `current` with the changes of the plan, and then with those of the settings."""
-    # Only the second step can change the order of the rules.
-    same_order = replace(record.plan, own_rules_first=before.plan.own_rules_first)
-    planned = merging.combine(record.config(), _installed_settings(before), same_order)
+    """Return the member's patroni.yml, `current`, as it must be after this bundle, with the operator's edits kept.
+
+    The file has three layers: the values generated from the plan, settings.yml, and the edits on this member. `before`
+    records the installed plan, and `record` the new one. Two three-way merges follow each other:
+    1. From the old plan to the new one, both with the old settings. A changed value, except a list, replaces an edit.
+    2. From the old settings to the new ones. An edit takes precedence."""
+    # `own_rules_first` decides the order of pg_hba. Only step 2 can reorder rules, so step 1 keeps the old value.
+    in_old_order = replace(record.plan, own_rules_first=before.plan.own_rules_first)
+    planned = merging.combine(record.config(), _installed_settings(before), in_old_order)
     config = configuration.merge(current, previous_config(before, current), planned)
     if before.member.founder and not record.member.founder:  # The operator's keys would still allow a bootstrap.
         config = {**config, "bootstrap": planned["bootstrap"]}
-    if same_order != record.plan and record.plan.own_rules_first and lookup(_wanted(bundle), "postgresql.pg_hba"):
+    # The bundle is from `enforce-hba`, so the members' rules for all roles move behind those of settings.yml.
+    if in_old_order != record.plan and record.plan.own_rules_first and lookup(_wanted(bundle), "postgresql.pg_hba"):
         rules = lookup(config, "postgresql.pg_hba")
         config, planned = (own_rules.with_narrowed_rules(each, rules, record.plan) for each in (config, planned))
     return merging.update(config, planned, new_config(bundle, record)) or {}

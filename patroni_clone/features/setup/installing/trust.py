@@ -1,6 +1,10 @@
 """Installs a member's TLS files, and restarts its etcd server if the trusted CAs have changed.
 
-If etcd would have no majority during that restart, the cluster is paused meanwhile, so that the primary keeps running.
+etcd reads the CAs only at its start. A marker file tracks the restart, so that an interrupted command can be repeated:
+1. `write_files` creates the empty marker before it replaces the CAs.
+2. If etcd would have no majority during the restart, `restart_etcd` writes `_PAUSED` into the marker and pauses the
+   cluster, so that the primary keeps running. A pause of the operator leaves the marker empty.
+3. It restarts etcd, resumes the cluster if the marker has `_PAUSED`, and removes the marker.
 """
 
 from __future__ import annotations
@@ -44,7 +48,10 @@ def request_etcd_restart(changes: Changes, layout: Layout) -> None:
 
 
 def kept_pair(bundle: Bundle, layout: Layout) -> str:
-    """Return the installed certificate and key if they stay in use, because not all members trust the new CA yet."""
+    """Return the installed certificate and key if they must stay in use, and otherwise an empty string.
+
+    In the step `trust` of a new CA, `bundle.ca` has the new CA followed by the previous ones. Other members may not
+    trust the new one yet, so this member keeps an unexpired certificate from a previous CA."""
     key, certificate = read_text(layout.key) or "", read_text(layout.certificate) or ""
     previous_cas = certificates.split(bundle.ca)[1:] if bundle.plan.ca_step == "trust" else []
     usable = any(certificates.belongs_together(certificate, key, ca) for ca in previous_cas)

@@ -59,6 +59,7 @@ def create(
         # Other programs may have another version. Only a member's machine can look it up, and 0 means unknown.
         is_no_member = other_machine or (plan.witness is not None and machine.is_here(plan.witness))
         plan = replace(plan, version=0 if is_no_member else machine.find_postgresql(plan.bin_dir)[1])
+    # Only a cluster that begins with initdb needs a locale. With `follow` or `source`, it is a copy.
     if not (plan.follow or plan.source) and (stored is None or stored.locale != plan.locale):
         plan = replace(plan, locale=_choose_locale(plan, other_machine=other_machine))
     if plan.dcs == "etcd" and not other_machine:
@@ -157,17 +158,20 @@ def _check_first_machine(plan: Plan, bin_dir: str | None) -> int:
 
 
 def _as_revision_of(stored: Plan, plan: Plan, directory: Path, *, force: bool) -> Plan:
-    """Return a copy of the stored plan with the options of a repeated `create`."""
+    """Return the `stored` plan with the options of a repeated `create`, which `plan` has. A change needs `force`.
+
+    The options cannot express that a member is a *joiner*, which may not create the cluster, as after `add-member`.
+    Such a member stays a joiner, and gets no etcd server unless it has one."""
     if stored.cluster != plan.cluster:
         raise SetupError(f"{directory} belongs to the cluster {stored.cluster}. Name another one with --directory")
     joiners = {member.name for member in stored.members if not member.founder}
     cluster_exists = len(joiners) == len(stored.members)  # A plan without founders is that of an existing cluster.
     members = [replace(member, founder=not cluster_exists and member.name not in joiners) for member in plan.members]
-    no_server = joiners - {server.name for server in stored.etcd_servers} if stored.dcs == "new-etcd" else ()
-    servers = tuple(server for server in plan.etcd_servers if server.name not in no_server)
-    given = asdict(replace(plan, etcd_servers=servers).with_members(members))
-    replaced_fields = (*_ALWAYS_GIVEN, *(name for name in _KEPT_IF_OMITTED if given[name]))
-    plan = replace(stored, **{name: given[name] for name in replaced_fields})
+    without_etcd = joiners - {server.name for server in stored.etcd_servers} if stored.dcs == "new-etcd" else ()
+    servers = tuple(server for server in plan.etcd_servers if server.name not in without_etcd)
+    new_values = asdict(replace(plan, etcd_servers=servers).with_members(members))
+    replaced_fields = (*_ALWAYS_GIVEN, *(name for name in _KEPT_IF_OMITTED if new_values[name]))
+    plan = replace(stored, **{name: new_values[name] for name in replaced_fields})
     different = [name.replace("_", " ") for name, value in asdict(plan).items() if value != getattr(stored, name)]
     if different and not force:
         raise SetupError(

@@ -113,7 +113,10 @@ def write_directory(
 ) -> bool:
     """Replace the `stored` plan with `plan`, and update all files that depend on it. Return False in a dry run.
 
-    `stored` is None for a new directory. `lost` means that the machines that leave the cluster stay switched off."""
+    `stored` is None for a new directory. `lost` means that the machines that leave the cluster stay switched off.
+    The files are first collected in `changes`, and then written in that order. The order lets an interrupted command be
+    repeated: first come the keys, certificates and secrets that the new plan needs, then plan.json, then the changed
+    passwords and CAs that are valid only with that plan, and last the bundles and the clients' files."""
     check(plan)
     _check_no_step(stored, plan)
     if stored is not None and not quiet:

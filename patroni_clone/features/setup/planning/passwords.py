@@ -17,14 +17,17 @@ from .directory import Supplied, new_password, require_plan, write_directory
 
 
 def change_passwords(directory: Path, names: Collection[str], *, dry_run: bool) -> None:
-    """Replace the named passwords, or all of them. While raft's is being changed, a repetition replaces none."""
+    """Write bundles that replace the named passwords, or all of them.
+
+    Raft's password changes in three steps (see `rollout`). Meanwhile `raft_step` is set, and the file `raft-old` has
+    the previous password. Until the last step, this command only writes the present step's bundles again."""
     stored = plan = require_plan(directory)
     available = [name for name in generated_secrets(stored) if name != "raft-old"]
     if unknown := [name for name in names if name not in available]:
         raise SetupError(f"This cluster has no password {unknown[0]!r}. Choose from: {', '.join(available)}")
     raft, previous = (read_text(directory / "secrets" / name) for name in ("raft", "raft-old"))
     new: dict[SecretName, str] = {}
-    if stored.raft_step and raft != previous:  # They are equal if the first run was interrupted.
+    if stored.raft_step and raft != previous:  # They are equal if a run has stopped before it wrote the new one.
         printing.say("No password is replaced, because the previous change has steps left.")
     else:
         new = {name: new_password() for name in available if name in names or not names}

@@ -23,7 +23,11 @@ from .next_steps import show_next_steps
 
 
 def rebuild(directory: Path, record: Record, *, days: int, dry_run: bool) -> None:
-    """Write the directory, or complete it if an earlier run has begun it. The member need not be running."""
+    """Write the directory from `record`, which has the member's installed plan. The member need not be running.
+
+    * A directory with the member's CA that lacks one of the member's changes is an old copy, and is refreshed.
+    * A missing directory gets a new CA. Its first bundles make the members trust both CAs (`ca_step` is `trust`).
+    * Any other directory must be current, as after an earlier run of this command, and is only completed."""
     stored = read_plan(directory)
     if stored is not None and _is_outdated(directory, stored, record):
         _refresh(directory, stored, record, days, dry_run=dry_run)
@@ -55,7 +59,9 @@ def _own_ca(directory: Path) -> list[str]:
 
 
 def _is_outdated(directory: Path, stored: Plan, record: Record) -> bool:
-    """Return True if the directory lacks a change of the member, unless the member has missed a recovery."""
+    """Return True if the directory has the member's CA, but lacks the revision that the member has installed.
+
+    If the directory has seen more runs of `setup recover` than the member, the member is the outdated one."""
     same_cluster = record.ca in _own_ca(directory) and stored.recoveries <= record.plan.recoveries
     return same_cluster and not revisions.includes(stored, record.plan)
 

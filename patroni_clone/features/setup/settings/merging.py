@@ -54,7 +54,10 @@ def update(current: Any, before: Any, after: Any, key: str = "") -> Any:
 
 
 def _update_rules(current: list[Any], before: list[Any], after: list[Any]) -> Any:
-    """Take the cluster's new order unless the member has its own. A member's rule stays behind its predecessors."""
+    """Return a member's rules `current` after the cluster's rules have changed from `before` to `after`.
+
+    A member that has reordered the cluster's rules keeps its order. Otherwise the result is `after` without the rules
+    that the member has deleted. Each rule that the member has added goes behind all that have preceded it so far."""
     if _is_reordered(current, before):
         return configuration.merge(current, before, after)
     rules, insert_at = [rule for rule in after if rule in current or rule not in before], 0

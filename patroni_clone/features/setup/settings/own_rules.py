@@ -1,8 +1,16 @@
-"""Applies the operator's rules of pg_hba to connections from the members, without disturbing the cluster's own.
+"""Places the operator's rules of pg_hba (`own`, from settings.yml) among the generated ones.
 
-`own` means the operator's rules in settings.yml. A *password rule* is one that a password satisfies. Any other rule,
-such as `reject` or `ldap`, is a *refusal*, because the pooler can present only a password. The pooler connects from a
-member's address, so the password rules that precede a refusal are repeated for the members' addresses."""
+With `Plan.own_rules_first`, they also apply to connections from the members' machines, except for the daemon's roles.
+That affects the pooler, which logs in from a member's address with its client's password. A *password rule* is one that
+a password satisfies. Any other rule, such as `reject` or `ldap`, is a *refusal*. For example:
+
+    hostssl all app 10.1.0.0/16 scram-sha-256
+    hostssl all all all ldap
+
+The pooler admits the role app by the first rule, but the server sees a member's address and would apply the second. A
+copy of the first rule for each member's address is therefore inserted before the refusal. `pooler_warnings` reports the
+logins that remain refused despite such copies.
+"""
 
 from __future__ import annotations
 
@@ -194,7 +202,9 @@ def pooler_warnings(settings: Mapping[str, Any], plan: Plan) -> list[str]:
 def _lockouts(own: Sequence[_Rule], plan: Plan) -> Iterator[tuple[_Rule, _Rule]]:
     """Yield pairs of a rule that admits a client to the pooler, and the rule that then refuses the pooler.
 
-    Entries are compared as written, because only the server knows a group's members and a host name's address."""
+    Entries are compared as written, because only the server knows a group's members and a host name's address.
+    Each login is played through two lists, in which the first match counts: `on_pooler` has the rules for the client's
+    own address, and `on_server` those that the server applies to the pooler at a member's address."""
     on_server = list(filter(None, map(_parse, configuration.rules_for_own_roles(plan))))
     for number, rule in enumerate(own):
         on_server += [*_copies_before(rule, own[:number], plan), rule]
@@ -206,7 +216,7 @@ def _lockouts(own: Sequence[_Rule], plan: Plan) -> Iterator[tuple[_Rule, _Rule]]
             continue
         ahead = [each for each in on_pooler[:number] if each.address in _EVERYWHERE or each.covers_network_of(rule)]
         for login, member in product(_contested_logins(rule, own), configuration.member_addresses(plan)):
-            if not any(each.names(*login) for each in ahead):
+            if not any(each.names(*login) for each in ahead):  # No earlier rule decides this login at the pooler.
                 match = next((each for each in on_server if each.names(*login) and each.matches_member(member)), None)
                 if match and not match.by_password:
                     yield rule, match

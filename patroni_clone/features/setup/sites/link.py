@@ -48,7 +48,11 @@ def is_linked(plan: Plan, other: Plan, other_directory: Path) -> bool:
 
 
 def updated(plan: Plan, directory: Path, other: Plan, other_directory: Path) -> tuple[Plan, dict[SecretName, str]]:
-    """Return `plan` with the present state of the other site, and that site's passwords unless they are older."""
+    """Return `plan` with the other site's present members and CA, and the passwords that it must take from there.
+
+    Both sites need the same passwords for the database roles, and each plan counts their changes. If the passwords
+    differ and the other site's count is not lower, this site takes them. The higher `password_serial` then makes its
+    members install them. `pending_follow` marks a new second site that has yet to copy the first one."""
     own_changes, their_changes = (each.other_site.password_changes if each.other_site else 0 for each in (plan, other))
     site = OtherSite(
         cluster=other.cluster,
@@ -59,7 +63,7 @@ def updated(plan: Plan, directory: Path, other: Plan, other_directory: Path) -> 
         former_hosts=tuple(member.host for member in other.former_members),
         password_changes=max(own_changes, their_changes),
     )
-    if other.pending_follow:  # This is the first site, whose empty machines must never run initdb again.
+    if other.pending_follow:  # `plan` is the first site's, whose empty machines must never run initdb again.
         plan = plan.of_existing_cluster()
     follow = replace(plan.pending_follow, host=site.hosts) if plan.pending_follow else plan.follow
     linked, passwords = replace(plan, other_site=site, follow=follow), shared_passwords(other_directory)

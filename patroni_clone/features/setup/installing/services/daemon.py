@@ -135,15 +135,17 @@ class Daemon(Service):
 
 
 def _write_config(changes: Changes, bundle: Bundle, before: Record | None, record: Record, owner: Owner) -> None:
-    """Write patroni.yml, and keep what the operator has changed in it."""
-    path, generated = record.layout.config_file, settings.new_config(bundle, record)
+    """Write patroni.yml, and keep the values that the operator has changed in it.
+
+    The previous text is saved if it has the operator's values, or comments or a layout that the new file loses."""
+    path, new_config = record.layout.config_file, settings.new_config(bundle, record)
     text = read_text(path)
     if before is not None and text is not None:
         current = parse_config(text, path)
         as_written = settings.previous_config(before, current)
-        generated = settings.updated_config(bundle, before, record, current)
-        hba.show_installed(current, generated, before.plan, record.plan)
-        if generated == current:
+        new_config = settings.updated_config(bundle, before, record, current)
+        hba.show_installed(current, new_config, before.plan, record.plan)
+        if new_config == current:
             return
         backup = path.with_name(f"{path.name}.before-{record.plan.serial}")
         hand_edited = text != configuration.as_yaml(current)
@@ -151,11 +153,15 @@ def _write_config(changes: Changes, bundle: Bundle, before: Record | None, recor
             changes.secret(backup, text)
         if hand_edited:
             click.echo(f"Your settings in {path} are kept, but not your comments. {backup.name} has the previous text.")
-    changes.file(path, configuration.as_yaml(generated), 0o640, owner)
+    changes.file(path, configuration.as_yaml(new_config), 0o640, owner)
 
 
 def _reload(job: Job) -> None:
-    """Reload the daemon. One that has never reached the DCS applies no reload, and may need a restart."""
+    """Make the running daemon use the new files.
+
+    A daemon that has not reached the DCS since its start applies no reload until it has. It is restarted if its old
+    credentials may be the cause: its certificate has expired, or the passwords or the CA have ever changed and another
+    member reaches the DCS as the primary."""
     bundle, plan, member, layout = job.bundle, job.bundle.plan, job.bundle.member, job.record.layout
     if not probes.waits_for_dcs(plan, member, bundle.ca):
         if "settings" in bundle.secrets:
@@ -178,6 +184,7 @@ def _start(job: Job) -> None:
     bundle, plan, layout, is_new = job.bundle, job.bundle.plan, job.record.layout, job.before is None
     # Only on a new machine must all ports be free. `dcs_dir` marks a former witness, whose server still has its port.
     options = () if is_new and not layout.dcs_dir else ("--ignore-listen-port",)
+    # During a move, a recovery or the creation of a cluster, other etcd servers may not be installed yet.
     etcd_incomplete = plan.dcs == "new-etcd" and (
         job.new_dcs or (is_new and not any(status.has_wal for status in probes.statuses(plan, bundle.ca).values()))
     )

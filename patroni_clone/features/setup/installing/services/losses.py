@@ -31,7 +31,10 @@ def of_settings(job: Job, read_dynamic: Callable[[Job], Mapping[str, Any]]) -> I
 
 
 def of_retention(job: Job) -> Iterator[str]:
-    """Yield each change of a retention that may expire backups. Without a retention, a repository keeps them all."""
+    """Yield each change of pgBackRest's retention that may expire backups in a repository whose path stays the same.
+
+    An option such as `repo1-retention-full=14` has its unit in `repo1-retention-full-type`. A change is reported if the
+    unit changes, if the number decreases, or if there was no number, because a repository then keeps all backups."""
     plan = job.bundle.plan
     if not (job.before and plan.repository) or pgbackrest_file.is_current(job.bundle, job.before):
         return
@@ -41,12 +44,12 @@ def of_retention(job: Job) -> Iterator[str]:
     for (repo, name), value in new.items():
         if name == "path" or name.endswith("-type") or old.get((repo, "path")) != new.get((repo, "path")):
             continue
-        was, kind = old.get((repo, name), ""), (repo, f"{name}-type")
-        kinds = [each.get(kind, "count" if name == "retention-full" else "full") for each in (old, new)]
-        if kinds[0] != kinds[1]:
-            change = f"{repo}-{name}-type changes from {kinds[0]} to {kinds[1]}"
-        elif value.isdecimal() and (not was.isdecimal() or int(value) < int(was)):
-            change = f"{repo}-{name} changes from {was or 'unlimited'} to {value}"
+        old_value, unit_key = old.get((repo, name), ""), (repo, f"{name}-type")
+        units = [each.get(unit_key, "count" if name == "retention-full" else "full") for each in (old, new)]
+        if units[0] != units[1]:
+            change = f"{repo}-{name}-type changes from {units[0]} to {units[1]}"
+        elif value.isdecimal() and (not old_value.isdecimal() or int(value) < int(old_value)):
+            change = f"{repo}-{name} changes from {old_value or 'unlimited'} to {value}"
         else:
             continue
         yield f"{change}, so the next backup may expire older backups and their WAL"
