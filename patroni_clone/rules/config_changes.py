@@ -1,7 +1,7 @@
 """Detect changes of the dynamic configuration that would cost a running cluster its primary or its data.
 
-While the cluster is paused, an operator may have replaced the primary's data, for example with pg_upgrade. After the
-pause its daemon would stop it and a member with the old data would be promoted, which would lose all later writes.
+The checks run before a change is written. `before` and `after` are the whole configuration without and with the change,
+and a `replacement` is a new configuration that an operator supplies as a whole.
 """
 
 from __future__ import annotations
@@ -83,8 +83,11 @@ def without_watchdog(name: str) -> str:
 
 
 def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str:
-    """Return why the pause must not end yet and what to do, or else ''. `identifiers` has the answers of the
-    `primaries_without_lock`."""
+    """Return why the pause must not end yet and what to do, or else ''.
+
+    While paused, an operator may have replaced a primary's data, as with pg_upgrade, or started a primary on an old
+    timeline. After the pause, its daemon would stop that server and another member would be promoted, which would lose
+    the writes since. `identifiers` has the system identifier that each of the `primaries_without_lock` has reported."""
     for name, found in identifiers.items():
         if found and found != cluster.initialize:
             return (

@@ -2,6 +2,10 @@
 
 `ROWS`, at the end of this module, is the daemon's whole program. Each row is a function of the observation that returns
 a `Decision`, or None if it does not apply. The first row that returns a decision ends the search.
+
+A decision from `done` ends the cycle. After one from `ask`, the loop carries out its steps and runs the table again, so
+a field such as `obs.answers.acquired` is None in the first pass and has the step's result in the next. `obs.owner`
+means that the DCS names this member as the leader. Many messages are Patroni's, so their odd wording must stay.
 """
 
 from __future__ import annotations
@@ -284,14 +288,18 @@ def _unlocked(obs: Observation) -> Decision | None:
 
 
 def _after_race(obs: Observation, won: bool) -> Decision:
-    """Read the DCS again after the attempt to take the lock, and then promote this server or follow the winner."""
+    """Read the DCS again after the attempt to take the lock, and then promote this server or follow the winner.
+
+    In the first pass, the winner also removes the operator's request from `/failover`. A paused cluster is the
+    exception if its leader has stopped for that request. A paused standby gives the lock up unless a request names it,
+    so the request is rewritten with the winner as its candidate. It keeps the name of the old leader, so that another
+    member can still complete the switchover if this promotion fails."""
     if not obs.answers.reloaded:
         steps: list[Step] = []
         request, immediate = obs.cluster.failover, requested(obs.cluster)
         # A scheduled switchover from this member is still possible.
         stays = immediate is None and request is not None and request.leader == obs.name
         if won and request and not stays:
-            # The request is removed. But while paused only a named member is promoted, so it then names the successor.
             successor = request.candidate if obs.server.primary else obs.name
             stop = obs.cluster.status.clean_stop  # The leader also stops cleanly for a failover, if it can hand over.
             old_leader = request.leader or (stop.members[0] if stop is not None and len(stop.members) > 1 else None)

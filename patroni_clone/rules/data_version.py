@@ -2,6 +2,12 @@
 
 After a major upgrade or its rollback, data with an earlier system identifier are outdated. These functions only read
 the key `/upgrade`. The rules that act on it are in `features.upgrade`.
+
+`/upgrade` has the system identifiers from before (`old`) and after (`new`) the last upgrade, and those of `earlier`
+ones. Once it is `committed`, `new` is the cluster's identifier. The phase is then FOLLOW while the standbys are being
+upgraded, and DONE afterwards. A rollback is stored as the same upgrade with the phase ROLLBACK and the two identifiers
+swapped. `stopped` and `opened` are the times at which writes stopped and resumed, and `reserve` is the member that
+keeps the old data for a rollback. Each member remembers the last key (`last`, `obs.memory.upgrade`).
 """
 
 from __future__ import annotations
@@ -46,7 +52,7 @@ def published_state(obs: Observation) -> str:
         return IN_PROGRESS  # The data may already have been removed, to be cloned from the leader.
     if not upgrade.outdated(obs.server.system_identifier):
         return ""
-    return FAILED if since is not None and obs.now < since else WAITING
+    return FAILED if since is not None and obs.now < since else WAITING  # A future time is that of the next attempt.
 
 
 def comparable(answers: Mapping[str, PeerAnswer], upgrade: Upgrade | None) -> dict[str, PeerAnswer]:

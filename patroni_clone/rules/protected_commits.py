@@ -6,6 +6,14 @@ primary lacks some of that WAL, the member is not rewound, because it may have t
 
 An operator may accept the loss, with a manual failover or by changing the settings. Each promotion therefore publishes
 in `/status` since which timeline no loss has been accepted.
+
+1. In each cycle, `held` gives the end of this member's protected WAL, which it saves on its disk as `note.protected`.
+2. The primary publishes `flushed_wal`: how far it and each standby in `/sync` (the *voters*) have flushed, and the
+   position that every possible successor has (`protected`). A standby that is not the only voter relies on that.
+3. Each promotion publishes `lossless_since`. The value 3 means that no promotion since timeline 3 was allowed to lose
+   protected commits, and 0 means that the last one was.
+4. Before a rewind, `lost` compares the protected WAL with the leader's history. If it returns True, the caller sets
+   `note.broken` and keeps the data, even if a later promotion accepts a loss.
 """
 
 from __future__ import annotations
@@ -123,15 +131,15 @@ def lossless_since(obs: Observation) -> int:
     stop, forced = status.clean_stop, obs.memory.replication.sync.unproven  # `unproven` means a manual failover.
     if obs.dynamic.synchronous_mode == "off":
         protects = covers_clean_stop(obs) and not forced
-    elif stop is None or (stop.members[0], stop.timeline) == (obs.name, timeline):
+    elif stop is None or (stop.members[0], stop.timeline) == (obs.name, timeline):  # No stop, or this member's own.
         protects = not forced
-    else:
+    else:  # Another primary has stopped cleanly, so this standby needs all of its WAL.
         # A forced failover has not checked that the stop is that of the last primary. It leaves `/sync` unchanged.
-        latest = obs.cluster.sync.leader == stop.members[0] and (status.announced or 0) <= stop.timeline
-        protects = _has_all_wal(obs, stop) and (latest or not forced)
+        of_last_primary = obs.cluster.sync.leader == stop.members[0] and (status.announced or 0) <= stop.timeline
+        protects = _has_all_wal(obs, stop) and (of_last_primary or not forced)
     if not protects:
         return 0
-    unbroken = status.lossless_since and (status.announced or 0) >= timeline
+    unbroken = status.lossless_since and (status.announced or 0) >= timeline  # No promotion was unannounced.
     return min(status.lossless_since, timeline) if unbroken else timeline
 
 

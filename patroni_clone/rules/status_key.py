@@ -1,4 +1,10 @@
-"""Build the leader's `/status`, and track which slots it keeps for absent members."""
+"""Build the leader's `/status`, and track which slots it keeps for absent members.
+
+When a member's key expires, its slot is kept for `member_slots_ttl`, so that it can catch up when it returns. Every
+member remembers when it last saw each slot needed (`slots_seen`). The leader publishes the names as `retain_slots`, and
+the standbys keep the same slots. For most other fields of `Status`, None keeps the published value, and an empty value
+removes it. `followed` is how far the leader of a standby cluster has replayed the remote server's WAL.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +35,7 @@ def slots_seen(obs: Observation) -> Mapping[str, float]:
         return {}
     needed, retained = obs.memory.replication.slots_seen, obs.cluster.status.retain_slots
     elapsed = obs.now - needed.get(slot_name(obs.name), obs.now)  # This member's slot is stamped in each cycle.
-    if elapsed > obs.dynamic.timing.ttl:  # The DCS was unreachable, not the members.
+    if elapsed > obs.dynamic.timing.ttl:  # No cycle could read the DCS, so that time does not count as absence.
         needed = {name: at + elapsed for name, at in needed.items()}
     if retained is None:
         present = {slot_name(m.name) for m in obs.cluster.members}

@@ -197,7 +197,10 @@ def _note_wal_sources(obs: Observation) -> Steps:
     remembered, addresses = obs.memory.election.wal_sources, {}
     for name in (*(obs.cluster.failsafe or ()), *obs.memory.election.voter_addresses):
         member = obs.cluster.member(name)
-        url = remembered.get(name) if member is None else None if member.diverged else member.conn_url
+        if member is None:  # Its member key has expired.
+            url = remembered.get(name)
+        else:
+            url = None if member.diverged else member.conn_url
         if url and name != obs.name:
             addresses[name] = url
     return () if addresses == remembered else (election_memory.wal_sources_listed(addresses),)

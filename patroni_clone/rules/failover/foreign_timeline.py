@@ -20,27 +20,30 @@ from . import history
 
 
 def cluster_wal(obs: Observation) -> ClusterWal | None:
-    """Return the WAL of the last primary, or None if the cluster may have begun a later timeline.
+    """Return the last primary's timeline and published position, or None if the cluster may have begun a later one.
 
-    Patroni announces no promotion. It removes `Status.primary` with its first write to the key, and until then the
-    leader lock or `/sync` reveals it."""
+    If this is timeline 3 at 0/9000000, then a timeline 4 that began at 0/5000000 is foreign (`ClusterWal.excludes`). A
+    member announces its promotion in `/status` beforehand, unless it runs Patroni. Such a leader removes
+    `Status.primary` with its first write to the key, and until then its name in the leader lock or `/sync` reveals it.
+    """
     cluster, primary, restore = obs.cluster, obs.cluster.status.primary, obs.cluster.restore
     if primary is None or obs.dcs_error is not None or obs.dcs_outdated or remote.configured(obs):
         return None
     if obs.server.system_identifier != cluster.initialize:
         return None  # A major upgrade begins again with timeline 1.
     if max(history.newest(cluster), restore.timeline if restore else 0) > primary.timeline:
-        return None
+        return None  # A promotion or a restore has begun a later timeline.
     leaders = (cluster.leader_name, obs.last_leader and obs.last_leader.name, cluster.sync.leader)
     if any(name and name.lower() != primary.name.lower() for name in leaders):
-        return None
+        return None  # Another member has been the leader since, and may have been promoted.
     return ClusterWal(primary.timeline, cluster.status.optime, _may_be_restored(obs, primary))
 
 
 def _may_be_restored(obs: Observation, primary: PublishedPrimary) -> bool:
     """Return True if the last primary was shut down before this daemon started, and is not back on its timeline.
 
-    A point-in-time recovery of that member archives the same history file as one of a copy. Only its data can tell."""
+    An operator may have restored that member to an earlier time. In the archive, its new timeline then looks like that
+    of a copy of the cluster."""
     cluster, member = obs.cluster, obs.cluster.member(primary.name)
     stopped = cluster.unlocked and cluster.status.clean_stop is not None and obs.memory.election.last_led_view is None
     back = member is not None and member.running and member.timeline == primary.timeline
@@ -56,7 +59,7 @@ def branch_point(obs: Observation) -> tuple[int, int] | None:
     if not (server.in_recovery and obs.options.has_restore_command):
         return None
     if server.timeline == obs.memory.promotion.written_timeline:
-        return None
+        return None  # This server has written that timeline itself; see `note_written_timeline`.
     wal = cluster_wal(obs)
     if wal is None or not wal.excludes(server.timeline, server.timeline_begun):
         return None

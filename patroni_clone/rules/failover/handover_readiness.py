@@ -1,4 +1,9 @@
-"""Decide which standbys a planned hand-over waits for, and whether their replay is close enough to the primary."""
+"""Decide which standbys a planned hand-over waits for, and whether their replay is close enough to the primary.
+
+A promoted standby accepts writes only after it has replayed its WAL. Before a switchover, the leader therefore keeps
+serving, and polls the `awaited` candidates until one `is_ready` (`loop.demotion.replay_wait`). Its member key shows the
+wait as `REPLAY_WAIT`. After a timeout or an `obstacle`, it refuses the switchover and publishes `REPLAY_REFUSED`.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +65,7 @@ def awaited(obs: Observation) -> list[Member]:
     site = request.site if request else None
     members = [m for m in candidates(obs) if site in (None, m.site) and _can_be_promoted(obs, m)]
 
-    def rank(member: Member) -> tuple[int, bool, bool]:
+    def rank(member: Member) -> tuple[int, bool, bool]:  # The lowest value is the best.
         no_voter = obs.quorum_active and not obs.cluster.sync.lists(member.name)
         return assessment.rank(obs, member, obs.answers.peers[member.name]), no_voter, member.site != obs.site
 

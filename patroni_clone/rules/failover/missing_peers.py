@@ -1,4 +1,15 @@
-"""Decide whether a standby waits for members that may have more WAL but cannot report their position yet."""
+"""Decide whether a standby waits for members that may have more WAL but cannot report their position yet.
+
+This is the last test of the leader race with asynchronous replication. After a power failure, for example, the first
+standby to start must not be promoted while the former primary is still recovering. There are three waits:
+
+1. A member's server is still recovering, and may have more WAL. `_recovery_seconds` says how long it is awaited.
+2. This standby has followed no leader since its start, so it cannot know what it lacks. It waits for members that start
+   later.
+3. The DCS shows WAL or a timeline that this standby lacks, and a member that may have it has not reported its end.
+
+The last two end at the latest `ttl` seconds after the lock became free. `left` is the rest of that time.
+"""
 
 from __future__ import annotations
 
@@ -19,17 +30,14 @@ _LEASES_AFTER_POWER_FAILURE = 3.0  # This is a multiple of ttl.
 
 
 def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
-    """Return why this member waits although no member is ahead of it, or None if it does not wait.
-
-    A standby that has followed no leader since its start cannot know what it lacks. After a power failure the other
-    members, including the former primary, may start a moment later, so they get `ttl` seconds, like a failed leader."""
+    """Return the reason for the first wait that applies, or None. `polled` has the members that were asked."""
     left, since = wait_left(obs), obs.memory.election.unlocked_since
     if obs.sync_active or remote.configured(obs) or since is None:
         return None
     for member in polled:
-        recovery = since + _recovery_seconds(obs, member) - obs.now
-        if recovery > 0:
-            text = f"{member.name} may have more WAL and is still recovering. Waiting for up to {recovery:.0f} seconds"
+        seconds = since + _recovery_seconds(obs, member) - obs.now
+        if seconds > 0:
+            text = f"{member.name} may have more WAL and is still recovering. Waiting for up to {seconds:.0f} seconds"
             return Reason(Code.POSITION, text, member.name)
     if left <= 0:
         return None
@@ -89,20 +97,23 @@ def _has_followed_no_leader(obs: Observation) -> bool:
     led_last = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
     if not obs.memory.recovery.was_standby or led_last or clean_stop.last(obs) is not None:
         return False
+    # A standby with the tag nostream never streams, so it counts as following once its daemon has seen a leader.
     return obs.memory.election.last_led_view is None or not obs.tags.nostream
 
 
 def _recovery_seconds(obs: Observation, member: Member) -> float:
-    """Return how long to wait for the member to replay its own WAL and report its position.
+    """Return how long to wait for the member to replay its own WAL, counted from when the lock became free.
 
-    A former primary whose server is down, and a standby that replays its own WAL, get as much time as a crashed primary
-    that keeps the lock. After a power failure the former primary also has a minimum, because a short
-    `primary_start_timeout` is meant for standbys that were streaming until the crash. A member that reports where its
-    commits end, as a starting one does, is awaited if it may have a commit that this one lacks.
+    The usual limit is `primary_start_timeout`. A starting member reports in `stored_commit_end` where the commits in
+    its pg_wal end, and is not awaited if this standby has them all. Neither is a member that was not asked or has no
+    key.
 
-    A standby that has followed the last primary gives a starting standby only `ttl`. It waits for the former primary
-    only after a pause or in a new Kubernetes pod. Otherwise the primary would have kept the lock during its recovery.
-    The key of a failed pod does not expire, so its daemon must answer."""
+    * If this standby has followed the last primary, it gives another standby with more commits at most `ttl`. A crashed
+      primary would have kept the lock during its recovery, so it is awaited only after a pause, or if it restarts in a
+      new Kubernetes pod. The key of a failed pod does not expire, so the new pod's daemon must have answered.
+    * Otherwise all members may have lost power. Any member that replays or has more commits is awaited. A former
+      primary that is still down gets at least 3 `ttl`, because a short `primary_start_timeout` is meant for standbys
+      that were streaming until the crash."""
     answer, memory = obs.answers.peers.get(member.name), obs.memory.election
     if answer is None or _has_commits_of(obs, answer) or obs.cluster.member(member.name) is None:
         return 0.0

@@ -113,7 +113,12 @@ def _behind_note(obs: Observation) -> bool:
 
 
 def wait_reason(obs: Observation) -> Reason | None:
-    """Return why this member may lack protected commits that another member has, or None."""
+    """Return why this member may lack protected commits that another member has, or None.
+
+    It waits for each of `members` that has reported more WAL, and for each of `awaited` that has not reported the end
+    of its WAL yet. If the keys are in doubt, that concerns all members. Otherwise it concerns only the last primary,
+    which may have stopped cleanly without being able to publish that. In the synchronous modes the wait has no limit.
+    """
     if not _applies(obs):
         return None
     if _in_doubt(obs):

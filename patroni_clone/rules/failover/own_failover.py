@@ -9,6 +9,14 @@ standby, so a fault of those must not leave the cluster without a primary:
   recovers from crashes in place.
 
 These rules do not affect which members may be promoted, and every promotion obeys `pre_promote`.
+
+`Waiver.ARCHIVE` is the permission to skip the archive. The former primary tracks the failover in `memory.promotion`:
+
+1. While it is the primary, `primary_timeline` is its timeline, and `contenders` is None.
+2. When its step-down begins, `loop.procedures` sets `contenders` to the empty set.
+3. Each other member that acquires the lock or announces a promotion is added to that set.
+4. The set becomes None again as soon as any member is the primary. If that is this member, and others have tried before
+   it, the time is kept in `returned_at`.
 """
 
 from __future__ import annotations
@@ -69,11 +77,14 @@ def waiver_for_promotion(obs: Observation) -> Waiver:
 
 
 def waiver_for_start(obs: Observation) -> Waiver:
-    """Return whether this member starts its server without the archive while it has no upstream."""
+    """Return whether this member starts its server without the archive while it has no upstream.
+
+    It needs every commit for that. Either it holds the lock, and the primary that stepped down has listed it as having
+    them (`stop.members`), or it is that primary itself and no other member has had the lock since."""
     stop = _published_step_down(obs) and clean_stop.last(obs)
     successor = obs.owner and bool(stop and obs.name in stop.members)
-    complete = successor or obs.memory.promotion.contenders == frozenset()
-    return Waiver.ARCHIVE if complete and not (obs.pause or obs.memory.election.note.lost_wal) else Waiver.NONE
+    has_all_commits = successor or obs.memory.promotion.contenders == frozenset()
+    return Waiver.ARCHIVE if has_all_commits and not (obs.pause or obs.memory.election.note.lost_wal) else Waiver.NONE
 
 
 def _published_step_down(obs: Observation) -> CleanStop | None:

@@ -24,12 +24,15 @@ def evaluate(obs: Observation) -> Verdict:
 
 
 def _while_paused(obs: Observation) -> Verdict:
-    """Accept the primary that the operator has left running, unless its member has missed a promotion."""
+    """Accept the primary that the operator has left running, unless its member has missed a promotion.
+
+    The operator may have restored it to an older timeline, so the DCS's timeline counts against it only after a missed
+    promotion. The other members are asked if the DCS knows no timeline, or a later one than this server's."""
     ours, theirs, last_view = obs.server.system_identifier, obs.cluster.initialize, obs.memory.election.last_led_view
     if theirs not in (None, "", ours):
         return refuse(Code.SYSTEM_IDENTIFIER, "this primary belongs to another cluster", value=ours, limit=theirs)
     own_timeline, in_dcs = obs.server.known_timeline or 1, history.newest(obs.cluster)
-    newest = in_dcs if old_data.missed_promotion(obs, own_timeline) else 0
+    newest = in_dcs if old_data.missed_promotion(obs, own_timeline) else 0  # 0 accepts every timeline.
     if last_view is not None and last_view.leader_name != obs.name and history.newest(last_view) > in_dcs:
         newest = history.newest(last_view)  # The DCS has lost its keys since.
     veto = _old_timeline(obs, newest) or (None if 0 < in_dcs <= own_timeline else _newer_primary(obs))

@@ -1,4 +1,9 @@
-"""Find out whether another server may still accept writes although the leader lock is free."""
+"""Find out whether another server may still accept writes although the leader lock is free.
+
+Each `check_*` function returns a refusal of this member's promotion, or None. `status.clean_stop` is what a primary
+publishes after a clean shutdown. The first of its `members` is that primary, and the others are the standbys that had
+all its WAL. A request in `/failover` is a switchover if it names a `leader`, and a failover otherwise.
+"""
 
 from __future__ import annotations
 
@@ -92,14 +97,14 @@ def switchover_under_way(obs: Observation) -> bool:
     Such a switchover is completed even if the cluster has been paused since. Otherwise the cluster would have no
     primary until the pause ends."""
     request, stop = obs.cluster.failover, obs.cluster.status.clean_stop
-    if obs.memory.handover.handing_over and obs.cluster.unlocked:
+    if obs.memory.handover.handing_over and obs.cluster.unlocked:  # This member is the leader that has stopped.
         # Another member may have become the primary unseen, but then it has announced a timeline and replaced `stop`.
         return stop is not None or (obs.cluster.status.announced or 0) <= obs.server.timeline
     no_switchover = request is None or (request.leader is None and request.scheduled_at is None)
     if no_switchover and obs.cluster.unlocked and stop is not None and len(stop.members) > 1:
-        # The leader has handed over, because its daemon stopped cleanly or for a failover. That does not count if it
-        # happened before a reboot, after which the operator starts the servers.
+        # The leader has stopped for its daemon's shutdown or for a failover, and a standby had all its WAL. That counts
+        # only if this daemon has seen that leader. Otherwise the stop may predate a reboot of the paused cluster.
         return obs.last_leader is not None and obs.last_leader.name == stop.members[0]
     if request is None or request.leader is None or request.scheduled_at is not None or stop is None:
         return False
-    return obs.cluster.unlocked and stop.members[0] == request.leader
+    return obs.cluster.unlocked and stop.members[0] == request.leader  # The switchover's leader has stopped.

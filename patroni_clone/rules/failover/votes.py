@@ -1,6 +1,11 @@
 """Count the votes of an election in quorum mode.
 
 A standby votes by its WAL position: it votes for this member if this member has every commit that it has confirmed.
+
+A candidate in `/sync` needs `sync.quorum` votes of other members. If a commit needs one of db2 and db3, the quorum is
+1, so db2 may be promoted once db3 reports no more WAL than db2 has. On the same timeline, the positions decide. A
+standby on an older timeline (`left_behind`) is compared with the *switchpoint*, where this member's history left that
+timeline. If it has WAL beyond that point, it votes only if it never confirmed a commit of the last leader.
 """
 
 from __future__ import annotations

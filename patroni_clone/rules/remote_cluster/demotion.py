@@ -13,6 +13,10 @@ off the primary's timeline. Members are rewound as configured in the other cases
 * The demoted primary was promoted after the two histories had parted. Its cluster had returned from a failure and
   elected a new primary, or it was a standby cluster that was promoted for a test.
 * The operator has set `standby_cluster.discard_commits`.
+
+The record is a `Demotion`. Its `timeline` began at `begun`, and its commits end at `position`. Its phase is `stopping`
+until the primary has stopped, `stopped` until the remote server is a primary, and then `blocked` or `closed`. Only
+`closed` permits a rewind.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ def current(obs: Observation) -> Demotion | None:
     recorded, stop, server = obs.cluster.status.demotion, obs.cluster.status.clean_stop, obs.server
     if recorded is not None and recorded.phase != "stopping":
         return recorded
-    if stop is not None and stop.timeline:
+    if stop is not None and stop.timeline:  # The primary has stopped, and has published the end of its commits.
         own_begun = server.timeline_begun if server.timeline == stop.timeline else 0
         begun = stop.begun or (recorded.begun if recorded else own_begun)
         return Demotion(stop.timeline, stop.needed, begun, planned=recorded is not None and recorded.planned)
@@ -61,12 +65,13 @@ def compare(obs: Observation, demotion: Demotion, theirs: RemotePosition) -> Dem
     The phase stays `stopped` while that server is in recovery. Once it is a primary, the phase is `blocked` if it lacks
     commits that must be kept, and otherwise `closed`."""
     ends = {line.timeline: line.lsn for line in theirs.history} | {theirs.timeline: theirs.position}
-    begun = max((lsn for timeline, lsn in ends.items() if timeline < demotion.timeline), default=0)
-    # Two clusters can give the same number to different timelines.
-    followed = demotion.timeline in ends and demotion.begun in (0, begun)
-    received = ends[demotion.timeline] if followed else min(begun, demotion.begun or begun)
+    their_start = max((lsn for timeline, lsn in ends.items() if timeline < demotion.timeline), default=0)
+    # The remote server has followed the demoted primary if it has the same timeline with the same start, because two
+    # clusters can give one number to different timelines. Otherwise they share only the WAL before both starts.
+    followed = demotion.timeline in ends and demotion.begun in (0, their_start)
+    received = ends[demotion.timeline] if followed else min(their_start, demotion.begun or their_start)
     received = min(received, theirs.switchpoint(demotion.timeline) or received)
-    updated = replace(demotion, received=min(max(received, 1), demotion.position))
+    updated = replace(demotion, received=min(max(received, 1), demotion.position))  # 0 would mean no answer.
     if theirs.in_recovery:
         return replace(updated, phase="stopped", was_standby=True)
     discard = is_true((obs.dynamic.standby_cluster or {}).get(DISCARD_KEY))

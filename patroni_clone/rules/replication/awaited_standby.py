@@ -16,6 +16,8 @@ def commits_wait_for(name: str, cluster: Cluster, dynamic: Dynamic) -> bool:
         return False
     if dynamic.synchronous_mode == "off":
         return bool(mapping_at(dynamic.data, "postgresql.parameters").get("synchronous_standby_names"))
+    # In the synchronous modes, a commit needs all standbys in `/sync` (the voters) except `quorum` of them. If the
+    # leader has chosen none yet, commits wait only in strict mode, and this member may be the standby that they need.
     if sync.leader != leader or not sync.voters:
         return dynamic.strict
     others = (member for member in cluster.members if member.name != name and sync.lists(member.name))

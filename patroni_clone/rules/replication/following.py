@@ -98,7 +98,11 @@ def _last_known(obs: Observation, name: str) -> Member | None:
 def follow(
     obs: Observation, demote_message: str, follow_message: str, *, idle: bool = False, kind: str = ""
 ) -> Decision:
-    """Make the running server a standby of the leader. `idle` and `kind` describe `follow_message`; see `Decision`."""
+    """Make the running server a standby of the leader.
+
+    A primary is demoted, with `demote_message`. A standby is checked for divergence and repaired if necessary, and is
+    then pointed at its upstream by a reload or a restart. If it needs neither a repair nor a restart, the cycle
+    normally ends with `follow_message`, which `idle` and `kind` describe; see `Decision`."""
     following = Decision(message=follow_message, idle=idle, kind=kind)
     server, target = obs.server, choose_upstream(obs)
     steps: list[Step] = []

@@ -1,4 +1,10 @@
-"""Name the replication slots that a change of primary would lose, from what the members publish in their keys."""
+"""Name the replication slots that a change of primary would lose, from what the members publish in their keys.
+
+A logical slot survives a promotion only if the new primary has a *copy* of it. PostgreSQL maintains the copies of
+*failover slots*, which have the `failover` property, and the daemon those of *permanent slots*, which are in the
+setting `slots` (`dynamic.slots`). Each member publishes its usable logical slots as `{name: failover}`. `status.slots`
+has the leader's slots, and `status.retain_slots` the members' physical slots, which are never at risk.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 *Permanent* slots are those in the setting `slots`. Each member also has a physical slot on its upstream server, and on
 the standbys that may be promoted. Those standbys advance their unused slots to the positions that others publish.
+
+For example, if db2 and db3 stream from db1, they are its *followers*, and db1 has a slot for each. db2 also keeps a
+slot for db3, so that it still has the WAL that db3 needs after a failover. A standby keeps copies of the permanent
+logical slots too. These stay usable only while its hot_standby_feedback makes the leader keep old catalog rows.
 """
 
 from __future__ import annotations
@@ -331,6 +335,7 @@ def _with_member_slots(obs: Observation, base: SlotPlan, permanent: _Permanent) 
     for name in given_up:
         physical.pop(name, None)
     absent = obs.memory.replication.slots_seen.keys() - physical.keys() - current_members - given_up
+    # The slots of `absent` members stay as they are until `member_slots_ttl` is over; see `status_key.slots_seen`.
     expected_active = set(permanent.physical) if obs.owner else set()
     if expected_active:
         expected_active -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}

@@ -7,6 +7,10 @@ so nothing depends on how far an earlier leader or an earlier cycle got.
 
 A *move* is one such step: a `Published` is written to `/sync`, a `Required` to synchronous_standby_names, `Wait` waits
 for the standbys, and None means that nothing is left to do. The *voters* are the standbys in `/sync`.
+
+In `SyncMemory`, `proven` is the revision of `/sync` that this member wrote last, and `raced` is the one on which it won
+its election. `former` is the content that it replaced then, and `unproven` marks a failover that may lose commits.
+`BLOCKING` requires a standby that does not exist, so that no commit is acknowledged.
 """
 
 from __future__ import annotations
@@ -193,8 +197,9 @@ def _move(
     if not wanted.names and (obs.dynamic.synchronous_mode_strict or _just_upgraded(obs)):
         stand_ins = Required(name_conflicts.stand_ins(obs), 1)  # Commits must wait, but no standby qualifies.
         if stand_ins.names:
-            # `/sync` is emptied first, because a foreign server may confirm commits under these names.
-            return Published() if voters else None if required == stand_ins else stand_ins
+            if voters:  # `/sync` is emptied first, because a foreign server may confirm commits under these names.
+                return Published()
+            return None if required == stand_ins else stand_ins
         permitted = voters - cross_site.excluded(obs, voters)
         if permitted != voters:
             return Published(permitted, published.quorum if permitted else 0)
@@ -436,7 +441,7 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
     if sync_standbys.unread(obs) and (not strict or _waited_for_checkpointer(obs)):
         return Published(), BLOCKING if strict else Required()  # No standby is certain to receive the first commits.
     if not strict and dynamic.synchronous_mode == "on" and not sync.quorum:
-        # Nothing depends on this requirement, so a server that does not apply it is promoted without.
+        # `/sync` does not rely on this setting, so it is given up if it delays the promotion for a second.
         names = obs.memory.replication.sync.next_standbys if _postponed_for(obs) < WATCH_SECONDS else frozenset()
         return Published(), Required(names, len(names))
     me = next((v for v in (*sync.voters, sync.leader or "") if v.lower() == obs.name.lower()), obs.name)

@@ -84,7 +84,11 @@ def commits_are_synchronous(obs: Observation) -> bool:
 
 
 def loss_is_ruled_out(obs: Observation, facts: DivergenceFacts) -> bool:
-    """Return True if the primary is known to have every commit in these data that a synchronous mode acknowledged."""
+    """Return True if the primary is known to have every commit in these data that a synchronous mode acknowledged.
+
+    `local` and `remote` say where the WAL of these data and of the primary ends. The election note has the end of this
+    member's acknowledged commits (`protected`), and whether a failover has lost some (`broken`). If nothing shows a
+    loss, the last test requires that no promotion since the local timeline was allowed one; see `protected_commits`."""
     local, remote, note, status = facts.local, facts.remote, obs.memory.election.note, obs.cluster.status
     if remote is None or note.broken or obs.memory.divergence.rewind is Rewind.FOREIGN:
         return False

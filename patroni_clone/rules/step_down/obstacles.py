@@ -3,6 +3,11 @@
 They protect a server that may recover in place from a failover that could end worse. None applies to a broken disk.
 The conditions for the successor are in `unable_primary` and `crash_failover`.
 The table `OBSTACLES` at the end lists them, and the functions before it are its conditions.
+
+Each row applies to some *methods* of stepping down. `crashed` replaces a primary after one crash, `unreachable` one
+whose port no standby can reach, and `fence` kills one that hangs. `clean` and `read-only` stand for a full disk here,
+because `find` uses the rows of `crash loop` for repeated crashes. A condition returns a true value if the obstacle
+applies, such as a list of names, whose first one replaces `{[0]}` in the reason.
 """
 
 from __future__ import annotations
