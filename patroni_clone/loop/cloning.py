@@ -10,7 +10,9 @@ from .state import LoopState
 def clone(state: LoopState, source: Upstream | None, *, basebackup_only: bool, creating: bool = False) -> bool:
     """Clone `source` into the data directory, and return True on success.
 
-    A failure begins a pause, unless the source is down, because commits may wait for this member when it is back."""
+    `next_clone_pause` is 0 unless the daemon has begun to rebuild this standby by itself. A failure then delays the
+    next clone by that many seconds. There is no delay if the source is down, because commits may wait for this member
+    when it is back. `creating` means that this clone is the first member of a standby cluster."""
     server = state.parts.server
     if server.clone(source, creating=creating, basebackup_only=basebackup_only):
         state.apply(bootstrap_memory.CLONE_SUCCEEDED)

@@ -6,6 +6,10 @@ packets, only the members can extend it, and they need all the time that is left
 
 The thread only collects answers. The rules judge them, and the loop grants the lease. An answer that has waited for the
 loop is still safe to use, because the lease counts from the moment at which its round began.
+
+A *round* asks every member once, and began at `since`. Each cycle without the DCS calls `latest`, which starts the
+thread if necessary. If the loop accepts a round, its `since` becomes `lease.confirmed_at`. So a round with a later
+`since` can extend the lease, and one with an equal `since` has granted the current lease.
 """
 
 from __future__ import annotations

@@ -36,6 +36,11 @@ class PortWatch:
                 self._running = True
 
     def _run(self) -> None:
+        """Probe the port while no WAL arrives, and name the primary once all probes have failed for `NOTICE_SECONDS`.
+
+        `failing_since` has at most one entry, so a new primary starts the time again. `quiet_in` is the time until a
+        probe is due because no WAL has arrived. The member key publishes the name, so that the primary can step down.
+        """
         runtime, failing_since = self._parts.runtime, dict[str, float]()
         with log_and_continue:
             while (primary := self._primary) is not None and not self._state.ending:
@@ -47,7 +52,8 @@ class PortWatch:
                 failing_since = {primary.name: since} if failed else {}
                 lasting = failed and runtime.monotonic() >= since + unreachable_primary.NOTICE_SECONDS
                 self._publish(primary.name if lasting else "")
-                runtime.sleep(_FAILING_SECONDS if failed else quiet_in if quiet_in > 0 else _INTERVAL_SECONDS)
+                usual_pause = quiet_in if quiet_in > 0 else _INTERVAL_SECONDS
+                runtime.sleep(_FAILING_SECONDS if failed else usual_pause)
         self._publish("")
         self._running = False
 

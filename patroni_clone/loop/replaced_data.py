@@ -1,4 +1,9 @@
-"""Examines a data directory before a clone or a restore replaces it."""
+"""Examines a data directory before a clone or a restore replaces it.
+
+The directory is deleted only if the leader has all of its WAL, and is otherwise kept under another name. Its `Disposal`
+says whether it may still be deleted if disk space runs out, whether the operator has asked to `discard` it anyway, and
+which WAL the leader has too. A directory that may not be deleted for disk space is *protected*.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,8 @@ def examine(
         return why, Disposal(discard=discard)
     protection = reason_to_keep.reason_to_protect(obs, control, facts)
     shared = reason_to_keep.shared_wal(facts, foreign=state.memory.divergence.rewind is Rewind.FOREIGN)
-    return f"{why}, and {protection}" if protection else why, Disposal(not protection, discard, shared)
+    disposal = Disposal(expendable=not protection, discard=discard, shared_wal=shared)
+    return (f"{why}, and {protection}" if protection else why), disposal
 
 
 def refusal(state: LoopState, leader: Upstream) -> str:

@@ -1,4 +1,14 @@
-"""The shutdown of the daemon: stop PostgreSQL, hand over the lock, and remove what would block the other members."""
+"""The shutdown of the daemon: stop PostgreSQL, hand over the lock, and remove what would block the other members.
+
+1. The long action is cancelled, and a synchronous standby asks the leader to release it.
+2. Another thread stops the server, while this one renews the lock and watches for a hung disk (`_stop_server`).
+3. That thread releases the lock if a standby receives the shutdown checkpoint within seconds. Otherwise it sets
+   `_unconfirmed`, and this thread keeps asking the standbys while the postmaster exits (`_release_after_checkpoint`).
+4. Once no server process is left, `leave` releases the lock if it is still held.
+
+`lease.until` is 0 unless this member holds the lock. `handed_over` means that a release was sent, `released` that the
+DCS has confirmed it, and `unreleased` that the DCS may still carry it out.
+"""
 
 from __future__ import annotations
 

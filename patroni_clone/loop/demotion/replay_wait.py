@@ -95,7 +95,12 @@ class SwitchoverWait:
             state.apply(handover_memory.replay_awaited(None))
 
     def _wait(self, until: float) -> str | None:
-        """Poll until all awaited candidates are ready, or return one that is ready while others lag. Raises Refusal."""
+        """Poll the candidates until the switchover can go ahead. Raises Refusal.
+
+        * If all are ready, return None, so that the election chooses among them.
+        * If only some are ready, give the others `READY_SECONDS`, and then return the name of a ready one.
+        * If none is ready, publish the one with the smallest backlog. Refuse at `until`, or once an obstacle has lasted
+          for `_GRACE_SECONDS`."""
         began = unobstructed_at = self._now()
         for poll in _polls(self._state):
             self._raise_if_cancelled()
@@ -103,7 +108,7 @@ class SwitchoverWait:
             if poll.ready and not poll.lagging:
                 return None
             if poll.ready:
-                if obs.now >= began + READY_SECONDS:  # The others have had the time to show that they are ready too.
+                if obs.now >= began + READY_SECONDS:
                     return poll.ready[0].name
             elif obstacle := handover_readiness.obstacle(obs):
                 if obs.now >= unobstructed_at + _GRACE_SECONDS:
@@ -120,7 +125,7 @@ class SwitchoverWait:
                     )
                 if now >= self._began + READY_SECONDS:
                     self._publish(ReplayWait(best.name, backlog, now >= self._began + _LONG_SECONDS))
-        self._raise_if_failed()
+        self._raise_if_failed()  # The polls have ended, because the primary cannot write or does not answer.
         self._raise_if_cancelled()
         return None
 

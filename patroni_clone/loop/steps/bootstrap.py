@@ -1,4 +1,12 @@
-"""The steps that begin, finish or abandon the creation of a cluster."""
+"""The steps that begin, finish or abandon the creation of a cluster.
+
+1. `WinInitialize` creates an empty `/initialize`, which entitles this member to create the cluster. Before that,
+   `initialize_key_wanted` writes a note beside the data directory, which `obs.server.unfinished` shows to a later
+   daemon.
+2. When the new server runs, `FinishBootstrap` takes the lock and writes the system identifier to the key. If that write
+   fails, `WriteInitialize` repeats it in a later cycle.
+3. `initialize_key_settled` removes the note, once no empty key of this member can be left.
+"""
 
 from __future__ import annotations
 
