@@ -1,8 +1,10 @@
 """Chooses how the daemon interprets DCS settings that Patroni and releases up to 1.4 interpret differently.
 
-Such an interpretation is called a *reading*. The one under which the cluster exists in the DCS is chosen. It is saved
-beside the data directory, for a later start at which the DCS is empty.
-"""
+For example, with `host: db1:2379` and `port: 2380`, Patroni connects to port 2380 and release 1.4 to port 2379. Such an
+interpretation is called a *reading*, and is either `PATRONI` or `EARLIER`. `config.dcs_readings` lists the cases.
+
+At the start, `find_reading` tries both readings and returns the one under which the cluster exists in the DCS. The
+daemon saves it in a *note*, a small file beside the data directory, for a later start at which the DCS is empty."""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ logger = logging.getLogger(__name__)
 
 def choose(config: Config) -> bool:
     """Make `config` use the cluster's reading. Return False if it has only one. Raises DcsError or DcsConfigError."""
-    if as_patroni_reads(config.local) == config.local:
+    if as_patroni_reads(config.local) == config.local:  # Both programs read these settings alike.
         save(config)
         return False
     last = _last_reading(str(config.effective["postgresql"]["data_dir"]))
@@ -58,5 +60,6 @@ def _last_reading(data_dir: str) -> Reading | None:
     if note.exists():
         return next((reading for reading in (PATRONI, EARLIER) if reading == note.read()), None)
     if any(Note(data_dir, name).exists() for name in (note_names.MEMBERS, note_names.ELECTION)):
-        return EARLIER
+        return EARLIER  # Only patroni_clone writes these notes. Without a noted reading, it counts as release 1.4.
+    # The cache file without any note shows that Patroni has managed the data.
     return PATRONI if os.path.exists(os.path.join(data_dir, CACHE)) else None

@@ -1,7 +1,11 @@
-"""Distinguishes a member whose `scope` was changed from a copy of its data on another machine.
+"""Remembers the `scope` in which this member last ran, to prevent a second primary after `scope` is changed.
 
-Both have the original's notes, but only the member still has the original's REST API address.
-"""
+Under a new `scope`, the daemon finds an empty DCS. Before it promotes its server, it asks the members that it knew
+earlier whether one of them is a primary (`rules.failover.unlisted_primary`). They still report the former scope, so the
+daemon counts their answers only because `LastScope.at_start` names that scope.
+
+A copy of the data on another machine, however, is meant to be promoted under its new `scope`. It has the original's
+note too, but another REST API address. The note therefore applies only at the address that wrote it."""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ class LastScope:
     """The note `<data_dir>.scope`, which has the member's address and `scope` when its cluster last had a leader."""
 
     def __init__(self, data_dir: str, api_url: str) -> None:
-        self._saved = data_dir, Note(data_dir, note_names.SCOPE).read() or ""
+        self._saved = data_dir, Note(data_dir, note_names.SCOPE).read() or ""  # The note is "<api_url>\n<scope>".
         address, _, scope = self._saved[1].partition("\n")
         # The note outlives the data directory. A base backup, which may have replaced it, lacks this file.
         has_run = os.path.exists(os.path.join(data_dir, "postmaster.opts"))

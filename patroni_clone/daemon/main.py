@@ -97,7 +97,7 @@ class Daemon:
     _recorder: Recorder
     _rest: RestApi
     _watchdog: Watchdog
-    _guard: GuardianClient
+    _guardian: GuardianClient
 
     def __init__(self, config: Config, logs: Logs, notifier: Notifier, scripts: Mapping[str, str]) -> None:
         """`scripts` holds the environment variables that only the user's scripts get."""
@@ -110,14 +110,13 @@ class Daemon:
         self._reload_failed = False
         self._reload_listener = ReloadListener()
         self._daemon_remarks = Remarks()
-        self._claims: list[Claim] = []
-        """The claims on all data directories used since the start. A path with `{version}` changes in an upgrade."""
+        self._claims: list[Claim] = []  # It has each data directory used so far, because an upgrade may switch.
 
     def run(self) -> int:
         """Start the parts, run the loop until the daemon is stopped, and return the exit code.
 
         A `Claim` reserves the data directory. Unless another daemon holds it, the `StartupGuard` supervises a running
-        server until the DCS responds. `_guard` is something else: the client of the guardian process."""
+        server until the DCS responds. If another daemon uses this member's name, this one exits or waits."""
         self._stop_alarm = EventAlarm()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_stop_signal)
@@ -270,8 +269,8 @@ class Daemon:
             *directory, lambda: self._server.runtime.disk_silent(), scope, self._dcs.report_decision
         )
         program = os.path.basename(settings.program("postgres"))
-        self._guard = GuardianClient(settings.data_dir, program, self._guardian_killed)
-        self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guard)
+        self._guardian = GuardianClient(settings.data_dir, program, self._guardian_killed)
+        self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guardian)
         wake = partial(self._notify_loop, HaLoop.wake)
         self._health_checker = HealthChecker(self._server.runtime, self._watchdog.execute, wake, self._watchdog.ready)
         self._last_scope = LastScope(settings.data_dir, self._api_url)
@@ -361,7 +360,7 @@ class Daemon:
         """Move the claim, the guardian and the known peers to the data directory of another major version."""
         data_dir = str(self._config.effective["postgresql"]["data_dir"])
         self._claims.append(Claim(data_dir))
-        self._guard.move_to(data_dir)
+        self._guardian.move_to(data_dir)
         dcs_reading.save(self._config)
         self._known_peers.move_to(Note(data_dir, note_names.MEMBERS))
 
@@ -421,8 +420,8 @@ class Daemon:
             self._health_checker.close()
             for feature in self._features:
                 feature.loop.close()
-            self._guard.prepare(False)  # A guardian that is still armed keeps running.
-            self._guard.drop_killer()
+            self._guardian.prepare(False)  # A guardian that is still armed keeps running.
+            self._guardian.drop_killer()
             helper_processes.wait_for_children()
 
     def _run_loop(self) -> int:

@@ -1,10 +1,14 @@
 """Keeps a starting daemon from using the name of a running one, as on a clone of a member's machine.
 
-The leader lock belongs to a name, so two such daemons would both run a primary. An unreachable REST API does not prove
-that the daemon which wrote the member key has exited. Nor can the new daemon just wait for that key to expire, because
-a crashed primary would lose its lock, and with it the commits that no standby has. The new daemon therefore marks the
-key. That wakes a running daemon, whose cycle overwrites the mark.
-"""
+The leader lock belongs to a name, so two such daemons would both run a primary. A starting daemon often finds a member
+key with its own name in the DCS, and must find out whether the daemon that wrote it still runs:
+
+1. `refuse_second_daemon` ends the start if a REST API answers at the address in that key.
+2. An unreachable REST API proves nothing, so `is_in_use` adds the field `name_check`, the *mark*, to the key. That
+   change wakes a running daemon, whose cycle writes the key again without the mark. If the mark stays, the start
+   continues. Simply waiting for the key to expire would cost a crashed primary its lock, and with it the commits that
+   no standby has.
+3. If the name is in use, `wait_without_limit` waits until the member key and the leader lock of that name are gone."""
 
 from __future__ import annotations
 
@@ -40,7 +44,9 @@ _LIFETIMES = 3  # This is a multiple of ttl. A DCS extends its leases when it el
 
 
 def refuse_second_daemon(view: Cluster, config: Mapping[str, Any], holder: int | None) -> None:
-    """Raise Fatal if the name or the data directory is known to be in use. For `holder`, see `Claim`."""
+    """Raise Fatal if the name or the data directory is known to be in use.
+
+    `holder` is the pid of another daemon that has reserved the data directory, 0 if its pid is unknown, or None."""
     namesake = view.member(config["name"])
     if namesake is not None and name_taken(namesake, config):
         raise Fatal(f"Can't start; there is already a node named '{namesake.name}' running")
@@ -56,6 +62,7 @@ def is_in_use(dcs: Dcs, view: Cluster, config: Mapping[str, Any]) -> bool:
     member = view.member(config["name"])
     if member is None or not may_be_in_use(view, config):
         return False
+    # If the lock has this member's name but the data directory here is empty, the primary may be on another machine.
     empty_leader = view.leader_name == member.name and not controldata.major_version(config["postgresql"]["data_dir"])
     if empty_leader and not (_is_own_address(member, config) or address_reused(member, config)):
         return True  # No commits are here, and a primary that has lost the DCS may still rely on its lock.
@@ -70,7 +77,7 @@ def may_be_in_use(view: Cluster, config: Mapping[str, Any]) -> bool:
     if section_of(config) == "kubernetes":
         return False  # The lock belongs to a pod, and a member key does not expire.
     if _managed_server_runs(config["postgresql"]):
-        return False
+        return False  # The member's server runs here, so the key is from this daemon's predecessor.
     # A host name proves nothing, because the hosts file of a clone resolves it to the clone.
     return not (_has_ip_address(member.api_url) and _is_own_address(member, config))
 
@@ -99,7 +106,7 @@ def _is_still_written(dcs: Dcs, member: Member, timing: Timing) -> bool:
     """Mark the member key, and return True if another daemon writes it in time.
 
     A key that already has the mark is not written again, so a daemon that keeps failing does not keep it alive."""
-    marked = _MARK in member.data
+    marked = _MARK in member.data  # An earlier start may have left the mark.
     deadline = time.monotonic() + (_ANSWER_SECONDS if marked else timing.retry_timeout)
     while True:
         began = time.monotonic()

@@ -1,8 +1,11 @@
 """Keeps a standby from founding a second cluster if its first start after Patroni finds an empty DCS.
 
-`rules.failover.unlisted_primary` asks the members that the daemon remembers, but Patroni leaves no such note. Only
-`primary_conninfo` then leads to the rest of the cluster. The loop would remove that setting, so the check runs earlier.
-"""
+Suppose that the operator replaces Patroni on a standby, and mistypes `namespace`. The daemon then finds no leader and
+would promote the standby, although the primary still runs. Normally `rules.failover.unlisted_primary` prevents that, by
+asking the members that the daemon has saved in its note `<data_dir>.members`. Patroni leaves no such note, so only the
+standby's `primary_conninfo` leads to the rest of the cluster. The loop would remove that setting, so this check runs
+before the loop. If a server with the same system identifier answers there, the daemon waits until the DCS shows a
+leader or lists that server."""
 
 from __future__ import annotations
 
@@ -59,7 +62,7 @@ def wait_for_upstream(config: Config, view: Cluster, read: Callable[[], Cluster]
 def _running_upstream(settings: PgSettings) -> str | None:
     """Return the address in `primary_conninfo` if a server of this cluster runs there. Raises QueryError."""
     if Note(settings.data_dir, note_names.MEMBERS).exists() or recovery.last_scope(settings) != settings.scope:
-        return None
+        return None  # The loop can ask the saved members, or the server last ran under another scope.
     conn = parse_conninfo((recovery.last_written(settings) or {}).get("primary_conninfo", ""))
     if not conn:
         return None

@@ -63,7 +63,7 @@ def test_a_new_version_in_a_directory_of_its_own_keeps_its_guards(tmp_path: Path
     (old / "global" / "pg_control").touch()
     (old / "PG_VERSION").write_text("15\n")
     daemon = begun(load(tmp_path, postgresql(data_dir=str(tmp_path / "{version}" / "main"))))
-    daemon._guard = GuardianClient(str(old))
+    daemon._guardian = GuardianClient(str(old))
     daemon._known_peers = KnownPeers("n1", Note(str(old), "members"), lambda _: {})
     members = Member("n0", {"api_url": "http://n0"}), Member("n1", {"api_url": "http://me"})
     daemon._known_peers.update(Cluster(members=members, leader=Leader("n0")))
