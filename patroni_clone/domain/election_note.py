@@ -1,4 +1,8 @@
-"""What a member keeps on its own disk about the cluster, because the DCS may return with old keys or with none."""
+"""What a member keeps on its own disk about the cluster, because the DCS may return with old keys or with none.
+
+The member updates this *note* while the DCS shows a primary. If the keys are later older than the note, the election
+does not trust `/sync` (`rules.failover.outdated_dcs`). If a new primary lacks the WAL up to `protected`, this member is
+not rewound, because it may have the only copy of those commits (`rules.protected_commits`)."""
 
 from __future__ import annotations
 

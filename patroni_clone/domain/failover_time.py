@@ -1,7 +1,15 @@
 """The presets of `patronictl failover-time`, and the changes of the configuration that lead from one to another.
 
 A preset is called a *choice*, and is named after its failover time in seconds. 10 and 5 are the *short* choices.
-"""
+
+A short choice has three groups of settings:
+
+* The timers, with `fast_failover` and `failsafe_mode`, decide how soon a failed machine is replaced. `fast_failover`
+  permits a `ttl` below Patroni's minimum. `minima(config) is FAST_MINIMA` tests whether it is set.
+* `_FOR_FAULTS` decides how soon a primary is replaced that has crashed or cannot write while its daemon still runs.
+* `_FOR_REPLAY` keeps a standby's slow or blocked replay from prolonging an outage.
+
+A choice overwrites the first group. In the other two (`_OPTIONAL`), it keeps the values that the operator has set."""
 
 from __future__ import annotations
 
@@ -94,10 +102,10 @@ def change_for_faults(config: Mapping[str, Any], seconds: int) -> dict[str, obje
     is_fast, wanted = minima(config) is FAST_MINIMA, dict(config)
     if has_former_crash_failover(config):
         wanted["crash_failover_after"] = _FOR_FAULTS["crash_failover_after"]
-    if not CHOICES[seconds]["fast_failover"]:
+    if not CHOICES[seconds]["fast_failover"]:  # The choice is 30. It also removes `_FOR_CRASHES` if that is unchanged.
         defaults = {**_FOR_FAULTS, **_FOR_CRASHES} if _FOR_CRASHES.items() <= config.items() else _FOR_FAULTS
         wanted = _without_defaults(wanted, defaults) if is_fast else wanted
-    elif not is_fast or lookup(config, "unable_primary.count_switchovers") is None:
+    elif not is_fast or lookup(config, "unable_primary.count_switchovers") is None:  # The values were never added.
         wanted = _with_defaults(wanted, _FOR_FAULTS)
     return {key: wanted.get(key) for key in {**_FOR_FAULTS, **_FOR_CRASHES} if wanted.get(key) != config.get(key)}
 
@@ -131,4 +139,5 @@ def steps(config: Mapping[str, Any], seconds: int, *, for_faults: bool = True) -
     if choice_of(config) == seconds and minima(config) is minima(settings):
         return [optional] if optional else []  # The timers are already those of the choice.
     last = {**settings, **optional}
+    # One step suffices if the intermediate timers are already the wanted ones.
     return [last] if Dynamic(intermediate).timing == new else [intermediate, last]

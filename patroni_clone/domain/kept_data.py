@@ -1,4 +1,8 @@
-"""The values that describe old data which a member keeps beside its data directory."""
+"""The values that describe old data which a member keeps beside its data directory.
+
+When a member must be cloned again, its old data directory may have the only copy of some commits. The daemon then
+renames the directory instead of deleting it. `Disposal` says under which conditions it may be deleted after all, and
+`KeptDirectory` reports it to the operator. `postgresql.directory.kept_copies` does the work."""
 
 from __future__ import annotations
 
@@ -21,10 +25,13 @@ class Disposal(Struct, frozen=True):
     discard: bool = False
     """The operator has asked for its deletion, even if it is protected."""
     shared_wal: tuple[tuple[int, int], ...] = ()
-    """The timelines that the primary has too, each with the position up to which it has them."""
+    """The timelines that the primary has too, each with the position up to which it has them. If the directory
+    cannot be kept, only the WAL segments that the primary lacks are saved."""
     superseded_at: tuple[int, int] | None = None
-    """A timeline and a position, which make the directory an interim copy. Such a copy is always required, and does
-    not count toward the limit. It becomes expendable once the member follows a primary that has passed them."""
+    """A timeline and a position. They are set if a standby is cloned automatically for missing WAL while no other
+    standby streams, so that its old data are the only copy beside the primary's. The clone is refused unless this
+    *interim copy* can be kept, and `keep_data_directories.count` does not apply to it. It becomes expendable once the
+    member follows a primary that has reached this position."""
 
 
 PROTECTED = Disposal()

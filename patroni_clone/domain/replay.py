@@ -58,7 +58,12 @@ def replay_time(backlog: int, rate: int) -> float:
 
 
 class RateMeter:
-    """Measures the rate of a replay over the intervals during which it had WAL left all the time."""
+    """Measures how many bytes of WAL a standby can replay per second.
+
+    A standby that has caught up replays only as fast as the primary writes, which says nothing about its ability. The
+    meter therefore divides the samples into intervals of at least `READY_SECONDS`. An interval sets `rate` if the
+    standby was busy throughout, because it has not yet replayed all that it had received at the interval's start. Any
+    other interval can only raise a rate that is already known."""
 
     def __init__(self) -> None:
         self.rate = 0
@@ -71,7 +76,7 @@ class RateMeter:
         if not waiting and now < since + READY_SECONDS:  # The interval is still too short.
             return
         self._start = (-inf, 0, 0) if waiting else (now, replayed, received)  # This sample begins the next interval.
-        if waiting or not 0 < replayed_before < replayed:
+        if waiting or not 0 < replayed_before < replayed:  # The replay is held, was not sampled, or has not advanced.
             return
         rate = round((replayed - replayed_before) / (now - since))
         if replayed < received_before or 0 < self.rate < rate:  # A replay that was idle at times is at least this fast.

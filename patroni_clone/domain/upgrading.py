@@ -135,7 +135,11 @@ class Upgrade(Struct, frozen=True):
         return self.phase == Phase.CANCELLED and self.stopped > 0 and not self.opened
 
     def wal_waits(self, system_identifier: str) -> bool:
-        """Return True if a server with this identifier must not use the archive yet, because both versions share it."""
+        """Return True if a server with this identifier must neither archive WAL nor restore it yet.
+
+        If both versions use the same archive commands, the archive accepts the WAL of only one, which `archive` names.
+        After an upgrade from 15 to 18, it is "15" until the leader has prepared the archive for 18. The upgraded
+        servers keep their WAL until then. Afterwards the same applies to a server that still has the data of 15."""
         version = self.from_version if self.outdated(system_identifier) else self.version
         return self.archive not in ("", version)
 

@@ -178,20 +178,28 @@ class Status(Struct, frozen=True):
     def shared(self, timeline: int, position: int, begun: int) -> tuple[int, int, int]:
         """Return how much of a standby's WAL belongs to the cluster, as timeline, position and start of that timeline.
 
-        The cluster may have been promoted for a while and then demoted again. A member that was down during the
-        demotion still has the WAL of that period, on a timeline that all others have abandoned. A later leader's
-        timeline is different: it never begins before `last`, because each promotion lowers `last` to the new
-        leader's position."""
-        last = self.followed
-        if last is None:
+        The arguments describe the end of the standby's WAL in the same form. They are returned unchanged, except after
+        this sequence in a standby cluster:
+
+        1. The cluster is promoted for a while, and writes WAL on a timeline of its own.
+        2. It is demoted again, and its members are rewound to the remote server. `followed` records their progress
+           there.
+        3. A member that was down during the demotion returns. Its WAL from step 1 must not count in an election, so its
+           position is cut back to the earliest of that position and the starts of the two timelines.
+
+        The timeline of a later, regular promotion is not mistaken for the abandoned one. It never begins before
+        `followed.position`, because each promotion lowers that value to the new leader's position."""
+        followed = self.followed
+        if followed is None:
             return timeline, position, begun
-        if timeline > last.timeline:  # It has diverged if a member began that timeline before the followed position.
-            diverged = timeline <= (self.announced or 0) and 0 < begun < last.position
+        if timeline > followed.timeline:  # It has diverged if a member began it before the followed position.
+            diverged = timeline <= (self.announced or 0) and 0 < begun < followed.position
         else:  # It has diverged if it has WAL past the start of the followed timeline, but on another one.
-            diverged = 0 < last.begun < position and (timeline < last.timeline or begun not in (0, last.begun))
+            on_another_timeline = timeline < followed.timeline or begun not in (0, followed.begun)
+            diverged = 0 < followed.begun < position and on_another_timeline
         if not diverged or not timeline:
             return timeline, position, begun
-        return last.timeline, min(filter(None, (position, begun, last.begun))), last.begun
+        return followed.timeline, min(filter(None, (position, begun, followed.begun))), followed.begun
 
 
 def parse_status(raw: RawKey) -> tuple[Status, str | None]:
