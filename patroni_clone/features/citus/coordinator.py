@@ -1,9 +1,17 @@
 """Keeps pg_dist_node equal to the DCS, and holds the writes to a worker while its primary changes.
 
-One thread changes the table, so at most one transaction is open, and the HA loop never waits for it. A *hold* is such a
-transaction that stays open. It has changed the row of a worker's primary, so Citus makes the writes to that worker
-wait. The event `before_demote` or `before_promote` begins it (see `events`). It is committed when the group has a
-primary again, and rolled back at its timeout."""
+One thread changes the table, so at most one transaction is open, and the HA loop never waits for it. Normally it
+compares the table with the DCS after each cycle (`_reconcile`). A change of a worker's primary goes as follows:
+
+1. The worker's leader sends the event `before_demote` or `before_promote`, which `receive` queues.
+2. The thread gives the row of that primary a placeholder address, and leaves the transaction open. This is a *hold*,
+   because Citus makes the writes to that worker wait. The event's `cooldown` is the time that running transactions get
+   before Citus terminates them, and its `timeout` limits the hold.
+3. The event `after_promote` arrives, or the DCS shows a running primary again. The row gets that primary's address, and
+   the commit releases the writes. At the timeout, the transaction is rolled back instead.
+
+Just after `before_demote`, the DCS still shows the old primary as running. That must not end the hold, so
+`_Hold.stopping` remembers the event until the stop has happened."""
 
 from __future__ import annotations
 
@@ -55,7 +63,9 @@ class _Hold:
     """The announcement of a stop, for as long as the DCS still shows its sender as a running primary."""
 
     def awaits_stop(self, leader: Member | None) -> bool:
-        """Return True if this leader has announced a stop that may not have happened yet."""
+        """Return True if this leader has announced a stop that may not have happened yet.
+
+        `event.stop` is the ID of that stop. The leader publishes it in the field `STOP_ENDED` once the stop is over."""
         event = self.stopping
         return bool(event and leader and leader.name == event.leader and leader.data.get(STOP_ENDED) != event.stop)
 

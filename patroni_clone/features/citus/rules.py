@@ -1,4 +1,8 @@
-"""Plans the changes that make pg_dist_node agree with the DCS."""
+"""Plans the changes that make pg_dist_node agree with the DCS.
+
+pg_dist_node is Citus's list of servers. Each group should have one `PRIMARY` row, and a `SECONDARY` row for each usable
+standby. `wanted_rows` derives these from the DCS, and `plan` compares them with the table. Citus cannot change a row's
+role, so after a failover the primary's row and the promoted standby's row exchange their addresses."""
 
 from __future__ import annotations
 
@@ -139,9 +143,9 @@ def plan(rows: Sequence[Row], wanted: Mapping[int, Wanted]) -> list[Change]:
         primary = primary_row(rows, group)
         if primary is not None and primary.address != goal.primary:
             moves.append(move_to(rows, primary, goal.primary))
-        elif primary is not None:
+        elif primary is not None:  # The primary's row is right.
             others += _secondary_changes(rows, group, goal, taken)
-        elif goal.primary not in taken:
+        elif goal.primary not in taken:  # The group has no primary row yet.
             others.append(Add(group, PRIMARY, goal.primary))
     in_sync = all(row.synced for row in rows)
     return moves + [change for change in others if in_sync or isinstance(change, Move)]

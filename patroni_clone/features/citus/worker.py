@@ -1,9 +1,15 @@
-"""Reports each change of a worker's primary to the coordinator.
+"""Reports each change of a worker's primary to the coordinator, so that writes wait during the change and do not fail.
 
-One thread sends the events, so they arrive in order. None is repeated, and a promotion never waits for one, because the
-coordinator also learns of every change from the DCS. In a planned stop, the hand-over calls `_prepare` and then
-`_before_stop`, which waits until the coordinator holds the writes. `after_promote` releases them, so it is also sent
-after an aborted stop."""
+The hand-over and the promotion call `Worker.hooks`. In a switchover, the sequence is:
+
+1. On the old primary, `_prepare` saves the hand-over's `Plan`. `_before_stop` sends the event `before_demote`, and
+   waits until the coordinator *holds* the writes to this group, which means that it makes them wait.
+2. The new leader sends `before_promote`. In an automatic failover, the hold begins only with this event.
+3. When its server runs as the primary, it sends `after_promote`, and the coordinator releases the writes.
+
+`after_promote` is also sent after an aborted stop, and when the daemon first finds its server to be the primary. One
+thread sends the events, so they arrive in order. None is repeated, and a promotion never waits for one, because the
+coordinator also learns of every change from the DCS."""
 
 from __future__ import annotations
 
@@ -43,7 +49,8 @@ class Worker:
         self._plan: Plan | None = None
         self._awaits_hold = False
         self._stop_id = self._ended_stop_id = ""
-        """The IDs of the last announced stop, and of the last one that is over. See `STOP_ENDED`."""
+        """The IDs of the last announced stop, and of the last one that is over. The member key has the second, so
+        the coordinator can tell a primary that has restarted from one that has not stopped yet."""
         self.hooks = Hooks(
             prepare=self._prepare,
             before_stop=self._before_stop,
@@ -53,14 +60,16 @@ class Worker:
         )
 
     def member_fields(self) -> dict[str, object]:
+        """Return the fields for the member key: whether the stop waits for a hold, and the last stop that is over."""
         fields = {PREPARING: self._awaits_hold, STOP_ENDED: self._ended_stop_id}
         return {name: value for name, value in fields.items() if value}
 
     def _prepare(self, plan: Plan) -> bool:
         self._plan = plan
         request = candidates.requested(self._context.state.view)
+        # A request without a leader is a manual failover. This primary may be healthy, but may delay it only briefly.
         if not plan.planned and plan.name == SWITCHOVER.name and request and not request.leader:
-            self._hold_writes(plan, _SHORT_SECONDS)  # a manual failover, although this primary may be healthy
+            self._hold_writes(plan, _SHORT_SECONDS)
         return plan.planned  # If this is False, the hand-over skips `_before_stop`.
 
     def _before_stop(self, name: str) -> None:
