@@ -39,6 +39,13 @@ def refuse_unsafe_change(
     Set `replaced` if `after` is a whole new configuration rather than an edit of `before`. With `force`, such a
     replacement may promote a standby cluster, which is how the operators of Crunchy Data and Percona do that. With
     `skip_checks`, every reason is only printed as a warning.
+
+    Each check in `config_changes` returns a message or ''. The first message is the refusal. The cases are:
+
+    * `own_source`: the new `standby_cluster` names one of the cluster's own members as the remote server.
+    * `lost_standby`: a replacement omits `standby_cluster`, which would promote the cluster.
+    * The change ends a pause, but the leader cannot use its required watchdog, or a primary without the leader lock
+      has other data or an older timeline than the cluster, and would be stopped or demoted.
     """
     refusal = config_changes.own_source(cluster, before, after)
     if replaced:
@@ -46,7 +53,7 @@ def refuse_unsafe_change(
             refusal = refusal or config_changes.lost_standby(before, after)
         elif promotion := config_changes.lost_standby(before, after):
             click.echo(f"Warning: --force overrides this check: {with_group(promotion, dcs.group)}", err=True)
-        if remark := config_changes.lost_pause(before, after):
+        if remark := config_changes.lost_pause(before, after):  # A replacement omits `pause`.
             click.echo(f"Warning: {remark}", err=True)
     if config_changes.ends_pause(before, after):
         leader = config_changes.remaining_primary(cluster, after)

@@ -18,7 +18,10 @@ logger = logging.getLogger(__name__)
 
 
 def set_pause(session: Session, name: str | None, group: int | None, *, paused: bool, wait: bool) -> None:
-    """Turn maintenance mode on or off, through the first member that responds."""
+    """Turn maintenance mode on or off, through the first member that responds.
+
+    A paused primary keeps accepting writes without the leader lock. If the last leader misses a resume because it
+    cannot reach the DCS, another member may be promoted beside it. The user is warned if that is possible."""
     dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
     if is_paused(cluster) == paused:
@@ -26,21 +29,21 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
     if not paused:  # A resume must not leave the cluster with two primaries, or with none.
         refuse_unsafe_change(dcs, cluster, {"pause": True}, {})
     action = "pause" if paused else "resume"
-    leader_missed = cluster.unlocked and not _last_leader_is_down(cluster)
+    leader_may_miss_it = cluster.unlocked and not _last_leader_is_down(cluster)
     for member in leader_first(cluster):
         try:
             change = {"pause": True if paused else None}
             answer = session.request(member, "PATCH", "/config", change, loop_seconds(cluster))
         except ApiError as error:
             logger.warning("Member %s is not accessible: %s", member.name, error)
-            leader_missed = leader_missed or member.name == cluster.leader_name
+            leader_may_miss_it = leader_may_miss_it or member.name == cluster.leader_name
             continue
         if answer.status != 200:
             click.echo(f"Failed: {action} cluster management status code={answer.status}, ({answer.text})")
             explain_denial(member, answer)
         elif not wait or _wait_for_members(dcs, cluster, paused):
             click.echo(f"Success: cluster management is {'paused' if paused else 'resumed'}")
-        if leader_missed and not paused:
+        if leader_may_miss_it and not paused:
             logger.warning(
                 "The last leader did not receive the request. If it is still running as a primary and cannot reach "
                 "the DCS, it stays paused. To avoid split brain in that case, stop its PostgreSQL server now, or pause "
@@ -51,7 +54,9 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
 
 
 def _last_leader_is_down(cluster: Cluster) -> bool:
-    """Return True if each member that may have been the last leader reports that it runs no primary."""
+    """Return True if each member that may have been the last leader reports that it runs no primary.
+
+    The lock is free, so the candidates are those that `/sync`, `/status` and `/history` name, and any primary."""
     rows = cluster.history.rows if cluster.history else ()  # The fifth field of a row names the new leader.
     named = (cluster.sync.leader, cluster.status.announced_by, *(rows[-1][4:5] if rows else ()))
     members = [cluster.member(str(name)) for name in named if name]

@@ -34,22 +34,27 @@ def warn_if_unsupported(dcs: ClusterConnection, cluster: Cluster) -> None:
 
 @contextmanager
 def showing_wait(dcs: ClusterConnection, seen: threading.Event) -> Iterator[None]:
-    """Print the leader's wait for replay during the block, and set `seen` as soon as the leader has published one."""
+    """Print the progress of a switchover during the block, in which the caller waits for the leader's response.
+
+    The leader may delay its stop until the candidate has replayed its backlog of WAL. It publishes that wait in its
+    member key, which a thread polls here. `seen` is set as soon as the wait appears, and tells the caller that the
+    leader has received the request. If another member becomes the leader while the response is still missing, the user
+    is advised to press Ctrl-C."""
     finished = threading.Event()
 
     def show() -> None:
-        progress, waiter = Progress(lambda line: click.echo(line, err=True)), ""
+        progress, old_leader = Progress(lambda line: click.echo(line, err=True)), ""
         while not finished.wait(_POLL_SECONDS):
             with suppress(click.ClickException):
                 leader = dcs.read().leader_member
-                if waiter and leader and leader.name != waiter and not finished.wait(_LINE_SECONDS):
-                    text = f"{leader.name} is the leader now, and {waiter} has not responded. Press Ctrl-C, and run"
+                if old_leader and leader and leader.name != old_leader and not finished.wait(_LINE_SECONDS):
+                    text = f"{leader.name} is the leader now, and {old_leader} has not responded. Press Ctrl-C, and run"
                     dcs.advise(f"{text}: patronictl status {shlex.quote(dcs.name)}")
                     return
                 if leader is None or (wait := published_wait(leader.data)) is None:
                     continue
                 seen.set()
-                waiter = leader.name
+                old_leader = leader.name
                 if wait.member and not finished.is_set():
                     text = f"Waiting for {wait.member} to replay {format_size(wait.backlog)} of WAL"
                     progress.report(f"{text}. {leader.name} is still the primary", repeat_after=_LINE_SECONDS)

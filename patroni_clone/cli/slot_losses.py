@@ -1,4 +1,7 @@
-"""Names the replication slots that a change of the dynamic configuration drops or may invalidate."""
+"""Names the replication slots that a change of the dynamic configuration drops or may invalidate.
+
+`edit-config`, `demote-cluster` and `promote-cluster` print these sentences as warnings before they ask for
+confirmation. A *permanent* slot is one that the section `slots` defines."""
 
 from __future__ import annotations
 
@@ -45,10 +48,10 @@ def _defined_slots(settings: Dynamic) -> dict[str, SlotInfo | None]:
         entry = value if isinstance(value, Mapping) else {}
         kind, database, plugin = kind_of_slot(entry), entry.get("database"), entry.get("plugin")
         if entry.get("cluster_type") == ("primary" if standby else "standby") or (standby and kind == "logical"):
-            continue
+            continue  # The entry is for the other kind of cluster, or is a logical slot in a standby cluster.
         if kind == "logical" and database and plugin:
             found[name] = SlotInfo(name, kind, database=database, plugin=plugin)
-        else:
+        else:  # A physical slot is defined by a mapping or by an empty value.
             found[name] = SlotInfo(name, kind) if kind == "physical" and (entry or not value) else None
     return found
 
@@ -56,15 +59,16 @@ def _defined_slots(settings: Dynamic) -> dict[str, SlotInfo | None]:
 def _permanent_slot_losses(old: Dynamic, new: Dynamic, exempt: set[str]) -> Iterator[str]:
     """Yield the losses among the permanent slots.
 
+    `exempt` names the members' own slots and PostgreSQL's failover slots, which the primary keeps without an entry.
     The sentences are conditional, because an existing slot may differ from its old entry and match the new one."""
     wanted = _defined_slots(new)
     for name, old_slot in _defined_slots(old).items():
         if name in exempt:
             continue
-        if name not in wanted:
+        if name not in wanted:  # The entry is removed. The slot survives only if `ignore_slots` matches it.
             if not (old_slot and ignored(old_slot, new.ignore_slots)):
                 yield f"slots.{name}: the daemon drops replication slot {name} if it has ever managed it, and {_LOST}"
-        elif (slot := wanted[name]) and slot != old_slot:
+        elif (slot := wanted[name]) and slot != old_slot:  # The entry defines another slot now.
             what = f"uses {slot.plugin} in the database {slot.database}" if slot.plugin else "is physical"
             yield f"slots.{name}: unless replication slot {name} already {what}, the daemon replaces it, and {_LOST}"
 
@@ -76,5 +80,6 @@ def _lower_limits(before: Mapping[str, Any], after: Mapping[str, Any], defaults:
 
 
 def _for_role(settings: Mapping[str, Any], defaults: Mapping[str, Any], role: str) -> dict[str, Any]:
+    """Return a configuration with the parameters that apply in a role, from the lowest layer to the highest."""
     layers = (defaults, *(mapping_at(settings, f"postgresql.parameters{each}") for each in ("", f"_{role}")))
     return {"postgresql": {"parameters": {str(name).lower(): each[name] for each in layers for name in each}}}

@@ -1,4 +1,13 @@
-"""`status`, which prints the overall state of a cluster. It also works while the DCS is unreachable."""
+"""`status`, which prints the overall state of a cluster. It also works while the DCS is unreachable.
+
+The command collects `Evidence`, which consists of the keys in the DCS and each member's response (`facts`). `overview`
+derives the state and the problems from that, and `as_text` formats them.
+
+1. It reads the DCS with a short timeout, and then asks the members that the DCS lists.
+2. If the DCS does not answer, it asks the members that this machine remembers. If they confirm the outage, the report
+   is made from their responses alone. Otherwise the DCS may only be slow, and gets a second attempt with the usual
+   timeout.
+3. While the members are still running checks that may change the result, it asks again for a few seconds."""
 
 from __future__ import annotations
 
@@ -85,7 +94,6 @@ def _overview(session: Session, name: str | None, group: int | None) -> Overview
     """Read the DCS and ask the members. Raises ClickException if neither the DCS nor any member responds.
 
     The result covers all groups of a Citus cluster, unless `group` selects one or the DCS is unreachable.
-    The first attempt waits only briefly for the DCS. A second follows unless the members confirm that the DCS is down.
     """
     with closing(session.with_timing(_FIRST_ATTEMPT)) as impatient, suppress(DcsUnreachable):
         return _attempt(impatient, name, group, final=False)
@@ -133,9 +141,11 @@ def ask_members(session: Session, groups: list[Evidence], read: Callable[[], lis
 
 
 def _seconds_to_wait(groups: Sequence[Evidence]) -> float:
-    """Return how long to wait for probes that the members are still running or repeating.
+    """Return how long to keep asking the members, counted from the first request.
 
-    The wait is shorter if a fault is already known, and there is none if a member is down."""
+    A member lists in `inspection.repeating` the checks for which it expects a newer result within seconds. The wait is
+    longest if that result may decide whether the cluster is healthy. It is shorter if a fault is already known, and
+    there is none if a member is down."""
     report, facts = combined([overview(each) for each in groups]), [one for each in groups for one in each.facts]
     repeating = any(each.inspection.repeating for each in facts)
     if report.state is State.UNKNOWN or (report.state is State.HEALTHY and repeating):

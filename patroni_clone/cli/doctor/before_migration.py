@@ -1,4 +1,8 @@
-"""Runs the checks that a daemon would make of itself, for a cluster that still runs Patroni. It changes nothing."""
+"""Predicts the warnings that a cluster which still runs Patroni would show after a migration. It changes nothing.
+
+A daemon of patroni_clone checks its own server, certificates and programs, and `patronictl status` calls the cluster
+degraded if such a check fails. Patroni makes no such checks, so `features.migration` runs them from here in advance.
+All servers are queried by SQL, but files can be checked only for the member on this machine."""
 
 from __future__ import annotations
 
@@ -44,6 +48,7 @@ def degrading_findings(
 
 
 def _of_this_member(config: Mapping[str, Any], cluster: Cluster, name: str) -> Iterator[CheckResult]:
+    """Check the certificates, the settings for pg_rewind, the programs and the `pre_promote` script of this member."""
     found = member.examine_certificates(config, cluster.member(name))
     yield from threats.expiring(name, found.certificates, time.time(), lifetimes=found.certificate_lifetimes)
     shared = dynamic(cluster)
@@ -56,7 +61,7 @@ def _of_this_member(config: Mapping[str, Any], cluster: Cluster, name: str) -> I
     if settings.use_pg_rewind:
         yield from servers.rewind_socket(name, settings.parameters)
     if MARK in settings.bin_dir or not _sees_the_daemons_files(settings):
-        return
+        return  # `bin_dir` still contains `{version}`, or this OS user may not see the daemon's programs.
     yield from (replace(result, member=name) for result in programs.examine(settings, absolute_only=True))
     if (script := settings.pre_promote or "").startswith("/") and (probe := promotion.pre_promote(script)).failed:
         failure = failed_probes.FAILURES[Need.PRE_PROMOTE](name)
@@ -64,6 +69,7 @@ def _of_this_member(config: Mapping[str, Any], cluster: Cluster, name: str) -> I
 
 
 def _sees_the_daemons_files(settings: PgSettings) -> bool:
+    """Return True if this process runs as root or as the owner of the data directory."""
     with suppress(OSError, ValueError):
         return os.geteuid() in (0, os.stat(settings.data_dir).st_uid)
     return False

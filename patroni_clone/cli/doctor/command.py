@@ -1,4 +1,13 @@
-"""Runs all checks of `patronictl doctor`, and prints the results."""
+"""Runs all checks of `patronictl doctor`, and prints the results.
+
+The results come from three sources:
+
+1. `machine.examine` checks this machine, which works even without the DCS (`of_machine`).
+2. The code of `patronictl status` supplies the overall state and what the members report about themselves
+   (`of_status`).
+3. `_own_checks` queries the DCS, the REST APIs and the servers from this machine (`of_doctor`).
+
+A problem that several sources find is shown once, in the words of `status`."""
 
 from __future__ import annotations
 
@@ -99,6 +108,7 @@ def _examine_cluster(
     remarks = {(f.name, text) for f in evidence.facts for text in f.remarks}  # `status` already reports these.
     of_doctor = (result for result in _own_checks(session, dcs, cluster) if (result.member, result.text) not in remarks)
     added = root_causes.not_among([*of_machine, *of_doctor], of_status)
+    # `not_among` has removed the duplicates, and `fitted` makes each other result name its member's log and unit.
     results = [*of_status, *(fitted(each, evidence.facts, cluster.leader_name, pods=evidence.pods) for each in added)]
     results += unlogged.hints(cluster, evidence.facts)
     unaccepted = [
