@@ -65,12 +65,18 @@ def _is_misplaced_protection(finding: Finding, local: Mapping[str, Any], initial
 class Config:
     """The configuration in use. Any thread may read it, but only the HA loop's thread may change it.
 
-    `local` holds what the files and the environment set, and `dynamic` is the dynamic configuration as it was written.
-    `effective` is the two merged. It has the keys `scope`, `name`, `namespace`, `ttl`, `loop_wait`, `retry_timeout`,
-    `restapi`, `ctl`, `tags`, `watchdog`, `log`, `bootstrap`, `postgresql`, and the section of the DCS. Treat all three
-    as read-only; a change replaces them.
+    It is built in stages, which are read-only because a change replaces them:
 
-    The daemon calls `load`, then `start_dynamic`, and afterwards `set_dynamic` or `reload_local` for each change."""
+    1. `_written` is what the files and the environment set, with the secrets read and without invalid values.
+    2. `local` is the same with `{version}` replaced by the major version of PostgreSQL.
+    3. `dynamic` is the dynamic configuration as it was written, and `_usable_dynamic` lacks its unusable values.
+    4. `effective` is `local` merged over `_usable_dynamic`. It has the keys `scope`, `name`, `namespace`, `ttl`,
+       `loop_wait`, `retry_timeout`, `restapi`, `ctl`, `tags`, `watchdog`, `log`, `bootstrap`, `postgresql`, and the
+       section of the DCS.
+
+    The daemon calls `load`, then `start_dynamic`, and afterwards `set_dynamic` or `reload_local` for each change. A
+    reload keeps the previous value of a setting if the new one is invalid, needs a restart of the daemon, or looks like
+    a mistake that would cause a *loss*. That is an effect which cannot be undone; see `losses`."""
 
     def __init__(self, source: Source, local: Mapping[str, Any], *, lenient: bool = False) -> None:
         """Raises ConfigError if `{version}` matches two data directories, unless `lenient` is set.
@@ -213,7 +219,9 @@ class Config:
         to follow another.
         """
         origin = self._choose_dynamic(stored, new_cluster=new_cluster, cached=cached)
-        if read := self._read:  # A mistake in the file must not end a standby's apply delay at a restart either.
+        # A mistake in the file must not end a standby's `recovery_min_apply_delay` at a restart either. A new daemon
+        # has no previous configuration to compare with, so it takes the delay from the server's own files.
+        if read := self._read:
             former = losses.with_written_delay(self._written, mapping_at(self.local, "postgresql"))
             self._written, refusals = self._without_mistakes(self._written, former, read)
             if refusals:

@@ -130,7 +130,7 @@ def _consul_variables(section: Mapping[str, Any]) -> Iterator[Ambiguity]:
     scheme, _, host = ("" if any(map(section.get, ("url", "host", "port"))) else address.rstrip("/")).rpartition("://")
     if _WITH_PORT.fullmatch(host) and host != "127.0.0.1:8500":
         yield supply("ADDR", "host", host)
-    if ssl and not (section.get("url") or section.get("scheme")):
+    if ssl and not (section.get("url") or section.get("scheme")):  # CONSUL_HTTP_SSL overrides the scheme of ADDR.
         if ssl.lower() == "true":
             yield supply("SSL", "scheme", "https")
     elif scheme in ("http", "https") and scheme != (section.get("scheme") or "http"):

@@ -1,4 +1,9 @@
-"""Parses a YAML configuration file. Records the position of each key, and preserves strings that YAML would convert."""
+"""Parses a YAML configuration file. Records the position of each key, and preserves strings that YAML would convert.
+
+PyYAML first parses the text into nodes, and gives each scalar a *tag* with the type that it guesses, so that `0123`
+would become the octal number 83. Before PyYAML constructs the values, `_Reader` visits all nodes and changes that tag
+to `str` wherever a string is meant. An alias (`*name`) is the same node at a second path, so the reader remembers its
+decisions by `id(node)`, and limits how much the aliases may repeat."""
 
 from __future__ import annotations
 
@@ -363,7 +368,7 @@ class _Reader:
             return
         key, name = self._key(path), path.rpartition(".")[2]
         is_identity = key.secret or name in _IDENTITIES if key is not None else _is_tag(path) and kind in _NUMBERS
-        if is_identity and not self._has_no_dependents(path):
+        if is_identity and not self._has_no_dependents(path):  # A running cluster may already use the converted value.
             converted = str(yaml.load(node.value, _LOADER))
             if converted != node.value:
                 self._stay_converted.add(id(node))
@@ -371,7 +376,7 @@ class _Reader:
                 self._result.retyped[path] = Retyped(path, self._location(node), node.value, converted)
         if id(node) in self._stay_converted:
             return
-        if key is not None:
+        if key is not None:  # The table of keys says whether the value is a string.
             is_string_meant = key.kind == "text" and not key.choices
             if kind == "bool":  # For other keys, a value such as `certfile: no` means "none".
                 is_string_meant = key.secret or name in _NAMES

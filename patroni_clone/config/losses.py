@@ -1,8 +1,13 @@
 """Names the irreversible effects of a change of the configuration, and finds the mistakes that would cause one.
 
-The functions compare two configurations that have the layout of the dynamic one. Their messages are published, so
-they quote no command.
-"""
+For example, a standby with `recovery_min_apply_delay: 8h` replays eight hours of WAL at once if that setting
+disappears, and restoring the setting does not bring the old state back. The module has two parts:
+
+* `losses` compares two configurations that have the layout of the dynamic one, and lists such effects as warnings.
+* For each of them, a reload asks `mistake` whether the member's file shows an accident, such as a misspelled key, a
+  duplicate section, or `8` for `8h`. If so, `with_previous` restores the former value.
+
+The messages are published, so they quote no command."""
 
 from __future__ import annotations
 
@@ -226,6 +231,7 @@ def mistake(path: str, read: LocalConfig, before: Settings) -> str:
     if twice := next((each for each, _, _ in read.file.duplicates if path.startswith(f"{each}.")), ""):
         return f"{twice} is set twice. Merge the two sections"
     for each in in_file:
+        # The same name in a section such as `parameters_replica` is not misplaced.
         for_role = path.startswith(_PARAMETERS) and each.startswith(f"{_PARAMETERS}_")
         if not for_role and _resembles(each.rpartition(".")[2], path.rpartition(".")[2]):
             return f"{each} has no effect. Did you mean {path}?"

@@ -1,4 +1,8 @@
-"""How Patroni interprets values that the table of keys calls invalid, and where the daemon differs."""
+"""How Patroni interprets values that the table of keys calls invalid, and where the daemon differs.
+
+Patroni reads any non-empty string in some Boolean keys as true. The daemon does the same for `nofailover: y`, which is
+that value's `meaning`. It does not for `nofailover: n` or a placeholder such as `${FLAG}`. `departures` warns of such
+values, because a member behaves differently with them after a migration."""
 
 from __future__ import annotations
 
@@ -45,6 +49,7 @@ def with_meanings(data: Mapping[str, Any], table: Mapping[str, Key]) -> dict[str
 
 
 def _is_negative(value: object) -> bool:
+    """Return True if the value is empty, or resembles a word that means "no"."""
     word = str(value or "no").strip().lower()[:100]
     return not word or similar(word, _NEGATIVE, 0.75) is not None
 

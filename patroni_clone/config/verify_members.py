@@ -1,8 +1,12 @@
-"""Chooses the default of `ctl.verify_members`.
+"""Chooses the default of `ctl.verify_members`, which makes the daemon verify the other members' TLS certificates.
 
-It is true only for a file that Patroni's daemon cannot have used: one from `patronictl setup` or the Helm chart, or
-one that only patronictl reads.
-"""
+With that setting, an invalid certificate prevents switchovers, so a file that was written for Patroni's daemon must not
+get it by default. The default is true only for a file that Patroni's daemon cannot have used:
+
+* A file from `patronictl setup` has `bootstrap.founding_members`. An older one is recognized by its layout, with the CA
+  in a subdirectory of DIR, and the REST API's password in DIR/secrets/restapi.
+* A file from the Helm chart reads that password from `_CHART_PASSWORD`.
+* A file that only patronictl reads has `ctl.cacert`, but no section `restapi`."""
 
 from __future__ import annotations
 
@@ -16,10 +20,7 @@ _CHART_PASSWORD = "/etc/patroni-passwords/restapi"
 
 
 def with_verification_default(local: Mapping[str, Any], written: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `local` with the default. `written` is the same configuration before its password files were read.
-
-    An old file from `patronictl setup` has no `founding_members`, so the location of its password identifies it.
-    """
+    """Return `local` with the default. `written` is the same configuration before its password files were read."""
     ctl, password_file = mapping_at(local, "ctl"), lookup(written, "restapi.authentication.password_file")
     setup_password = str(Path(str(ctl.get("cacert"))).parent.parent / "secrets" / "restapi")
     generated = password_file in (setup_password, _CHART_PASSWORD) or lookup(written, "bootstrap.founding_members")

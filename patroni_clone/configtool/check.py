@@ -86,7 +86,9 @@ def findings(read: LocalConfig, *, ports: bool = True, other_machine: bool = Fal
 def _effect_on_delay(read: LocalConfig) -> str:
     """Return how the configuration shortens the delay of this machine's standby, or ''.
 
-    This is no finding, because a deliberate change must pass `--strict`."""
+    It compares `recovery_min_apply_delay` in the server's own files with the value that the daemon would now derive
+    from this configuration and the cached dynamic one. The result is only a note and no finding, because a deliberate
+    change must pass `--strict`."""
     local = with_current_keys(read.merged)
     if local_errors(local):
         return ""

@@ -1,4 +1,8 @@
-"""Decides which findings fail `--validate-config` without `--strict`. Installers depend on that exit code."""
+"""Decides which findings fail `--validate-config` without `--strict`. Installers depend on that exit code.
+
+A file that passes Patroni's validation should therefore pass here too. An error stays an error only if its path matches
+`_CHECKED_BY_PATRONI` and its check is not `advisory` (one that Patroni lacks), or if the daemon would refuse the
+`whole` file. For any other finding, `strict=False` and `tolerated=True` make `Finding.level` a warning."""
 
 from __future__ import annotations
 
@@ -11,6 +15,7 @@ from msgspec.structs import replace
 from ..config.checks.fatal import local_errors
 from ..config.finding import Finding
 
+# These patterns match dotted paths. `_SERVER` lists keys of `postgresql`, and `_DYNAMIC` keys of `bootstrap.dcs`.
 _SERVER = "pg_hba|pg_ident|pg_hosts|pg_ctl_timeout|use_pg_rewind"
 _DYNAMIC = (
     "ttl|loop_wait|retry_timeout|maximum_lag_on_.*|member_slots_ttl|primary_st(art|op)_timeout",

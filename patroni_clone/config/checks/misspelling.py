@@ -1,7 +1,9 @@
 """Decides whether a key of the dynamic configuration that no member reads is refused or only reported.
 
 Installers and operators store keys of their own in the dynamic configuration, so an unknown key is normally accepted.
-"""
+
+The exception is a key such as `synchronus_mode: true`. Its author believes that commits are protected, although they
+are not, so it is refused. The caller has put the key that was probably meant into `finding.meant`."""
 
 from __future__ import annotations
 
