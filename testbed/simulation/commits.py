@@ -32,6 +32,7 @@ class Commits:
 
     def __init__(self, world: World) -> None:
         self._world = world
+        self._ignored_at = 0.0  # when a primary last ignored the standbys that its daemon has named
         self.acknowledged: set[int] = set()
         self.by_standbys = 0
         self.newest: Promise | None = None
@@ -133,7 +134,10 @@ class Commits:
                 elif limit == math.inf and excuses.promoted_by_hand(server):
                     continue  # an operator promoted it while paused, and its server ignores the setting
                 elif safe and name == holder:
-                    strict = self._world.kernel.now > self._world.strict_since + 2 * self._world.ttl
+                    if excuses.empty_setting_is_forced(server):
+                        self._ignored_at = self._world.kernel.now
+                    since = max(self._world.strict_since, self._ignored_at)
+                    strict = self._world.kernel.now > since + 2 * self._world.ttl
                     if limit == math.inf and strict and not excuses.checkpointer_stuck(server):
                         self._world.fail(f"{name} acknowledges a commit that no standby has, in strict mode")
                     self.acknowledged.add(commit.record)

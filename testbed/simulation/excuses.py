@@ -108,6 +108,11 @@ def checkpointer_stuck(server: Server) -> bool:
     return server.checkpointer_stuck and not server.bound
 
 
+@_admitted("`ALTER SYSTEM` has set `synchronous_standby_names` to an empty value")
+def empty_setting_is_forced(server: Server) -> bool:
+    return server.stubborn and not server.synchronous_standby_names
+
+
 @_admitted("An operator replaces the data directory")
 def data_replaced(node: Node, promise: Promise) -> bool:
     return node.copied_at >= promise.since

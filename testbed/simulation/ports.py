@@ -44,6 +44,7 @@ class Server(Protocol):
     """Whether pg_rewind can be used here."""
     slotless: bool
     checkpointer_stuck: bool
+    stubborn: bool
     replay_stuck: bool
     orphan: bool
 
