@@ -195,8 +195,8 @@ class Status(Struct, frozen=True):
         if timeline > followed.timeline:  # It has diverged if a member began it before the followed position.
             diverged = timeline <= (self.announced or 0) and 0 < begun < followed.position
         else:  # It has diverged if it has WAL past the start of the followed timeline, but on another one.
-            on_another_timeline = timeline < followed.timeline or begun not in (0, followed.begun)
-            diverged = 0 < followed.begun < position and on_another_timeline
+            is_past_start = 0 < followed.begun < position
+            diverged = is_past_start and (timeline < followed.timeline or begun not in (0, followed.begun))
         if not diverged or not timeline:
             return timeline, position, begun
         return followed.timeline, min(filter(None, (position, begun, followed.begun))), followed.begun
