@@ -1,4 +1,7 @@
-"""Watches whether the primary archives its WAL, and checks whether it may."""
+"""Watches the primary's WAL archiver, and decides on a standby whether it may archive after a promotion.
+
+A stanza is one cluster's part of a pgBackRest repository. Its owner is the cluster whose daemon has taken the newest
+backup in it. Another cluster, such as a test copy with the same configuration, must not archive its WAL there."""
 
 from __future__ import annotations
 
@@ -35,7 +38,10 @@ _SEGMENT_STATUS = re.compile(rf"{SEGMENT}\.(ready|done)")
 
 
 class ArchiveWatch:
-    """Watches the primary's archiver. `update` sets `state`, and may wait for the server and its disk."""
+    """Watches the primary's archiver. `update` sets `state`, and may wait for the server and its disk.
+
+    The archiver's queue is the directory `archive_status`. PostgreSQL creates `NAME.ready` there for each file that
+    must be archived, and renames it to `NAME.done` after a success. It archives the oldest segment first."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -56,11 +62,12 @@ class ArchiveWatch:
             if oldest_ready != self._oldest_ready:
                 self._oldest_ready, self._oldest_since = oldest_ready, time.monotonic()
             stalled = time.monotonic() - self._oldest_since >= STALLED_SECONDS
-            failed_wal = oldest_ready if on and (failed or stalled) else ""
+            failed_wal = oldest_ready if on and (failed or stalled) else ""  # `failed` refers to the last attempt.
 
             # A status file is created when its segment is complete, and keeps its time when it is renamed.
-            segments = list(filter(_SEGMENT_STATUS.fullmatch, names))
+            segments = list(filter(_SEGMENT_STATUS.fullmatch, names))  # This omits history and backup files.
             waiting = next((name for name in segments if name.endswith(".ready")), "")
+            # Take the last segment before the first waiting one, or the last of all if none is waiting.
             last_archived = max((name for name in segments if on and (not waiting or name < waiting)), default="")
             self.position = segment_start(waiting, size) if waiting else lsn - lsn % size
             self.segment_size = size
@@ -74,6 +81,7 @@ class ArchiveWatch:
             )
 
     def _failing_since(self, failed_wal: str) -> int:
+        """Return the Unix time since which archiving has been failing, or 0. Log when that begins and ends."""
         since = self.state.failing_since if self.state else 0
         if failed_wal and not since:
             logger.warning("The WAL file %s has not been archived. PostgreSQL's log shows the reason", failed_wal)
@@ -91,7 +99,11 @@ def _status_time(directory: str, name: str) -> int:
 
 
 class StandbyPermission:
-    """Checks the stanza's owner on a standby, so that the result applies from the moment of its promotion."""
+    """Checks on a standby whether its cluster owns the stanza, and records the answer in the data directory.
+
+    The answer is the presence or absence of a file (`ownership.permit_archiving`), which `archive_command` tests before
+    it runs pgBackRest. A standby archives nothing, but its archiver starts at the promotion, before `scheduler` has
+    made the same check for the new primary. The file must therefore be correct in advance."""
 
     def __init__(self, context: Context) -> None:
         self._context, self._due_at = context, float("-inf")
@@ -105,6 +117,7 @@ class StandbyPermission:
     def _inputs(self, settings: Settings) -> object:
         view, server = self._context.state.view, self._context.server
         report = leader_report(view)
+        # `excluded` means that the leader's own check forbids archiving.
         return settings, view.leader_name, server.role, bool(report and report.excluded)
 
     def update(self, settings: Settings) -> None:
@@ -113,8 +126,8 @@ class StandbyPermission:
         context, tool = self._context, PgBackRest(settings)
         with suppress(BackupError, OSError):  # The primary repeats the check, and reports its errors.
             repository = tool.info()
-            why = ownership.obstacle(tool, repository, context.state.view.restore)
-            if context.is_primary():  # Its own check may be more recent.
+            why = ownership.obstacle(tool, repository, context.state.view.restore)  # It is '' if archiving is allowed.
+            if context.is_primary():  # It was promoted meanwhile, and the scheduler's check may be more recent.
                 return
             ownership.permit_archiving(settings, context.server.settings.data_dir, not why)
             if not why and self._name_successor(tool, repository):
@@ -123,11 +136,13 @@ class StandbyPermission:
     def _name_successor(self, tool: PgBackRest, repository: Repository) -> bool:
         """In a demoted cluster, allow the cluster that it follows to continue the stanza. Raises BackupError.
 
-        Return False if that must be repeated, because no server of the other cluster has responded."""
+        After a swap of sites, the owner A is a standby cluster of B. A's standby leader asks B for its name, and adds
+        that name to the newest backup as the `successor`, so that B passes the check of the owner. Return False if this
+        must be repeated, because no server of B has responded."""
         server, obs, last = self._context.server, self._context.state.last, repository.last_by_daemon
         if server.role is not Role.STANDBY_LEADER or obs is None or last is None or last.cluster != tool.settings.scope:
             return True  # Only the standby leader of the cluster that owns the stanza names a successor.
-        source = remote.member(obs)
+        source = remote.member(obs)  # Its `conn_kwargs` are empty if `standby_cluster` names no host.
         for host in each_host(source) if source.conn_kwargs else ():
             conn = {**address(host, server.settings.replication), "replication": "1"}
             with suppress(QueryError), open_session(conn) as session:

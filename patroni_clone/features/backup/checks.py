@@ -30,7 +30,11 @@ _ALTERED = (
 
 
 def check(context: Context, request: CheckRequest) -> Check:
-    """Carry out one step, and describe this member. Raises BackupError."""
+    """Describe this member's pgBackRest, stanza and server for the command, which compares them. Raises BackupError.
+
+    The step `inspect` changes nothing. The steps `mark` and `create` are for the primary, and do the same: they refuse
+    a stanza of another cluster, and create a missing one. If the request has a `marker`, whatever its value, the result
+    has a `fingerprint` of the stanza. Equal fingerprints show that the members share the repository."""
     if context.citus:
         raise BackupError("Backups of Citus clusters are not supported")
     settings = context.settings().of_repository(0)
@@ -60,7 +64,7 @@ def check(context: Context, request: CheckRequest) -> Check:
         stanza=settings.stanza,
         version=version,
         state=state,
-        marked=state in ("ready", "outdated"),
+        marked=state in ("ready", "outdated"),  # The stanza is this cluster's, possibly from before an upgrade.
         fingerprint=_fingerprint(tool, repository) if request.marker else "",
         repositories={one.number: _fingerprint(each, one) if one.exists else "" for each, one in contents},
     )
@@ -95,6 +99,7 @@ def _with_stanza(settings: Settings, stanza: str) -> Settings:
 
 
 def _has_repository(settings: Settings) -> bool:
+    """Return True if a repository is configured. pgBackRest's help prints `current:` for an option that is set."""
     options = ("repo-path", "repo-type", "repo-host")
     return any("\ncurrent:" in PgBackRest(settings).run("help", "archive-get", option) for option in options)
 

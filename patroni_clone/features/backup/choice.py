@@ -102,7 +102,7 @@ def _describe_periods(archives: Sequence[Archive], known: Knowledge) -> str:
 
 
 def _succession_for(candidates: Sequence[Succession], target: Target) -> Succession:
-    """Return the archive that was in use at the target."""
+    """Return the archive that was in use at the target. Each major upgrade begins another archive."""
     found = candidates[-1]
     if target.kind == "time":
         found = next((s for s in reversed(candidates) if s.archive.began <= target.time), candidates[0])
@@ -254,6 +254,8 @@ def _choice(succession: Succession, number: int, backup: Backup, target: Target)
             f"{segment_name(backup.timeline, (last_read + 1) * size, size)}. Choose a time before that backup ended, "
             "or an older backup with --backup"
         )
+    # Recovery can read up to the segment `last_read`. A target beyond it is a problem in two cases: the next segment
+    # exists only on an abandoned timeline (a running primary may still archive it), or the archive has a gap.
     may_need_more = _may_follow(target, (last_read + 1) * size, segments[last_read][1])
     if may_need_more and last_read + 1 not in segments and not (target.kind == "time" and succession.is_open(number)):
         _check_fork(archive, number, segments[last_read][0], last_read + 1)

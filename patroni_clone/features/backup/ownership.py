@@ -1,8 +1,12 @@
-"""Keeps a cluster out of a stanza that another cluster writes.
+"""Keeps a cluster out of a stanza (a cluster's part of a pgBackRest repository) that another cluster writes.
 
-A copy has the system identifier of its original, so pgBackRest cannot tell them apart. Each backup therefore names its
-cluster. A copy with the same name is recognized only when the original archives more WAL after the restore has begun.
-"""
+A copy has the system identifier of its original, so pgBackRest cannot tell them apart. There are two checks:
+
+* `other_owner` compares names. The daemons record their `scope` in each backup, and the newest one is the owner's.
+* `other_writer` covers a copy with the same scope. A restore into an empty cluster records where the archived timelines
+  end (`archive_ends`). If an abandoned one grows later, the original is still running.
+
+With the setting `backup.replaces`, the operator declares that the cluster of that name is shut down for good."""
 
 from __future__ import annotations
 
@@ -39,9 +43,9 @@ def other_owner(settings: Settings, repository: Repository) -> str:
         return f"The stanza {settings.stanza} is the source of this copy. Choose another one with backup.stanza"
     last = repository.last_by_daemon
     if last is None or last.cluster in ("", settings.scope, settings.replaces):
-        return ""
+        return ""  # The stanza has no recorded owner, or is that of this cluster or of the one that it replaces.
     if last.successor and last.successor in as_reported(settings.scope):
-        return ""
+        return ""  # The owner has become a standby cluster of this one, and has passed the stanza on to it.
     if settings.stanza == settings.scope and _was_displaced(settings.scope, repository):
         return ""  # A copy may have backed up before owners were checked. It must not lock out the original.
     return f"The stanza {settings.stanza} belongs to the cluster {last.cluster}. {_remedy(last.cluster)}"
@@ -76,7 +80,7 @@ def other_writer(tool: PgBackRest, ends: Sequence[str]) -> str:
     """Return a message if a timeline has grown beyond its segment in `ends`, or ''. Raises BackupError."""
     settings = tool.settings
     for end in () if settings.replaces == settings.scope else ends:
-        archive_id, _, segment = end.partition("/")
+        archive_id, _, segment = end.partition("/")  # A segment's name begins with the eight digits of its timeline.
         path = f"archive/{settings.stanza}/{archive_id}"
         for directory in tool.list_files(path, f"^{segment[:8]}[0-9A-F]{{8}}$")[-1:]:
             newest = max(tool.list_files(f"{path}/{directory}", f"^{SEGMENT}-"), default="")[:24]
@@ -98,7 +102,7 @@ def _remedy(owner: str) -> str:
 def permit_archiving(settings: Settings, data_dir: str, permitted: bool) -> None:
     """Create or remove the file that `archive_command` tests. Raises OSError."""
     path = Path(permission_file(settings, data_dir))
-    if permitted == settings.needs_permission:  # The file either permits or forbids; see `permission_file`.
+    if permitted == settings.needs_permission:  # With `needs_permission` the file permits, and otherwise it forbids.
         path.touch(0o600)
     else:
         path.unlink(missing_ok=True)

@@ -113,9 +113,13 @@ def _quoted(*words: str) -> str:
 
 
 def _fetch_function(settings: Settings, data_dir: str, markers: str) -> str:
-    """Return the definition of `get REPOSITORY LISTING_SECONDS FETCH_SECONDS`, for which 0 seconds means no limit.
+    """Return shell code that defines `get REPOSITORY LISTING_SECONDS FETCH_SECONDS`. 0 seconds means no limit.
 
-    The function exits the shell if it has fetched the file, and succeeds if the repository answers that it lacks it.
+    1. `get` fails at once if this repository has a marker file that is less than a minute old.
+    2. It lists a directory, and then fetches the file. If both succeed, it exits the whole shell with code 0.
+    3. Otherwise it creates the marker after a timeout (exit code 124 or more). It succeeds only if the repository lacks
+       the file (code 1) or is not configured, so a failure of `get` means that the repository may have the file.
+
     Only the first call may be asynchronous, because the spool does not record which repository has answered."""
     program, marker = f"{_quoted(*pgbackrest.base_command(settings))} --repo=$1", '"$m$1-$2"'
     listing = f"{KILL_AFTER} $2 {program} {_quoted(_NOTHING, 'repo-ls', f'archive/{settings.stanza}')}"
@@ -142,9 +146,11 @@ def recovery_command(settings: Settings, data_dir: str, markers: str, *, to_end:
     also asks for files that it does not need. See `unanswered` for a repository that fails even then."""
     if not settings.further:
         return pgbackrest.restore_command(settings, data_dir)
+    # In the shell, `$m` is `markers`, and `$l` collects the repositories that have not answered in the first pass.
     calls = [f'get {n} {answer_seconds(settings)} {settings.fetch_timeout} || l="$l {n}"' for n in numbers(settings)]
     if not to_end:
-        calls.insert(1, "selected=$l")  # `$l` lists those that have not answered, so far only the selected one.
+        calls.insert(1, "selected=$l")  # This is empty if the selected (first) repository has answered.
+        # In that case, the first request for a file only leaves a marker with the file's name, and fails.
         calls.append('[ "$selected" ] || [ -e "${m}%f" ] || { touch "${m}%f"; exit 1; }')
     seconds = max(int(pgbackrest.TIMEOUT), settings.fetch_timeout)
     calls.append(f'for r in $l; do get $r {seconds} 0 || touch "$m$r"; done')

@@ -44,9 +44,11 @@ def stanza_state(
 
 
 def _has_left(repository: Repository, system_identifier: str, restore: Restore | None) -> bool:
-    """Return True if a restore has taken over the stanza, and has returned to data from before its last upgrade.
+    """Return True if this cluster was restored to a time before the stanza's last major upgrade, and took it over.
 
-    A later archive than the one that was taken over shows that the upgraded cluster is still running."""
+    For example, a cluster is upgraded to 18, is lost, and is restored from a backup of 15. The stanza then has the
+    identifier of 18, and must be switched back. `archive_ends` names the archive that was current at the restore. If
+    the stanza has got a later one since, the upgraded cluster is still running, and the result is False."""
     assert repository.current is not None
     if restore is None or not restore.first_timeline(system_identifier):
         return False

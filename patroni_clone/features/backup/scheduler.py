@@ -1,7 +1,13 @@
 """Takes the backups on the primary. The loop's thread only starts threads here, and reads what they have found.
 
-`after_cycle` starts `_work` when a repository is due to be read or a job (a requested backup) waits. `_step` then reads
-the repository, publishes a `Report`, and takes the backup that is due. `_watch` follows the archiver meanwhile."""
+1. After each cycle, `after_cycle` updates the `_Term` of each repository, which holds the state of its schedule.
+2. It starts `_work` if a term's `wake_at` has come, if a term is `stale`, or if a job (a requested backup) waits.
+3. `_work` clears `stale` and calls `_step`, which reads the repository and updates the `Report` for the member key.
+4. `_step` takes a backup if one is requested, is due, or has failed (`retry`), provided that `may_start` is True.
+   Otherwise a wanted backup waits, and the term becomes `stale` as soon as `may_start` turns True.
+5. `_succeed` sets `wake_at` to the next reading or backup, and `_fail` sets it to the next attempt.
+
+Meanwhile `_watch` follows the WAL archiver on another thread, and brings the next reading forward if necessary."""
 
 from __future__ import annotations
 
@@ -17,8 +23,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...domain.cluster import Cluster
 from ...domain.reporting.incidents import DONE, FAILED, Incident
-from ...domain.server import HistoryLine
+from ...domain.server import HistoryLine, ServerSnapshot
 from ...domain.values import format_size
 from ...domain.wal_names import SEGMENT, history_name
 from ...loop.log import log_and_continue
@@ -77,8 +84,8 @@ class _Background:
 class _Term:
     """The schedule's state for one repository, while this server is the primary of one timeline.
 
-    A thread that runs beyond that time changes only its own term. `first` is the term of the first repository, and
-    its `further` has those of the others, each with its own schedule and retries."""
+    A new timeline or stanza begins a new term, so a thread that is still running changes only the obsolete one. The
+    term of the first repository has those of the other repositories in `further`, and each points back with `first`."""
 
     def __init__(
         self, context: Context, settings: Settings, inherited: LastBackup | None, first: _Term | None = None
@@ -93,13 +100,13 @@ class _Term:
         )
         self.backoff = Backoff(FIRST_RETRY, LONGEST_RETRY)
         self.retry: BackupType | None = None
-        """The type of the backup that has failed."""
+        """The type of the backup that is running or has failed. It is None again when pgBackRest has succeeded."""
         self.wake_at = 0.0
         """The Unix time at which the repository must be read again."""
         self.stale = False
         """True if something has changed that makes it worth reading the repository before `wake_at`."""
         self.may_start = False
-        """Whether a backup was allowed to start in the last cycle."""
+        """True if the last cycle had neither a long action nor an `_obstacle`, such as a pause."""
         self.read_at, self.read_position = 0.0, 0
         """When the repository was last read, and up to which segment the server had then archived."""
         self.missing: Gap | None = None  # This is the last gap that was found, even if it is not confirmed yet.
@@ -139,13 +146,7 @@ class Scheduler:
         context = self._context
         settings, server, view = context.settings(), context.snapshot(), context.state.view
         context.server.remarks.put("backup", *(settings.mistakes if settings.enabled else ()))
-        if (report := leader_report(view)) is not None and report.known:
-            # The cluster stops being new when a leader has reported a backup.
-            self._last_published, self._new_cluster = report.last, self._new_cluster and report.last is None
-        elif context.state.view_at and not view.initialize and not server.system_identifier:
-            self._new_cluster = True  # The DCS has been read, and neither it nor this member has a cluster.
-        elif context.state.dynamic(view).standby_cluster is not None and not view.history:  # It was never promoted.
-            self._new_cluster = view.status.demotion is None and settings.stanza == settings.scope
+        self._note_cluster_state(settings, server, view)
         term = self._term
         if not settings.enabled or not context.is_primary():
             if self._permission.is_needed(settings):
@@ -159,6 +160,7 @@ class Scheduler:
             return None  # The server has not reported its identifier and timeline as a primary yet.
         may_start = not busy and not self._obstacle(term)
         damaged = damaged_labels(view)
+        # New settings, the end of an obstacle, and newly reported damage can each make a backup due.
         changed = settings != term.settings or (may_start and not term.may_start) or damaged - term.damaged
         term.settings, term.damaged = settings, damaged
         term.further = {n: term.further.get(n) or _Term(context, settings, None, term) for n in settings.further}
@@ -174,6 +176,20 @@ class Scheduler:
         if soonest.stale or time.time() >= soonest.wake_at or self._waiting_job():
             self._worker.start(lambda: self._work(soonest))
         return None
+
+    def _note_cluster_state(self, settings: Settings, server: ServerSnapshot, view: Cluster) -> None:
+        """Remember the leader's last backup, and decide whether the cluster is new. This runs on every member.
+
+        `_prepare_stanza` creates a missing stanza only for a new cluster. If no case applies, nothing changes."""
+        context = self._context
+        if (report := leader_report(view)) is not None and report.known:
+            # The leader has read the repository. If it has found a backup, the cluster is no longer new.
+            self._last_published, self._new_cluster = report.last, self._new_cluster and report.last is None
+        elif context.state.view_at and not view.initialize and not server.system_identifier:
+            self._new_cluster = True  # The DCS has been read, and neither it nor this member has a cluster.
+        elif context.state.dynamic(view).standby_cluster is not None and not view.history:
+            # A standby cluster that was never promoted is new, unless it is a demoted one or names another stanza.
+            self._new_cluster = view.status.demotion is None and settings.stanza == settings.scope
 
     def report(self) -> Report | None:
         if (term := self._term) is None:
@@ -250,7 +266,7 @@ class Scheduler:
             if failure_toggled and (term.further or not after.failed_wal):
                 each.stale = True
             elif term.archiving.position != each.read_position and each.report.failure is None:
-                each.wake_at = min(each.wake_at, each.read_at + _NEW_WAL_SECONDS)
+                each.wake_at = min(each.wake_at, each.read_at + _NEW_WAL_SECONDS)  # Look for a gap in the new WAL.
 
     def _work(self, term: _Term) -> None:
         job = self._waiting_job()
@@ -284,7 +300,7 @@ class Scheduler:
             raise Refused(self._obstacle(term) or _NOT_PRIMARY)
         with self._blaming_old_version(tool):
             self._prepare_stanza(term, tool, repository)
-        if request and request.since:
+        if request and request.since:  # The client accepts a backup that has started since this time.
             for backup in usable:
                 if backup.started >= request.since and request.type in (None, backup.type):
                     term.stale = True
@@ -299,9 +315,11 @@ class Scheduler:
         if repository.locked and request is None:  # an operator or a killed daemon has started a backup
             term.wake_at = time.time() + _LOCKED_SECONDS
             return None
-        # A full backup that is due replaces the retry of a failed one.
-        wanted_kind = request.type if request else term.retry if plan.type != "full" else None
-        kind = "full" if plan.required else wanted_kind or plan.type
+        if request:
+            wanted_kind = request.type  # It is None if the operator leaves the type to the schedule.
+        else:  # Repeat the type that has failed, if any, unless the schedule calls for a full backup.
+            wanted_kind = term.retry if plan.type != "full" else None
+        kind = "full" if plan.required else wanted_kind or plan.type  # With `required`, there is no backup to build on.
         why = "An operator requested it." if request else _why_due(term.report, plan)
         return self._back_up_with_events(kind, why, lambda: self._back_up(term, tool, repository, kind), term.where)
 
@@ -464,7 +482,8 @@ class Scheduler:
 
     def _fail(self, term: _Term, message: str) -> None:
         now, pause = time.time(), term.backoff.next_pause()
-        if term.retry is None and not term.report.running:  # Archiving may be waiting for the check of the owner.
+        # If no backup was attempted, a check has failed. Repeat it soon, because archiving may be waiting for it.
+        if term.retry is None and not term.report.running:
             pause = min(pause, FIRST_RETRY)
         term.wake_at = now + pause
         failure = Failure(at=int(now), message=message, retry_at=int(term.wake_at))

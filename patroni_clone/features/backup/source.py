@@ -36,7 +36,10 @@ class Origin(Struct, frozen=True):
 
 
 def read_source(settings: Settings, cluster: Cluster) -> tuple[PgBackRest, Repository] | None:
-    """Return the source if this cluster is a copy that has neither data nor backups yet. Raises BackupError."""
+    """Return the source stanza if the cluster is a new copy, or None if it uses its own stanza. Raises BackupError.
+
+    A staging copy, for example, names production's stanza in `backup.source_stanza`. It reads that stanza only until it
+    has data or backups of its own. A copy whose first restore is committed but not `done` still counts as new."""
     key = cluster.restore
     interrupted = key is not None and key.plan.source and key.phase == RestorePhase.COMMITTED
     if not settings.source_stanza or (cluster.initialized and not interrupted):
@@ -73,7 +76,7 @@ def read_origin(settings: Settings, cluster: Cluster) -> Origin:
         raise TargetError(why)
     archives = read_archives(tool, repository)
     notes = [f"The copy is restored from its own stanza {settings.stanza}. {REFRESH}"] if settings.source_stanza else []
-    if cluster.initialized or not archives:
+    if cluster.initialized or not archives:  # Otherwise the cluster was lost, and a new one takes over its stanza.
         return _origin(tool, archives, notes, ownership.abandoned_ends(cluster.restore))
     if times := [time for timeline in archives[-1].timelines.values() for time in timeline.segments.values()]:
         notes.append(

@@ -3,6 +3,9 @@
 An archive may also contain the timelines of test copies, and after a restore the cluster's own timelines branch. The
 archive does not show which branch the cluster followed. That is known from the DCS, and from the backups that the
 daemon has taken. A timeline for which neither gives an answer stays doubtful, and is never chosen by default.
+
+For example, a failover begins timeline 2, and a test copy of an old backup later archives timeline 3 as another child
+of 1. If the DCS shows a primary running on 2, the cluster's own timelines are 1 and 2, and 3 is ignored.
 """
 
 from __future__ import annotations
@@ -211,6 +214,7 @@ class Succession:
             return False
         successor = self.archive.timelines[next_proven]
         begun_by_restore = any(restore.timeline == successor.number for restore in self.restores)
+        # The history file of a failover names no recovery target as its reason, unlike that of a restore to a target.
         return 0 < successor.parent < number and successor.history[-1].reason == NO_REASON and not begun_by_restore
 
     def _earlier_confirmed_at(self, number: int) -> float:

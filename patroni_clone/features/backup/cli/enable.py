@@ -35,7 +35,12 @@ _UNCHANGED = "Nothing was changed"
 def enable(
     session: Session, name: str | None, options: Mapping[str, str | None], restart: RollingRestart, *, force: bool
 ) -> None:
-    """Turn backups on, or change their schedule. The command can be repeated after any failure."""
+    """Turn backups on, or change their schedule. The command can be repeated after any failure.
+
+    1. Ask each member for a `Check`, which describes its pgBackRest, its view of the stanza, and its server.
+    2. Have the leader create the stanza, and check that all members see the same one.
+    3. Write the section `backup`, restart the members that need `archive_mode`, and wait until the primary archives.
+    4. Take a first backup in each repository that has no usable one."""
     given = {key: value for key, value in options.items() if value is not None}
     _check_options(given)
     given = {key: schema.DYNAMIC[f"backup.{key}"].portable(value) for key, value in given.items()}

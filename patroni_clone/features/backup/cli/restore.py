@@ -1,4 +1,8 @@
-"""`patronictl restore`. The daemons do the work and keep its state in the DCS, so the command can end at any time."""
+"""`patronictl restore`. The daemons do the work and keep its state in the DCS, so the command can end at any time.
+
+With `--to`, one standby restores a backup and replays WAL to the target, while the primary keeps serving. When the
+phase is `prepared`, the operator inspects the data, and then commits or cancels. `key` is the DCS key `/restore`. It is
+`pending` until the commit or the cancellation, and `COMMITTING` lists the phases from `--commit` until `done`."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ def _states(dcs: ClusterConnection, key: Restore) -> Iterator[tuple[Cluster, Res
             cluster = dcs.read()
         except DcsUnreachable as error:
             unreachable, error_at_timeout = "the DCS", f"{error.message}\n{_CONTINUES}"
-        else:
+        else:  # Each case names what is awaited, and the error that is raised if the deadline passes first.
             current = cluster.restore
             if current is None or current.id != key.id:
                 if key_seen:

@@ -1,8 +1,14 @@
 """The commit of a restore, on the member that holds the leader lock.
 
+The key `/restore` is in the phase `ready`, which means that `key.member` has the restored data and its server is down.
+That is normally another member. It is this one only if the cluster had no leader. The commit has three steps:
+
+1. Stop the local server, so that it accepts no more writes and archives its last WAL.
+2. Write the phase `committed`, or `failed` if the stop has failed or the restored member is down.
+3. After a commit, release the lock for the restored member. Otherwise start the stopped primary again.
+
 If the result of the write is unknown, the server stays down. The rules then find the key either committed or still
-ready, and in the second case they begin this procedure again.
-"""
+ready, and in the second case they begin this procedure again."""
 
 from __future__ import annotations
 
@@ -58,7 +64,7 @@ def _stop_server(state: LoopState, task: CriticalTask) -> _Stop:
     server, obs = state.parts.server, state.last
     timeout, disk_full = sync.stop_timeout(obs), obs is not None and assessment.full(obs.vitals)
 
-    def withdrawn() -> bool:
+    def withdrawn() -> bool:  # The commit is no longer wanted, as after `patronictl restore --cancel`.
         found = state.view.restore
         return task.cancelled or found is None or found.phase != RestorePhase.READY
 
@@ -109,7 +115,7 @@ def _restored_member_is_up(state: LoopState, key: Restore) -> bool:
     member = state.view.member(key.member)
     if key.member == state.parts.name or member is None:
         return member is not None
-    return state.parts.peers.ask([member])[member.name].uninitialized
+    return state.parts.peers.ask([member])[member.name].uninitialized  # A restoring member reports that role.
 
 
 def _committed(state: LoopState, key: Restore, end: ShutdownLsns | None) -> Restore:

@@ -69,7 +69,10 @@ def inherit(
 
     `stored` is the backup's configuration, if it has a usable one, and `replayed` the result of `in_wal`. `initial` is
     `bootstrap.dcs`, and the operator's changes from there to `current` prevail. `unloadable` receives libraries and
-    their search path, and returns the error for each that this machine cannot load."""
+    their search path, and returns the error for each that this machine cannot load.
+
+    For example, the operator has lost a cluster, set up new machines, and raised `work_mem` with `edit-config`. The
+    result is the backup's configuration with that `work_mem`, and without any library that cannot be loaded."""
     warnings = []
     if stored is None:
         warnings.append(

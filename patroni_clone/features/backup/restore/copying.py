@@ -78,7 +78,13 @@ def copy_intact_backup(
 
 
 def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None:
-    """Restore the plan's backup over the stopped server's data. Raises RestoreError, BackupError or OSError."""
+    """Restore the plan's backup over the stopped server's data. Raises RestoreError, BackupError or OSError.
+
+    1. Record where the member's links for WAL and tablespaces point, because the restore replaces them.
+    2. Empty the directory if pgBackRest would refuse it. Otherwise pgBackRest keeps the files that already match.
+    3. Restore the backup, with the WAL and the tablespaces in the recorded locations.
+    4. Move the backup's dynamic configuration (`CACHE`) out of a starting daemon's sight, and complete the other
+    files."""
     runtime, data_dir = server.runtime, os.path.abspath(server.settings.data_dir)
     removal.undo_interrupted(data_dir)
     if os.path.exists(os.path.join(data_dir, "global", "pg_control")) and not links.remembered(data_dir):

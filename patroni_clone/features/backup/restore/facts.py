@@ -38,7 +38,10 @@ _TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's
 
 
 def known_key(obs: Observation) -> Restore | None:
-    """Return `/restore`, or the key that this member remembers if the DCS does not show the last committed restore."""
+    """Return `/restore`, or the key that this member remembers if the DCS does not show the last committed restore.
+
+    Each member remembers the last key that had `commits`, which list the committed restores. If the DCS is emptied or
+    restored from an older backup, that memory still keeps the discarded data from being promoted."""
     in_dcs, remembered = obs.cluster.restore, obs.memory.restore.restore_key
     if remembered is None or (in_dcs is not None and not _predates(in_dcs, remembered)):
         return in_dcs
@@ -79,6 +82,7 @@ def discarded_wal_archived(obs: Observation, key: Restore) -> bool:
 
     Otherwise the last WAL segment is incomplete, so it is neither archived nor marked for archiving."""
     timeline = own_timeline(obs.server)
+    # The first commit that has begun a later timeline than this member's is the one that has discarded its data.
     later = (c for c in key.commits if c.system_identifier == obs.server.system_identifier and c.timeline > timeline)
     # `former_timeline` is 0 unless the primary was stopped cleanly.
     return next((c.former_timeline > 0 for c in later), False)

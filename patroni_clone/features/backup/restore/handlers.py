@@ -1,4 +1,8 @@
-"""Carries out the steps of the restore."""
+"""Carries out the short steps of a restore, which write to the DCS.
+
+The key `/restore` passes through the phases preparing, prepared, finishing, ready, committed and done, unless the
+restore fails or is cancelled. The key is `pending` until it is committed or cancelled. Its `commits` list the recent
+committed restores, and its `revision` is the one that the write must find in the DCS, or 0 if the DCS has no key."""
 
 from __future__ import annotations
 
@@ -21,15 +25,16 @@ HANDLERS = Handlers()
 
 def write_key(state: LoopState, key: Restore) -> Restore | None:
     """Write `/restore` and report its phase. Return None if another member has changed the key. Raises DcsError."""
-    before, written = state.view.restore, state.parts.dcs.write_restore(key)
+    previous, written = state.view.restore, state.parts.dcs.write_restore(key)
     if written is None:
         return None
-    if written.commits:
+    if written.commits:  # The member remembers the commits, in case the DCS loses the key.
         state.apply(restore_memory.key_seen(written))  # The next view may not show this write yet.
     logger.info("Restore to %s on %s: %s", key.plan.target, key.member, key.phase)
-    if before is not None and before.id != key.id and before.pending and before.phase != RestorePhase.FAILED:
-        state.report(replaced(before))
-    if key.revision or key.pending:  # Otherwise the DCS had lost the key.
+    if previous is not None and previous.id != key.id and previous.pending and previous.phase != RestorePhase.FAILED:
+        state.report(replaced(previous))  # The operator has begun this restore in place of one that was under way.
+    # Creating the key for a restore that has ended is no event. The leader does that after the DCS has lost the key.
+    if key.revision or key.pending:
         state.report(incident_of(written))
     state.wake()
     return written
@@ -46,14 +51,21 @@ def _write_restore(loop: Context, step: WriteRestore, obs: Observation) -> Obser
 
 @HANDLERS.add(ResetKeysAfterRestore, on_error=IGNORE)
 def _reset_keys(loop: Context, step: ResetKeysAfterRestore, obs: Observation) -> Observation:
+    """After the commit, make the other keys describe the restored data, and then write the phase `done`.
+
+    This runs on the restored member, which holds the leader lock and is about to be promoted."""
     dcs, server, history = loop.parts.dcs, obs.server, obs.cluster.history
     try:
-        dcs.reset_for_new_system(server.system_identifier, server.position)
+        dcs.reset_for_new_system(server.system_identifier, server.position)  # This also empties `/history`.
         if history is not None and history.rows:
             dcs.set_history_value(history.rows)  # The earlier timelines keep their times and leaders.
-        if not obs.dynamic.unable_count_switchovers:  # Neither earlier switchovers nor the restore are failures.
+        # With this setting off, `/status` lists the planned leader changes, so that they do not count as failures of
+        # the primary. The reset has removed that list, so write it again, and add the coming promotion.
+        if not obs.dynamic.unable_count_switchovers:
             stops = {**planned_stops(obs.cluster, obs.wall), step.key.timeline: int(obs.wall.timestamp())}
             dcs.write_status(Status(server.position, planned_stops=tuple(stops.items())))
+        # The reset does not report a failed write, so check that `/sync` is gone, that `/status` no longer has a later
+        # position of the discarded data, and that `/initialize` is set. Otherwise the next cycle repeats this step.
         view = dcs.get_cluster()
         if not view.sync.active and view.status.optime <= server.position and view.initialized:
             write_key(loop.state, replace(step.key, phase=RestorePhase.DONE))

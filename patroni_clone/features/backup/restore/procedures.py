@@ -125,6 +125,10 @@ class Procedures:
     # ------------------------------------------------------------------------------------ the other members
 
     def _rejoin(self, procedure: s.RejoinAfterRestore, state: LoopState, task: CriticalTask) -> bool:
+        """Make a member whose data the restore has discarded follow the restored primary. Return False to try again.
+
+        The member is rewound if its WAL has diverged. If the archive may lack some of that WAL, or if pg_rewind cannot
+        be used, its data directory is kept under another name, and the member is cloned instead."""
         server, leader = state.parts.server, procedure.leader
         remote = server.remote_position(leader)
         if remote is None or remote.in_recovery or remote.timeline < procedure.timeline:

@@ -2,7 +2,13 @@
 
 The record is the note `<data_dir>.restore-state`. Once the data could be started, they also contain a copy of it, which
 is used if the note is damaged or has been lost, as with a container whose volume holds only the data directory.
-"""
+
+What the data directory contains shows how far the restore has come:
+
+1. After `begin_copy`, it still has the standby's old data, whose checkpoint the record has in `overwrites`.
+2. While pgBackRest copies the backup, it has `backup.manifest`, or lacks `pg_control`.
+3. During recovery, it has `PRIVATE_DIRECTORY`. The record now has a `plan`, and its copy exists.
+4. After recovery and the shutdown, it has none of these signs, but its checkpoint equals `data.position`."""
 
 from __future__ import annotations
 
@@ -60,7 +66,7 @@ class RecordFile:
             return msgspec.json.decode(self.note.read() or "", type=Record)
         with suppress(OSError, ValueError, msgspec.DecodeError):
             copy = msgspec.json.decode((self._data_dir / _COPY).read_bytes(), type=Record)
-            if self.describes_data(copy):
+            if self.describes_data(copy):  # The note is missing or damaged, but its copy matches these data.
                 return copy
         if not self.note.exists() or self._ordinary_server_runs():
             return None

@@ -192,6 +192,11 @@ class PgBackRestRestorer:
             self.damaged_backups = (*self.damaged_backups, label)[-_REPORTED_BACKUPS:]
 
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
+        """Bring the data to the target, and leave the private server running on them.
+
+        `earlier` is the record of a previous call, for this restore or for one that it replaces. If the operator has
+        only moved the target forward, for example, those data are replayed further. Otherwise a backup is copied
+        first."""
         private, earlier, settings = self._private_server(), self._record.read(), self._server.settings
         self._hide_from_loop()
         with self._as_restore_error(), self._stopping_on_failure():

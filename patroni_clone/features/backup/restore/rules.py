@@ -8,7 +8,11 @@ In the phase `ready`, the holder of the leader lock does nothing but commit or w
 compare-and-set of the same revision. A commit whose response was lost can therefore never take effect after the former
 data have served again.
 
-`RestorePhase` describes the phases of the key, and `Stage` those of the local data. `_ROWS` is the decision table."""
+The key's phases are preparing, prepared (the operator inspects the data), finishing (the commit is requested), ready,
+committed and done (the other keys are reset). It is `pending` until it is committed or cancelled. The restoring
+member's data have a `Stage`: BEGUN, PAUSED at the target, FINISHED on the new timeline, or FAILED. `_ROWS` is the
+decision table. A row returns `ask(...)` to run steps and be evaluated again, or `done(...)` to end the cycle.
+`obs.owner` means that this member holds the leader lock."""
 
 from __future__ import annotations
 
@@ -234,7 +238,9 @@ def _discard(obs: Observation) -> Decision:
 def _first_primary(obs: Observation, key: Restore) -> Decision | None:
     """Let the restored member take the lock without an election, and reset the keys. The core then promotes it.
 
-    An election would compare it with positions and synchronous standbys that belong to the former data."""
+    An election would compare it with positions and synchronous standbys that belong to the former data. After the
+    commit, its server runs as a standby. It acquires the lock, resets the keys, and writes the phase `done`.
+    This row then returns None, so that the ordinary rules promote the holder of the lock."""
     if not key.committed or not facts.first_timeline(obs):  # It is 0 if no restore limits this member's data.
         return None
     server, election = obs.server, obs.memory.election
@@ -245,6 +251,7 @@ def _first_primary(obs: Observation, key: Restore) -> Decision | None:
         step: Step = ResetKeysAfterRestore(key) if to_promote else WriteRestore(replace(key, phase=RestorePhase.DONE))
         clear_failover = (ClearFailover(),) if to_promote and obs.cluster.failover else ()
         return _renew(obs) or done("resetting the cluster's keys after the restore", *clear_failover, step)
+    # This member has given the lock up before, as after a failure of the `pre_promote` script.
     held_back = election.pre_promote_released_at is not None or election.yielded_at is not None
     if not to_promote or (key.phase == RestorePhase.DONE and (held_back or not obs.watchdog_healthy)):
         return None  # After a failed promotion, the election's delays apply.
@@ -288,12 +295,13 @@ def _rejoin(obs: Observation, key: Restore, first_timeline: int) -> Decision | N
     server, memory, rewind = obs.server, obs.memory, obs.memory.divergence.rewind
     waiting = done("waiting for a primary with the restored data")
     if memory.restore.rejoined_for == first_timeline and rewind is not Rewind.FAILED:
-        # The server is replaying its way to the new timeline.
+        # This member has already been rewound or cloned, and its server is replaying its way to the new timeline.
         return waiting if obs.cluster.unlocked and server.postmaster_alive else None
     if rewind is Rewind.FOREIGN:  # The data have run as a separate server, so pg_rewind cannot repair them.
         return done(f"not started: {divergence.WAITS}")
     if rewind is not Rewind.CHECK or 0 < memory.election.note.timeline < first_timeline:
-        # The note protects commits that the operator has given up. With CHECK, the leader's checkpoint wakes the loop.
+        # First reset the memory. An election note from a discarded timeline would protect commits that the operator
+        # has given up. The state CHECK makes the loop wake up when the new leader has made its first checkpoint.
         forgotten = restore_memory.rejoined(0) | election_memory.noted(ElectionNote())
         return ask(forgotten | rewind_memory.CHECK_REQUIRED)
     leader = facts.restored_primary(obs, first_timeline)
@@ -306,7 +314,10 @@ def _rejoin(obs: Observation, key: Restore, first_timeline: int) -> Decision | N
 
 
 def _without_data(obs: Observation, key: Restore | None) -> Decision | None:
-    """Restrict how the ordinary rules fill an empty data directory."""
+    """Restrict how the ordinary rules fill an empty data directory. Return None if they may go ahead.
+
+    They neither clone nor run initdb while the cluster waits for the restored member to become its primary. They also
+    do not create an empty cluster if the repository may have backups of a lost one."""
     backups = facts.backups_enabled(obs) or obs.memory.restore.had_backups
     if obs.server.data_dir is not DataDir.EMPTY or obs.memory.bootstrap.bootstrapping or remote.configured(obs):
         return None

@@ -31,7 +31,11 @@ _KILLED, _UNEXPECTED = "The daemon was killed, or its machine has failed", "See 
 
 
 class Verifier:
-    """The verifications and the copy for inspection of one member. Any thread may use it."""
+    """The verifications and the copy for inspection of one member. Any thread may use it.
+
+    Both kinds of work restore a backup into the same scratch directory, so each thread waits for the previous one. A
+    verification removes its data at once, and a copy stays open for the operator. `state` is published in the member
+    key, and is saved in a note beside the data directory, from which `load` recovers it after a restart."""
 
     def __init__(self, context: Context, on_damage: Callable[[str], None]) -> None:
         self._context, self._on_damage = context, on_damage
