@@ -19,7 +19,14 @@ _SCRIPT_SECONDS = 30.0
 
 
 def finalize(state: LoopState) -> None:
-    """Do the tasks that the phase of `/upgrade` still requires. The leader runs this on a thread of its own."""
+    """Do the tasks that the phase of `/upgrade` still requires. The leader runs this on a thread of its own.
+
+    The rules start it again as long as something is left, so each task may be repeated. There are four situations:
+
+    * The upgrade was cancelled during the outage (`unannounced`). Resume the poolers, and record the time in `opened`.
+    * A rollback has got its first primary. Record that time, remove the abandoned data, and resume the poolers.
+    * The upgrade has just been committed (phase `follow`). Do all tasks, and write the phase `done`.
+    * After an upgrade or a rollback, the script that prepares the WAL archive has not succeeded yet. Repeat it."""
     upgrader, dcs = upgrader_of(state.parts), state.parts.dcs
     try:
         found = dcs.get_cluster().upgrade

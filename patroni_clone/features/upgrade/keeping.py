@@ -12,12 +12,12 @@ from ...domain.dynamic import Dynamic, kind_of_slot
 def choose_keeper(
     wanted: str, standbys: Sequence[Member], with_space: Collection[str], *, strict: bool
 ) -> tuple[Literal["copy", "replica", "none"], str]:
-    """Return how and on which standby the old data are kept if files cannot be cloned.
+    """Return how and on which standby the old data are kept for a rollback, if file clones are not used.
 
-    `wanted` is `auto`, `copy` or `replica`. `standbys` lists those that can be promoted, and the last suitable one is
-    chosen. `with_space` names those on which a copy fits. `auto` prefers a copy, because all members run afterwards,
-    unless commits would have to wait for it.
-    """
+    With `copy`, the standby copies its data, and is down only meanwhile. With `replica`, it stays down with them.
+    `wanted` is one of these or `auto`, which prefers a copy, and never leaves the only standby down. `standbys` lists
+    those that can be promoted, and the last suitable one is chosen. `with_space` names those on which a copy fits. In
+    `strict` synchronous mode, another standby must be left to confirm commits during the copy."""
     confirming = {m.name for m in standbys if wanted == "copy" or not m.tags.nosync}
     can_copy = [m.name for m in standbys if m.name in with_space and (not strict or confirming - {m.name})]
     if can_copy and wanted != "replica":

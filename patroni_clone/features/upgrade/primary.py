@@ -41,7 +41,12 @@ CANCELLED = "it was cancelled, or the leader lock was lost"
 
 
 def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> bool:
-    """Run all phases of the upgrade on the leader."""
+    """Run all phases of the upgrade on the leader, and record each in the key `/upgrade`.
+
+    1. `prepare`: all members check themselves and the leader creates an empty new cluster, while writes continue.
+    2. `stop`: the old server shuts down. Its last checkpoint (`mark`) is the position that the standbys must reach.
+    3. `convert`: the key names who keeps the old data for a rollback, and pg_upgrade runs.
+    4. `follow`: this write is the commit. The new server starts, and the standbys then upgrade themselves."""
     parts = state.parts
     try:
         key = begin(procedure, state)
@@ -194,6 +199,7 @@ def _keeps_clones(procedure: UpgradeServer, examined: Mapping[str, Examination])
     missing = sorted(name for name, found in examined.items() if not found.clones)
     if procedure.way == "clone" and missing:
         raise UpgradeError(f"{', '.join(missing)} cannot keep file clones of the old data")
+    # The operator may have asked for no rollback, for a standby that stays down (`last`), or for a copy.
     return procedure.keep and not (missing or procedure.last or procedure.way == "copy")
 
 

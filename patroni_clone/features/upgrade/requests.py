@@ -1,6 +1,16 @@
 """An operator's requests to start, cancel, roll back or finish an upgrade. They run on the loop's thread.
 
-`back` is the key of a rollback. Its versions are exchanged, so that `new` and `to_version` describe the kept data."""
+The DCS key `/upgrade` describes the upgrade. These of its fields matter here:
+
+* `old` and `new` are the system identifiers before and after it, and `leader` is the first primary of the `new` data.
+* `holders` are the members that run the new version and keep the old data beside it for a rollback.
+* `reserve` is a standby that instead stays down with the old data. Finishing the upgrade clears both fields.
+* `mark` is the position of the old primary's shutdown checkpoint. A standby beyond it has all of the old data.
+* `stopped` and `opened` are the times at which writes stopped and resumed. `opened` is 0 until then.
+
+A rollback is recorded as an upgrade in the opposite direction, whose key is called `back` here. After an upgrade from
+15 to 18, `back.new` and `back.to_version` describe the kept data of 15, and `back.old` the data of 18. A member
+publishes the field `upgrade` in its own key until it has the cluster's version."""
 
 from __future__ import annotations
 
@@ -28,10 +38,12 @@ _PAUSED = "the cluster is paused, so no member would be promoted. Run patronictl
 class StartUpgrade(Request, frozen=True):
     """Ask the leader to upgrade to the major version `to`, such as 180000.
 
-    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. With `keep`, the old data are kept
-    by the first possible method. `way` can require `clone` or `copy`, and `last` a standby that stays down, even the
-    only one. If no standby has all WAL of the old server within `timeout` seconds, that server is started again.
-    """
+    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. If no standby has all WAL of the old
+    server within `timeout` seconds, that server is started again. Three fields encode the option `--keep`:
+
+    * `keep` is False for `none`. Otherwise the old data are kept for a rollback, by default in the first possible way.
+    * `way` is `clone` to require file clones on all members, or `copy` to require a copy on one standby.
+    * `last` is True for `replica`. A standby then stays down with the old data, even if it is the only standby."""
 
     to: int
     bin_dir: str | None = None
@@ -212,6 +224,7 @@ class _Handlers:
         return best.name if best is not None and best.position > self._parts.server.observe().position else ""
 
     def revert(self, _: RevertUpgrade) -> Answer:
+        """Write the key of a rollback with this member as its first primary. The members' rules then carry it out."""
         cluster = self._parts.dcs.get_cluster()
         current = cluster.upgrade
         if current is None or not current.committed:
@@ -227,6 +240,7 @@ class _Handlers:
         back = current  # the member that was asked first may have failed
         if current.phase != Phase.ROLLBACK:
             now = round(self._parts.runtime.wall().timestamp(), 1)
+            # These members have been the primary since the upgrade, so their data are renamed instead of removed.
             led = tuple(dict.fromkeys(filter(None, (current.leader, *cluster.leaders, cluster.leader_name))))
             back = replace(
                 reverse(current), phase=Phase.ROLLBACK, reserve="", led=led, stopped=now, opened=0.0, why="requested"
@@ -246,7 +260,10 @@ class _Handlers:
         return Answer(202, effect)
 
     def _rollback_refusal(self, cluster: Cluster, current: Upgrade, back: Upgrade) -> Answer | None:
-        """Return why this member cannot be the first primary of a rollback, or None."""
+        """Return why this member cannot be the first primary of a rollback, or None.
+
+        It qualifies as one of the `holders` or as the `reserve`. If the cluster has no leader, so does a member that
+        has not been upgraded yet, provided that it has all of the old data."""
         server, upgrader, name = self._parts.server, upgrader_of(self._parts), self._parts.name
         kept_beside = name in current.holders and upgrader.has_kept_data(back.new)
         if not kept_beside and server.control_data().system_identifier != back.new:
@@ -268,6 +285,7 @@ class _Handlers:
     def finish(self, _: FinishUpgrade) -> Answer:
         found = self._parts.dcs.get_cluster().upgrade
         if found is not None and found.phase == Phase.ROLLBACK and found.opened and found.slots:
+            # The rollback has dropped these logical slots, and the operator confirms that their consumers are reset.
             return self._write(replace(found, slots=()), "the permanent logical slots will be created again")
         if found is None or not found.keeps_old_data:
             return Answer(404, "no member keeps data from before an upgrade")

@@ -248,7 +248,7 @@ def _without_leader(obs: Observation, to: str) -> Decision:
     """Let the old server serve readers until there is a leader. If none returns, the operator can roll back."""
     retry_at, control = obs.memory.outdated_since, obs.server.control
     if obs.server.postmaster_alive and retry_at is not None and obs.now < retry_at:
-        return ask(memory.WAIT_ENDED)
+        return ask(memory.WAIT_ENDED)  # The server has started, so the delay before the next attempt is obsolete.
     down = not obs.server.postmaster_alive and control is not None and control.of_standby
     if not down or obs.pause or (retry_at is not None and obs.now < retry_at):
         return done(f"waiting for a leader with {to}")
@@ -257,7 +257,11 @@ def _without_leader(obs: Observation, to: str) -> Decision:
 
 
 def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
-    """Upgrade this standby when no other one is being upgraded, and those that rank before it have had their turn."""
+    """Upgrade this standby when no other one is being upgraded, and those that rank before it have had their turn.
+
+    There is no lock for the turn. Each standby publishes in its member key whether it is waiting or being upgraded.
+    This one waits for a busy standby until that has shown no progress for `STUCK_SECONDS`, and then `TURN_SECONDS` for
+    each waiting standby that ranks before it. `since` is the time from which it counts those turns."""
     to, leader = f"PostgreSQL {upgrade.version}", obs.cluster.leader_member
     if leader is None:
         return _without_leader(obs, to)
@@ -336,6 +340,7 @@ def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
     held = obs.owner and upgrade.phase == Phase.DONE and bool(upgrade.holders) and obs.answers.upgrade_settled is None
     if held and _retention_expired(obs, upgrade):  # The leader ends the retention for all `holders`.
         return _give_up_rollback(obs, upgrade)
+    # The archive still expects the WAL of another version, and the operator has a script that prepares it.
     archive_waits = obs.options.prepares_archive and upgrade.archive not in ("", upgrade.version)
     unopened = upgrade.phase == Phase.ROLLBACK and not upgrade.opened  # From now on the rollback cannot be cancelled.
     return _finalize(obs) if upgrade.phase == Phase.FOLLOW or unopened or archive_waits else None

@@ -1,6 +1,11 @@
 """The upgrade of a standby after the leader has committed it, and the rollback of a member.
 
-`key` is `/upgrade`, and `key.mark` is the position of the old primary's shutdown checkpoint."""
+A standby replays the old WAL up to the old primary's shutdown checkpoint (`key.mark`, where `key` is `/upgrade`). It
+then fetches the new catalogs from the leader, stops, and links its own table files into a new data directory. If a step
+returns a reason why that is impossible, the standby takes a new base backup instead.
+
+`key.old` and `key.new` are the system identifiers before and after the change. A rollback exchanges them, so that
+`key.new` then identifies the kept data of the earlier version."""
 
 from __future__ import annotations
 
@@ -40,7 +45,7 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
         return _stop_for_rollback(state, key)
     if not _await_primary(state, leader, key, task):
         return False
-    if key.phase == Phase.ROLLBACK and upgrader_of(parts).has_kept_data(key.new):
+    if key.phase == Phase.ROLLBACK and upgrader_of(parts).has_kept_data(key.new):  # It can switch back by itself.
         if not _restore_old_data(state, key):
             return False
         following.start_after_demotion(StartAfterDemotion(), state, task)

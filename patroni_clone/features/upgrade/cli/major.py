@@ -226,7 +226,10 @@ def _rollback_method(view: View, examined: Sequence[Examination], wanted: str) -
 def _rollback_findings(
     view: View, examined: Sequence[Examination], options: UpgradeOptions, method: str
 ) -> Iterator[UpgradeFinding]:
-    """Report what it costs to keep the old data by this method, or that it is impossible."""
+    """Report what it costs to keep the old data for a rollback, or that this is impossible.
+
+    `options.keep` is what the operator has asked for, and `method` what the leader will do. With `clone`, all members
+    keep file clones. With `copy`, one standby copies its data. With `replica`, one standby stays down with them."""
     if view.settings.standby_cluster is not None or options.keep == "none" or method == "clone":
         return
     if options.keep == "clone":

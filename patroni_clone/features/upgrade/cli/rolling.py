@@ -197,6 +197,7 @@ class _Restart:
             return ""
         if status and not any(phrase in text for phrase in _IN_PROGRESS):
             return f"{text} (status {status})"
+        # The outcome is unknown. Unless the server's start time has changed, send the request again after a delay.
         restarted = server is not None and server.started not in (None, self.before.started)
         if self._retry_at == float("inf") and not restarted and not self.successor:
             self._retry_at = time.monotonic() + RETRY_SECONDS  # A switchover is never repeated.
@@ -323,7 +324,10 @@ class Rolling:
     # The next restarts
 
     def _begin(self, view: View) -> bool:
-        """Start the restarts that are allowed now. Return False if nothing is left to do."""
+        """Start the restarts that are allowed now. Return False if nothing is left to do.
+
+        The standbys normally restart first, and the leader last. If a limit such as `max_connections` is being lowered,
+        a standby must instead wait until the primary has restarted, and until it has replayed that restart."""
         left = [s for s in self._left(view) if s.name not in self._busy]
         if self._options.leader == "skip":
             left = [s for s in left if s.name != view.leader]

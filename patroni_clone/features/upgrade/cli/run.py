@@ -1,4 +1,9 @@
-"""Starts, cancels, rolls back or finishes a major upgrade, and shows its progress. The daemons do the actual work."""
+"""Starts, cancels, rolls back or finishes a major upgrade, and shows its progress. The daemons do the actual work.
+
+The command follows the DCS key `/upgrade`. In it, `leader` is the first primary of the target version. The old data are
+kept by the `holders` beside their new data, or by the `reserve`, a standby that stays down. `stopped` and `opened` are
+the times at which writes stopped and resumed. A rollback exchanges `from_version` and `to_version`. A member's own
+field `upgrade` is set until it has the key's target version."""
 
 from __future__ import annotations
 

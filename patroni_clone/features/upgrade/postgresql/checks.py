@@ -351,7 +351,11 @@ class Checker:
             yield _error("server", f"WAL archiving could not be tested: {error}", "See the server's log")
 
     def _check_archive(self) -> Iterator[UpgradeFinding]:
-        """Find commands for WAL that are equal for both versions, and would therefore mix them in one archive."""
+        """Find commands for WAL that are equal for both versions, and would therefore mix them in one archive.
+
+        `shared` names these commands (`archive_command` or `restore_command`). If the daemon sets them, it suspends
+        archiving until the script `postgresql.upgrade.archive` (`hook`) has prepared the archive. A `foreign` command,
+        as from ALTER SYSTEM, is out of its control."""
         configured, running = version_placeholder.wal_commands(self._settings.raw), self._facts.commands
         old, new = {**running, **configured}, {**running, **version_placeholder.wal_commands(self._section)}
         shared = [name for name, text in old.items() if text == new.get(name)]

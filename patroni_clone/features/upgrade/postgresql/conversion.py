@@ -5,7 +5,14 @@ running, even on the old data, where they accept writes. Every process that it s
 its working directory, which a note beside the data also names. The next daemon stops those processes before it examines
 any server.
 
-The order is `initialize`, `run`, `completed` (flush the data) and, after the commit, `complete` (rename them)."""
+A note is a small file beside a data directory. For the data directory `data`, the sequence is:
+
+1. `initialize` writes the note `data.upgrade`, and creates the empty cluster `data.new`. `run` converts into that.
+2. `completed` flushes the new data, and sets `whole` in the note. The caller then commits the upgrade in the DCS.
+3. `complete` renames the old pg_control so that no server starts there, renames `data` to `data.replaced`, and names
+   that directory in the note `KEPT` or `FORMER`. It then renames `data.new` to `data`, and removes `data.upgrade`.
+
+If the path contains the version, `15/data` keeps its name instead, and `18/data.new` becomes `18/data`."""
 
 from __future__ import annotations
 

@@ -2,7 +2,12 @@
 
 With hard links, the first start of the new server makes the old data unusable. A member that keeps them therefore gets
 separate files for the new version: reflinks where the file system supports them (XFS, Btrfs), and otherwise copies.
-"""
+
+If the path `data` contains no version, the old data are in `data.replaced`, which the note `KEPT` names. A rollback:
+
+1. renames `data.replaced` to `data.new`, gives it back its pg_control, and writes the note of a `Conversion`;
+2. renames `data` to `data.replaced` and `data.new` to `data`, as an upgrade does, and removes the note `KEPT`;
+3. moves the abandoned data aside if they must be kept, and removes the conversion's note."""
 
 from __future__ import annotations
 

@@ -362,6 +362,10 @@ class Upgrader(port.Upgrader):
         return found[0]
 
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
+        """Build the stopped standby's new data from its own table files and the leader's new catalogs (the seed).
+
+        That is safe only if the standby has stopped exactly at the old primary's shutdown checkpoint, `upgrade.mark`.
+        Return why it must be cloned instead, or ''. `first` is for a standby leader, which has yet to commit."""
         target = self._target(upgrade.to_version)
         conversion = Conversion.planned(self._runtime.settings.data_dir, target)
         keep = self._runtime.settings.name in upgrade.holders and not self._no_space_to_keep
@@ -504,8 +508,9 @@ def complete_or_undo(data_dir: str, upgrade: Upgrade | None) -> str:
     directories = [conversion.new_dir, *([conversion.target_dir] if target_is_new else [])] if conversion.whole else []
     identifiers = {controldata.read_head(directory).system_identifier for directory in directories}
     in_key = {upgrade.new, upgrade.old, *upgrade.earlier} - {""} if upgrade is not None else set()
-    # After the commit the new data have their final name, and the old ones can no longer be started.
-    # If the DCS has lost the key, only the notes distinguish them from an unrelated cluster at that path.
+    # The upgrade is completed in two cases. Either the new data already have their final path (`in_place`), or they are
+    # complete (`whole`) and the DCS shows their commit. Data at the final path might be an unrelated cluster, so the
+    # key must list their identifier, or the notes of the renaming must exist, as after a loss of the DCS.
     has_note = conversion.back or any(noted_place(conversion.target_dir, note) for note in (KEPT, FORMER))
     in_place = any(identifiers) and not os.path.isdir(conversion.new_dir) and (has_note or bool(in_key & identifiers))
     if in_place or (upgrade is not None and upgrade.committed and upgrade.new in identifiers):
