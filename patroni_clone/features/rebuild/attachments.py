@@ -48,7 +48,12 @@ class _Claim(NamedTuple):
 
 
 class Rebuilds:
-    """The feature on one member."""
+    """The feature on one member. It reinitializes a standby that cannot stream, because its WAL has been removed.
+
+    1. While the standby receives no WAL, a thread examines whether a segment is missing and a rebuild is safe.
+    2. If so, the member publishes a claim in its member key, so that only one standby at a time is rebuilt.
+    3. When the DCS shows no other claim, the rebuild begins as a long action.
+    4. Once the server streams again, old data that the rebuild has protected may be deleted if disk space is short."""
 
     def __init__(self, config: Config, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
         self._runtime, self._examination = runtime, Examination(config, runtime, archive_doubt)

@@ -1,4 +1,7 @@
-"""Limits a member to one rebuild a day, so that a standby which keeps falling behind does not keep cloning."""
+"""Limits a member to one rebuild a day, so that a standby which keeps falling behind does not keep cloning.
+
+A note beside the data directory has the time at which the last rebuild began. The time 0 means that there was none. Its
+format sorts like the time, so two such strings can be compared."""
 
 from __future__ import annotations
 

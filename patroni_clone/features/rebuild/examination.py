@@ -39,7 +39,7 @@ class Examination:
         segment = removed_segment(self._logins, obs.server.receive_lsn)
         if segment is None:
             return None
-        reset = self._check_for_reset(primary, segment)  # The evidence may be recycled before a pause ends.
+        reset = self._check_for_reset(primary, segment)  # Check this even if another obstacle applies now.
         obstacles = map(rules.obstacle_in, self._collect(obs, primary, segment, reset))
         if obstacle := rules.obstacle(obs) or next(filter(None, obstacles), ""):
             raise Postponed(obstacle)
@@ -49,7 +49,10 @@ class Examination:
         return segment
 
     def _check_for_reset(self, primary: Upstream, segment: Segment) -> Evidence:
-        """Find out whether pg_resetwal may have discarded the segment, and remember a confirmed reset."""
+        """Find out whether pg_resetwal on the primary may have discarded the segment.
+
+        This standby may then have the only copy of some commits, and must not be rebuilt. The primary's WAL shows the
+        reset only until it is recycled, so `_lost_in_reset` remembers the segment."""
         try:
             if segment != self._lost_in_reset and not wal_reset.was_reset(self._logins, primary):
                 return Evidence()
