@@ -38,7 +38,12 @@ def main() -> None:
 
 
 class Reader:
-    """A round compares the list with the cache. The following steps read what is missing."""
+    """Brings the leader's listed blocks into this standby's kernel cache. The daemon calls `step` repeatedly.
+
+    1. Every few seconds, a step begins a round. It finds out which listed blocks are cached, and asks `Budget` how many
+       blocks may be. Blocks from the leader's shared_buffers (the first tier) have priority over its other ones.
+    2. The round reads the chosen blocks that are cached, so that the kernel keeps them, and queues the missing ones.
+    3. The following steps read that queue at the configured rate, until the next round replaces it."""
 
     def __init__(self) -> None:
         self._document, self._leader_list = "", CacheList({}, {})  # The document is a list not yet decoded.
@@ -103,6 +108,7 @@ class Reader:
         self._budget.observe(time.monotonic(), *_memory(), read_by_sessions(request.data_dir))
         paths = dict(relation_files(request.data_dir))
         tiers, cached, lengths = self._examine(paths)
+        # The budget needs to know how many of the previous round's blocks the kernel has evicted since then.
         chosen = {segment: below(self._chosen.get(segment, 0), length) for segment, length in lengths.items()}
         still_cached = sum((bits & cached[segment]).bit_count() for segment, bits in chosen.items())
         wal, self._replay_lsn = max(0, request.replay_lsn - self._replay_lsn) // BLOCK_BYTES, request.replay_lsn
@@ -169,6 +175,7 @@ def _memory() -> tuple[int, int]:
 
 
 def _cost(bits: int) -> int:
+    """Return how many blocks the reading of these counts against the rate; see `_SHORTEST_READ`."""
     return sum(max(end - start, _SHORTEST_READ) for start, end in runs(bits, _LONGEST_READ))
 
 

@@ -41,9 +41,11 @@ def is_full(available: int, free: int) -> bool:
 
 
 class Budget:
-    """Limits the memory for the listed blocks, so that the standby's own sessions keep theirs.
+    """Limits the memory for the blocks that the leader has listed, so that the standby's other work keeps its own.
 
-    Other programs that need memory are noticed when the kernel evicts listed blocks."""
+    The limit starts at `capacity`, which is most of the kernel's cache. Two things reduce it. Sessions on the standby
+    that read from disk build up a `demand`, which decays over time. And if the kernel evicts listed blocks because
+    other programs need memory, a ceiling is set just below what has remained, and then rises slowly."""
 
     def __init__(self) -> None:
         self.demand = 0.0
