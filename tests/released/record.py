@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
 import shutil
 import sys
 import threading
@@ -188,5 +189,6 @@ def _stop_at_once(members: list[Member]) -> None:
 
 if __name__ == "__main__":
     source, target = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
+    os.chdir(source)  # `python -m` looks into the working directory first, and `Steps` replaces a member's launcher.
     for store in sys.argv[3:] or ["etcd", "raft"]:
         {"etcd": on_etcd, "raft": on_raft}[store](source, target / store)

@@ -14,14 +14,14 @@ import pytest
 
 from patroni_clone.dcs import DcsSettings
 from patroni_clone.dcs.raft import Raft
-from testbed.clusters.released import releases_since
+from testbed.clusters.released import RELEASES
 from testbed.dcs.etcd import LONG_TIMEOUTS, wait_until
 from testbed.machine.ports import given_port
 from tests.released.record import RAFT, VOTER
 from tests.support.raft import section
 
 
-@pytest.fixture(params=["pre-1.0", "1.0.0", *releases_since("1.2.0")])
+@pytest.fixture(params=RELEASES)
 def files(request: pytest.FixtureRequest) -> Path:
     return Path(__file__).parents[2] / "released" / str(request.param) / "raft"
 

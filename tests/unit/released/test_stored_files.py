@@ -23,12 +23,12 @@ from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.replay import journals, replay
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rules.steps import Decision, Reason, UpdateMemory
-from testbed.clusters.released import releases_since
+from testbed.clusters.released import RELEASES, releases_since
 
 RELEASED = Path(__file__).parents[2] / "released"
 RECORDINGS = [f"n{number}.{kind}" for number in (1, 2, 3) for kind in ("flight", "idle", "journal")]
 ADDRESSES = ("listen", "connect_address")
-DECIDES_OTHERWISE: dict[str, str] = {}
+DECIDES_OTHERWISE = {"1.1.0/n2.flight:9": "Later releases check the upstream of a standby that is still starting."}
 """Maps a place such as `pre-1.0/n1.flight:17` to the reason why today's rules decide differently there."""
 
 
@@ -46,6 +46,7 @@ class Run(NamedTuple):
 RUNS = {
     "pre-1.0": Run("7721218793063898797", (100761952, 100762448), 100762944, 100663296, 27608),
     "1.0.0": Run("7723477036729528086", (100762008, 100770456), 100770912, 100770912, 22818),
+    "1.1.0": Run("7727398200013698506", (100761952, 100770456), 100770912, 100770912, 29867),
     "1.2.0": Run("7724004428455678902", (100761952, 100770400), 100770856, 100770856, 28971),
     "1.3.0": Run("7724295260489578105", (100761952, 100762408), 100762864, 100762864, 23726),
     "1.4.0": Run("7724657067589376185", (100762008, 100762408), 100762864, 100762408, 30142),
@@ -57,7 +58,7 @@ RUNS = {
 }
 
 
-@pytest.fixture(params=["pre-1.0", "1.0.0", *releases_since("1.2.0")])
+@pytest.fixture(params=RELEASES)
 def files(request: pytest.FixtureRequest) -> Path:
     return RELEASED / str(request.param) / "etcd"
 
@@ -204,7 +205,7 @@ def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None
     assert journals(paths) == sorted(written, key=lambda entry: entry["time"])
 
 
-@pytest.mark.parametrize("release", ["1.0.0", *releases_since("1.2.0")])
+@pytest.mark.parametrize("release", releases_since("1.0.0"))
 def test_status_and_upgrade_keys_are_written_back_whole(release: str) -> None:
     """`tests/released/record_simulated.py` collected these values, which cover upgrades and standby clusters."""
     lines = (RELEASED / release / "simulated.keys.jsonl").read_text().splitlines()
