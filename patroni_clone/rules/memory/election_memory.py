@@ -38,7 +38,7 @@ class ElectionMemory(Struct, frozen=True):
     unlocked_since: float | None = None
     """The time of the first cycle that found the leader lock free. It is None while a member holds the lock."""
     unlocked_after: int = 0
-    """The position of the last clean stop that `unlocked_since` takes into account."""
+    """The WAL position of the last clean stop that this member has seen. A new clean stop resets `unlocked_since`."""
     previous_position: int | None = None
     """The WAL position in the previous cycle, in bytes, or None if it was unknown."""
     last_led_view: Cluster | None = None
@@ -71,7 +71,8 @@ class ElectionMemory(Struct, frozen=True):
     dcs_behind: bool = False
     """The DCS has been found to know less than `note`, and the cluster has had no primary since."""
     in_touch: bool = False
-    """This member has been the primary or has streamed under one since its daemon started or regained the DCS."""
+    """This member has been the primary or has streamed under one since its daemon started or regained the DCS. Until
+    then, the DCS may be older than the data, so `outdated_dcs` and `missing_peers` trust the keys less."""
     dcs_regained_at: float | None = None
     """When this member last read the DCS after it had not done so for `ttl` seconds."""
     free_after_pause: bool = False
@@ -88,6 +89,7 @@ IN_TOUCH = _assign(in_touch=True)
 
 
 def noted(note: ElectionNote) -> UpdateMemory:
+    """Remember a new note, which replaces the one that the DCS was found to lag behind."""
     return _assign(note=note, dcs_behind=False)
 
 
