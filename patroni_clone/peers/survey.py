@@ -1,6 +1,12 @@
 """Collects the status and probe results of all members within a fixed time, for the daemon and `patronictl status`.
 
 It has its own threads and connections, so a member that does not respond delays neither an election nor failsafe mode.
+
+`Survey._query` asks each member in these steps:
+1. GET /health shows whether the right daemon answers. If it does not, nothing more is asked.
+2. GET /inspection returns the results of the member's probes, and normally its status and remarks too.
+3. GET /patroni and GET /remarks fetch those two if the inspection lacks them, or if the member runs Patroni.
+4. GET /access tests the password.
 """
 
 from __future__ import annotations
@@ -156,11 +162,6 @@ class Survey:
     def _query(self, clients: _Clients, member: Member, deadline: Deadline, options: str) -> Iterator[MemberFacts]:
         """Ask one member, and yield its facts after each response, so that a timeout loses only the missing parts.
 
-        1. GET /health shows whether the right daemon answers. If it does not, nothing more is asked.
-        2. GET /inspection returns the results of the member's probes, and normally its status and remarks too.
-        3. GET /patroni and GET /remarks fetch those two if the inspection lacks them, or if the member runs Patroni.
-        4. GET /access tests the password.
-
         The facts list the parts that have not arrived in `inspection.unchecked`, which the reports show."""
 
         def get(path: str, headers: Mapping[str, str] | None = None, query: str = "") -> Response:
@@ -181,7 +182,7 @@ class Survey:
         if facts.status is None:
             yield facts
             return
-        is_patroni_clone = bool(facts.reported.release)  # Patroni reports no release, and lacks steps 2 and 4.
+        is_patroni_clone = bool(facts.reported.release)  # Patroni has no release, /inspection or /access.
         not_arrived = [
             *[_PROBES] * is_patroni_clone,
             _STATUS,

@@ -210,7 +210,13 @@ def _translate(error: CallFailed) -> Rejected | EndpointError:
 
 
 class Client:
-    """A client of one etcd cluster. Thread-safe."""
+    """A client of one etcd cluster. Thread-safe.
+
+    A connection stays open while it is the current one or has users, which `Connection.waiting` counts:
+    1. `_connection_to` creates the current one. `_another_connection` creates an extra one if a server is late.
+    2. `_send` adds a user. `_end_requests` cancels what is left of its requests, and `_release` subtracts the user.
+    3. The connection whose answers are accepted becomes the current one (`_make_current`).
+    4. After a failure, `_stop_using` ends that status. If a watch fails, `_leave` also reports the server as failed."""
 
     def __init__(self, settings: EtcdSettings, refresh_seconds: float) -> None:
         self._settings = settings
@@ -243,14 +249,14 @@ class Client:
         therefore stays open while another server is asked, and the first complete answers count. Raises the same
         exceptions as `call`."""
         encoded = [(method, request.encode()) for method, request in requests]
-        waiting: list[Sent] = []
+        in_flight: list[Sent] = []  # `_first_answers` adds to it, and leaves the requests of late servers in it.
 
         def attempt(endpoint: Endpoint, until: Deadline) -> tuple[list[Any], Sent]:
-            connection = self._connection_to(endpoint) if not waiting else self._another_connection(endpoint, budget)
+            connection = self._connection_to(endpoint) if not in_flight else self._another_connection(endpoint, budget)
             try:
-                return self._first_answers(connection, encoded, waiting, until, budget)
+                return self._first_answers(connection, encoded, in_flight, until, budget)
             except EndpointTimeout:
-                connection.channel.postpone_address()
+                connection.channel.postpone_address()  # New connections try the host's other IP addresses first.
                 self._log_in_in_background(connection, budget.seconds)
                 raise
             except EndpointError:
@@ -258,56 +264,57 @@ class Client:
                 raise
 
         try:
-            answers, answered = self.servers.ask(attempt, budget)
+            answers, settled = self.servers.ask(attempt, budget)
         except DcsError:
-            for sent in () if budget.quick else waiting:  # A quick call also times out if etcd is merely slow.
+            # A quick call makes one short attempt, which also fails if etcd is merely slow, so it keeps the connection.
+            for sent in () if budget.quick else in_flight:
                 self._stop_using(sent.connection)
             raise
         finally:
-            for sent in waiting:
-                self._finish(sent)
-        if time.monotonic() - answered.at < LIST_SECONDS:  # A slower server could not list the members in time.
-            connection = answered.connection
+            for sent in in_flight:
+                self._end_requests(sent)
+        if time.monotonic() - settled.at < LIST_SECONDS:  # A slower server could not list the members in time.
+            connection = settled.connection
             self.servers.refresh(connection.endpoint, lambda until: self._member_urls(connection, until), budget)
         return answers
 
     def _first_answers(
-        self, connection: Connection, encoded: Sequence[EncodedRequest], waiting: list[Sent], until: Deadline,
+        self, connection: Connection, encoded: Sequence[EncodedRequest], in_flight: list[Sent], until: Deadline,
         budget: Budget,
     ) -> tuple[list[Any], Sent]:  # fmt: skip
         """Send the requests to one server, and wait for its answers or for those of a server that was asked earlier.
 
-        Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_accept_answers`. Afterwards,
-        `waiting` contains the requests that may still be answered."""
+        Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_accept_answers`. This changes
+        the caller's list `in_flight`, which afterwards contains the requests that may still be answered."""
         for is_last_try in (False, False, True):  # After a refused token, the client logs in again, at most twice.
-            waiting.append(self._send(connection, encoded, budget.remaining()))
-            answered = self._first_settled(waiting, until)
-            waiting.remove(answered)
+            in_flight.append(self._send(connection, encoded, budget.remaining()))
+            settled = self._first_settled(in_flight, until)  # If it has failed, `_accept_answers` raises the error.
+            in_flight.remove(settled)
             try:
-                return self._accept_answers(answered, encoded), answered
+                return self._accept_answers(settled, encoded), settled
             except Rejected as error:
                 if error.user_unknown and self._settings.username is None:
                     raise EndpointRefused(error) from None  # Another server may accept the client certificate.
                 if not error.needs_login or self._settings.username is None:
                     raise
                 if is_last_try and error.token_invalid:  # This affects a replaced server before etcd 3.4.19 and 3.5.5.
-                    self._stop_using(answered.connection)
+                    self._stop_using(settled.connection)
                     raise EndpointError("the server refuses the token that it has just issued") from None
                 if is_last_try:
                     raise
-                self._authenticate(connection, until, answered.token)
+                self._authenticate(connection, until, settled.token)
             except EndpointError:
-                self._stop_using(answered.connection)
+                self._stop_using(settled.connection)
                 raise
             finally:
-                self._finish(answered)
+                self._end_requests(settled)
         raise AssertionError("the last try returns or raises")
 
-    def _first_settled(self, waiting: list[Sent], until: Deadline) -> Sent:
-        """Return the first entry of `waiting` that has its answers, or the newest entry if that has failed.
+    def _first_settled(self, in_flight: list[Sent], until: Deadline) -> Sent:
+        """Return the first entry of `in_flight` that has its answers, or the newest entry if that has failed.
 
         Raises EndpointTimeout when the time is up."""
-        *earlier, newest = waiting
+        *earlier, newest = in_flight
         while True:
             for sent in earlier:
                 if sent.settled() and sent.answered:
@@ -324,13 +331,13 @@ class Client:
             connection.waiting += 1
         return sent
 
-    def _finish(self, sent: Sent) -> None:
+    def _end_requests(self, sent: Sent) -> None:
         """Stop waiting for these answers."""
         sent.cancel()
         self._release(sent.connection)
 
     def _release(self, connection: Connection) -> None:
-        """Note that one request less waits on this connection."""
+        """Subtract one user of this connection, and close it if that was the last and it is not the current one."""
         with self._lock:
             connection.waiting -= 1
         self._close_if_unused(connection)
@@ -507,6 +514,7 @@ class Client:
             self._close_if_unused(previous)
 
     def _stop_using(self, connection: Connection) -> None:
+        """Make later calls connect anew, to the host's other IP addresses first. Requests in flight may finish."""
         connection.channel.postpone_address()
         with self._lock:
             if self._connection is connection:
@@ -521,7 +529,7 @@ class Client:
             connection.close()
 
     def _leave(self, connection: Connection, failure: str) -> None:
-        """Close a connection and prefer the next server."""
+        """Stop using a connection, and prefer the next server."""
         self._stop_using(connection)
         self.servers.failed(connection.endpoint, failure)
 

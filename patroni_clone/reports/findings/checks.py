@@ -2,7 +2,15 @@
 
 The text of a result about a member continues that member's name: "db2" "does not stream". In a remedy, the caller
 replaces CLUSTER with the name of the cluster. The constants before each check define its findings with an ID, an
-effect, a text, a remedy and a group. `Definition` and `CheckResult` explain flags such as `transient` and `alike`."""
+effect, a text, a remedy and a group. Calling one creates a result, and `remedy=` replaces its remedy unless it is
+empty. `Definition` and `CheckResult` describe all flags. The main ones are:
+
+* `uncertain`: The effect is only possible, so whether clients can write is reported as unknown instead of as no.
+* `login_effect`: A refused login causes this too, so it is omitted if the member's refused login is reported.
+* `symptom`: Several faults cause this, so it is omitted if another result explains it.
+* `transient`: Every switchover or rejoin causes this for a moment, so it is an error only if it lasts.
+* `alike`: The results of several members are merged into one even if their texts differ.
+* `latent`: This error interrupts nothing yet, so it explains no symptom."""
 
 from __future__ import annotations
 
@@ -265,11 +273,14 @@ def _standby(
         )
         yield _DETACHED(name, state=state, remedy=remedy)
         return
-    if held_up := replay_remedy(status):  # This, `diverged` and `lost_wal` are remedies, or empty if they do not apply.
-        held_up = f"Its WAL replay is {'paused' if status.replay_paused else 'blocked by a query'}. {held_up}"
-    diverged = f"{_DIVERGED} {shlex.quote(name)}" if member.diverged else ""
-    lost_wal = slot_limit.lost_wal_remedy(cluster, member)
-    delayed = (delay or is_delayed(member, status)) and not (member.diverged or lost_wal)
+    # Each of the three texts of advice is empty unless the standby has that problem.
+    if replay_advice := replay_remedy(status):
+        replay_advice = (
+            f"Its WAL replay is {'paused' if status.replay_paused else 'blocked by a query'}. {replay_advice}"
+        )
+    reinit_advice = f"{_DIVERGED} {shlex.quote(name)}" if member.diverged else ""
+    lost_wal_advice = slot_limit.lost_wal_remedy(cluster, member)
+    delayed = (delay or is_delayed(member, status)) and not (member.diverged or lost_wal_advice)
     if member.replication_state != "streaming" and not member.tags.nostream:
         if delayed:
             late = f"{delay} s late" if delay else "late"
@@ -283,11 +294,11 @@ def _standby(
             )
             yield hint("members", text, remedy, name)
             return
-        yield _DETACHED(name, state=state, remedy=lost_wal or held_up or diverged)
-        if lost_wal:
+        yield _DETACHED(name, state=state, remedy=lost_wal_advice or replay_advice or reinit_advice)
+        if lost_wal_advice:
             return  # That also explains its timeline and its lag.
     if leader.timeline and member.timeline and member.timeline != leader.timeline and not delayed:
-        yield _OTHER_TIMELINE(name, own=member.timeline, current=leader.timeline, remedy=held_up or diverged)
+        yield _OTHER_TIMELINE(name, own=member.timeline, current=leader.timeline, remedy=replay_advice or reinit_advice)
     if lag := excessive_lag(cluster, member):
         yield _LAG(name, lag=format_size(lag))
 
@@ -384,17 +395,20 @@ _UNAPPLIED = Topic(NOT_APPLIED).warning(
 
 
 def remarks(facts: MemberFacts) -> Iterator[CheckResult]:
-    """Report a member's warnings. The API lists those about its file first, then those that its member key has too."""
-    finding = _ABOUT_FILE
+    """Report a member's warnings, which its API returns as one list with two sections.
+
+    The first section is about its configuration file. The second, about what it could not apply, begins with the first
+    remark that its member key has too. If the API has returned none, the remarks in the key are used."""
+    section = _ABOUT_FILE
     for text in facts.remarks or facts.member.remarks:
         if shortened(text) in facts.member.remarks:
-            finding = _UNAPPLIED  # This and all later remarks are not about the file.
+            section = _UNAPPLIED  # The second section begins, so this value stays for all later remarks.
         if text == start_error(facts):
             continue  # `_faults` reports it.
         pending = facts.member.data.get("pending_restart_reason")
-        needs_restart = finding is _UNAPPLIED and isinstance(pending, Mapping) and any(name in text for name in pending)
-        about_data = finding is _UNAPPLIED and (facts.member.diverged or text in facts.inspection.attempt_errors)
-        yield finding(facts.name, remark=text, remedy=_RESTART if needs_restart else _READ_LOGS if about_data else "")
+        needs_restart = section is _UNAPPLIED and isinstance(pending, Mapping) and any(name in text for name in pending)
+        about_data = section is _UNAPPLIED and (facts.member.diverged or text in facts.inspection.attempt_errors)
+        yield section(facts.name, remark=text, remedy=_RESTART if needs_restart else _READ_LOGS if about_data else "")
 
 
 _SPACE_LEFT = "has {free} ({percent}%) of free disk space for {directories}"

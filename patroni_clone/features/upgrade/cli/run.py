@@ -3,7 +3,11 @@
 The command follows the DCS key `/upgrade`. In it, `leader` is the first primary of the target version. The old data are
 kept by the `holders` beside their new data, or by the `reserve`, a standby that stays down. `stopped` and `opened` are
 the times at which writes stopped and resumed. A rollback exchanges `from_version` and `to_version`. A member's own
-field `upgrade` is set until it has the key's target version."""
+field `upgrade` is set until it has the key's target version.
+
+The phases are PREPARE, STOP and CONVERT, in which the key is `pending` and the cluster still has the old version, and
+then FOLLOW and DONE, in which it is `committed`. A pending upgrade can become CANCELLED, which is neither. A committed
+one can become ROLLBACK, which also counts as committed."""
 
 from __future__ import annotations
 
@@ -53,16 +57,16 @@ _STANDBY_CLUSTER_PHASES: dict[str, str] = {
 def upgrade(session: Session, name: str | None, group: int | None, options: UpgradeOptions, *, force: bool) -> int:
     """Start the upgrade unless it is in progress, and follow it to its end. Return 0 if all members are upgraded."""
     dcs = session.connect_to_own_group(name, group)
-    present = dcs.read().upgrade
-    if present is not None and _is_requested(present, options):
-        return _watch(dcs, present.id, options)
+    key = dcs.read().upgrade
+    if key is not None and _is_requested(key, options):
+        return _watch(dcs, key.id, options)
     if major.already_upgraded(take_snapshot(dcs), options):
         return 0
     view, report = major.check(dcs, options)
     if not options.major and report.installed:  # With only --bin-dir, the checks have found the version.
         options = replace(options, major=report.installed)
-        if present is not None and _is_requested(present, options):
-            return _watch(dcs, present.id, options)
+        if key is not None and _is_requested(key, options):
+            return _watch(dcs, key.id, options)
     if code := major.show(view, report, options, quiet=options.as_document):
         return code
     to = format_major(options.major)
@@ -82,31 +86,31 @@ def upgrade(session: Session, name: str | None, group: int | None, options: Upgr
     }
     body |= {} if options.timeout is None else {"timeout": options.timeout}
     _send(dcs, view, view.leader, body)
-    former = present.id if present is not None else ""
+    former_id = key.id if key is not None else ""
     for _ in polls(deadline.remaining(), POLL_SECONDS):  # The leader writes the key in its next cycle.
         key = dcs.read().upgrade
-        if key is not None and key.id != former:
+        if key is not None and key.id != former_id:
             return _watch(dcs, key.id, options)
     raise click.ClickException(f"{view.leader} did not begin the upgrade. See its log")
 
 
-def _is_requested(present: Upgrade, options: UpgradeOptions) -> bool:
-    """Return True if `present` is the requested upgrade. Raises ClickException if another one is in progress."""
-    if present.phase == Phase.CANCELLED:
+def _is_requested(key: Upgrade, options: UpgradeOptions) -> bool:
+    """Return True if `key` is the requested upgrade. Raises ClickException if another one is in progress."""
+    if key.phase == Phase.CANCELLED:
         return False
-    if present.to_version == format_major(options.major) or (not options.major and present.bin_dir == options.bin_dir):
+    if key.to_version == format_major(options.major) or (not options.major and key.bin_dir == options.bin_dir):
         return True
-    if present.pending or present.phase == Phase.FOLLOW:
-        raise click.ClickException(f"An upgrade to PostgreSQL {present.to_version} is in progress")
+    if key.pending or key.phase == Phase.FOLLOW:
+        raise click.ClickException(f"An upgrade to PostgreSQL {key.to_version} is in progress")
     return False
 
 
 def cancel(session: Session, name: str | None, group: int | None) -> int:
     """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
     dcs = session.connect_to_own_group(name, group)
-    present, view = dcs.read().upgrade, take_snapshot(dcs)
-    leaderless = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
-    if present is None or not (present.pending or leaderless):
+    key, view = dcs.read().upgrade, take_snapshot(dcs)
+    leaderless = key is not None and key.phase == Phase.ROLLBACK and view.leader is None
+    if key is None or not (key.pending or leaderless):
         raise click.ClickException(
             "No upgrade that can be cancelled is in progress. To roll back a completed upgrade, use --back"
         )
@@ -114,8 +118,8 @@ def cancel(session: Session, name: str | None, group: int | None) -> int:
         _expect_no_pause(view)
     # To cancel a failed rollback, prefer the member with the most WAL of the new version.
     reachable = sorted((s for s in view.servers if s.member.upgrade and not s.problem), key=lambda s: -s.position)
-    eligible = [s.name for s in reachable] if leaderless else [present.leader]
-    click.echo(_send_to_any(dcs, view, eligible or [present.leader], {"action": "cancel"}))
+    eligible = [s.name for s in reachable] if leaderless else [key.leader]
+    click.echo(_send_to_any(dcs, view, eligible or [key.leader], {"action": "cancel"}))
     return 0
 
 
@@ -126,39 +130,40 @@ def back(session: Session, name: str | None, group: int | None, options: Upgrade
     chooses another one.
     """
     dcs = session.connect_to_own_group(name, group)
-    present, view = dcs.read().upgrade, take_snapshot(dcs)
-    rolling_back = present is not None and present.phase == Phase.ROLLBACK
+    key, view = dcs.read().upgrade, take_snapshot(dcs)
+    rolling_back = key is not None and key.phase == Phase.ROLLBACK
     if not rolling_back or view.leader is None:
         _expect_no_pause(view)
-    if present is not None and rolling_back and _rollback_in_progress(view, present):
-        return _watch(dcs, present.id, options)
-    eligible = _candidates(view, present) if present is not None and present.committed else []
-    if present is not None and rolling_back and view.leader is None and not eligible:
+    if key is not None and rolling_back and _rollback_in_progress(view, key):
+        return _watch(dcs, key.id, options)
+    eligible = _candidates(view, key) if key is not None and key.committed else []
+    if key is not None and rolling_back and view.leader is None and not eligible:
         raise click.ClickException(
-            f"{present.leader} does not respond, and no other member has the data of PostgreSQL {present.to_version}. "
-            f"Start its daemon, or use --cancel to stay on PostgreSQL {present.from_version}"
+            f"{key.leader} does not respond, and no other member has the data of PostgreSQL {key.to_version}. "
+            f"Start its daemon, or use --cancel to stay on PostgreSQL {key.from_version}"
         )
-    if present is None or not eligible:
+    if key is None or not eligible:
         raise click.ClickException("No member has kept the data from before an upgrade, so a rollback is impossible")
-    # A commit that waits for no standby can be much earlier than `opened`.
-    since = "the upgrade" if rolling_back else _format_time(present.stopped)
+    # The warning names `stopped`, because a commit that waits for no standby can be much earlier than `opened`.
+    # A rollback overwrites `stopped` with its own start, so the time of the upgrade is then unknown.
+    since = "the upgrade" if rolling_back else _format_time(key.stopped)
     click.echo(f"Everything written since {since} will be lost", err=True)
-    if rolling_back and present.opened:
-        text = f"So will everything that {present.leader} has written with PostgreSQL {present.to_version} since"
-        click.echo(f"{text} {_format_time(present.stopped)}", err=True)
+    if rolling_back and key.opened:
+        text = f"So will everything that {key.leader} has written with PostgreSQL {key.to_version} since"
+        click.echo(f"{text} {_format_time(key.stopped)}", err=True)
     wal_level = str(lookup(view.settings.data, "postgresql.parameters.wal_level")).lower()
     if wal_level == "logical" or permanent_logical_slots(view.settings):
         click.echo("All logical replication slots will be dropped, and their consumers must start over", err=True)
-    if present.subscriptions:
+    if key.subscriptions:
         click.echo(
-            f"The subscriptions {', '.join(present.subscriptions)} will not receive the lost changes again", err=True
+            f"The subscriptions {', '.join(key.subscriptions)} will not receive the lost changes again", err=True
         )
-    old = present.to_version if rolling_back else present.from_version
+    old = key.to_version if rolling_back else key.from_version
     if not force and (typed := click.prompt(f"Type {view.name} to roll back to PostgreSQL {old}")) != view.name:
         raise click.ClickException(f"Nothing was done, because {typed!r} is not the name of the cluster, {view.name}")
     # A member may have been cloned again since, so several are tried.
     click.echo(_send_to_any(dcs, view, eligible, {"action": "back"}), err=options.as_document)
-    return _watch(dcs, present.id, options, [*view.absent(), *(server.name for server in view.servers)])
+    return _watch(dcs, key.id, options, [*view.absent(), *(server.name for server in view.servers)])
 
 
 def _expect_no_pause(view: View) -> None:
@@ -196,11 +201,12 @@ def _candidates(view: View, key: Upgrade) -> list[str]:
         kept = view.server(key.reserve)
         if view.leader is not None or (kept is not None and not kept.problem):
             return [key.reserve]
-    # In the phase `back`, the members with the new version count as outdated.
-    not_upgraded = (
+    # `member.upgrade` is set on a member that lacks the key's target version. In FOLLOW and DONE, the target is the new
+    # version, so the members with the field have the old data. In ROLLBACK, it is the old one, so those without it do.
+    on_old_data = (
         [s for s in reachable if bool(s.member.upgrade) != (key.phase == Phase.ROLLBACK)] if view.leader is None else []
     )
-    names = [*holders, *(s.name for s in sorted(not_upgraded, key=lambda s: -s.position) if s.name not in holders)]
+    names = [*holders, *(s.name for s in sorted(on_old_data, key=lambda s: -s.position) if s.name not in holders)]
     nofailover = {s.name for s in reachable if s.tags.nofailover}
     return sorted(names, key=lambda name: name in nofailover)
 
