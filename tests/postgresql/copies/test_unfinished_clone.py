@@ -189,7 +189,7 @@ def test_the_first_copy_of_a_standby_cluster_counts_as_soon_as_it_is_whole(leade
     assert (again.data_dir, again.unfinished) == (DataDir.PRESENT, None)
 
 
-def test_half_the_first_copy_of_a_standby_cluster_is_has_interrupted_bootstrap(leader: Member, tmp_path: Path) -> None:
+def test_half_the_first_copy_of_a_standby_cluster_is_half_a_bootstrap(leader: Member, tmp_path: Path) -> None:
     left_over(tmp_path, Unfinished.COPY)
     config = member_config(tmp_path, "n2", plain=True, create_replica_methods=["own"])
     noted, tool = tmp_path / "noted", tmp_path / "own"
