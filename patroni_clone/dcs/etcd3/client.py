@@ -514,7 +514,7 @@ class Client:
             self._close_if_unused(previous)
 
     def _stop_using(self, connection: Connection) -> None:
-        """Make later calls connect anew, to the host's other IP addresses first. Requests in flight may finish."""
+        """Make later calls reconnect, to the host's other IP addresses first. Requests in flight may finish."""
         connection.channel.postpone_address()
         with self._lock:
             if self._connection is connection:

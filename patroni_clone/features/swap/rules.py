@@ -154,7 +154,7 @@ def mirrored_slot(new: Snapshot) -> dict[str, str]:
     """Return `primary_slot_name` for the demoted cluster, or nothing if `new` has no slot prepared for it.
 
     `new` now streams through a slot of `old`. If `new` defines a permanent slot of the same name for the time when it
-    is the primary cluster, the demoted cluster uses that one."""
+    is the primary cluster, the demoted cluster uses the permanent slot."""
     name = str((new.settings.standby_cluster or {}).get("primary_slot_name") or "")
     slot = new.settings.slots.get(name)
     prepared = isinstance(slot, Mapping) and slot.get("cluster_type") == "primary" and not slot_obstacle(new, name)

@@ -159,7 +159,7 @@ def _check(request: Request) -> Report:
     """Describe the machine, and run the checks of `install` as a dry run. `pending` means that it needs the bundle."""
     with _exclusive(request):
         record, wanted = _record(request), _bundle(request)
-        # The machine joins anew if it is empty, has missed a recovery, or changes between witness and member.
+        # The machine joins as new if it is empty, has missed a recovery, or changes between witness and member.
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
         report = replace(report, witness=wanted.is_witness, locale="" if record else installed_locales.default())

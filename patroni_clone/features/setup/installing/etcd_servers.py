@@ -144,7 +144,7 @@ class EtcdServers:
     def _configure(self, *, alone: bool) -> None:
         """Write the configuration with which this machine's stopped server can start.
 
-        * A server with data keeps its configuration. If etcd has removed it, it sets its data aside and begins anew.
+        * A server with data keeps its configuration. If etcd has removed it, it sets its data aside and starts empty.
         * If any listed server has served clients, the etcd exists, and a new server is added to it as a learner.
         * Otherwise the server takes part in creating the etcd, with the planned servers or `alone`."""
         listed = self._read_member_list()

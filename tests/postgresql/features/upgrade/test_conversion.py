@@ -354,9 +354,7 @@ def test_the_data_from_before_stay_whole_beside_the_new_ones(where: Path, monkey
     for _ in range(2):
         with pytest.raises(ZeroDivisionError):
             kept.restore_old_data(directory, "15", keep=True)
-        assert complete_or_undo(directory, replace(key, phase="done")) == "", (
-            "somebody has cancelled the way back meanwhile"
-        )
+        assert complete_or_undo(directory, replace(key, phase="done")) == "", "the rollback was cancelled meanwhile"
         assert kept.identifier(directory) == old
         assert Path(noted_place(directory, "before")).is_dir(), "they are still there"
     with pytest.raises(ZeroDivisionError):
