@@ -69,7 +69,7 @@ def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
             hint = f"restapi.verify_client: {verify} has no effect without it"
             yield error(f"restapi.{needed}", None, "is not defined.", hint)
     if isinstance(local.get("restapi"), Mapping) and _is_unprotected(local["restapi"]):
-        text = "is not set, so every client that reaches the REST API can reconfigure the cluster"
+        text = "is not set, so the cluster can be reconfigured through the REST API without a password"
         yield warning("restapi.authentication", None, text, "set username and password, the same on all members")
     allowed = lookup(local, "restapi.allowlist")
     for number, entry in enumerate(allowed if isinstance(allowed, list) else ()):
