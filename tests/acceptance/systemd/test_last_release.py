@@ -19,7 +19,7 @@ import yaml
 from patroni_clone import RELEASE
 from patroni_clone.demo.members import wait_until
 from testbed.clusters.released import RELEASES, released_tree
-from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, VIRTUAL_IP
+from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, TIMEOUTS, VIRTUAL_IP
 from tests.support.life.assertions import assert_fails_over, assert_healthy, assert_intact
 from tests.support.life.cluster import OPTIONS, SCHEMA, Cluster, blocks, build_template
 from tests.support.life.operations import OPERATIONS
@@ -31,6 +31,12 @@ _KEPT = "find /var/lib/postgresql/batman -path '*.kept-*' -type f | sort | xargs
 """A major upgrade moves the kept directories, so the paths omit the version's directory."""
 _LOGIN = "dbname=shop user=shop password=robin sslmode=verify-full sslrootcert=/share/ca.pem"
 _SERVERS = "pgrep --oldest -x postgres; pgrep -x etcd; pgrep pgbouncer"
+_SYNC_STATES = "SELECT sync_state FROM pg_stat_replication WHERE usename = 'replicator'"
+_POOL_MODE = (
+    "runuser -u postgres -- psql -XAt -c 'SHOW CONFIG' -h /var/lib/postgresql/batman/pgbouncer -p 6432 -U pgbouncer "
+    "| grep ^pool_mode | cut -d'|' -f2"
+)
+_CHANGELOG = "../CHANGELOG.md"
 _LONGEST_PAUSE = 5.0
 """The seconds that may pass between two commits on a busy host. A failover would take longer."""
 
@@ -45,6 +51,43 @@ class ClusterWithoutPooler(Cluster):
         self.on_all("install -d -o postgres -g postgres -m 700 /srv/ssd/shop")
         self.sql(self.members[self.primary()], SCHEMA, "postgres")
         self.application.start()
+
+
+class ClusterWithDefaultModes(Cluster):
+    """With release 1.8.1, it is asynchronous, and its poolers are in transaction mode."""
+
+    def create_command(self, dcs: str) -> str:
+        return super().create_command(dcs).partition(" --replication")[0]
+
+
+class ClusterWithoutPasswords(Cluster):
+    """Its files are written by hand. Neither raft nor the REST API nor PostgreSQL has a password."""
+
+    def set_up(self, dcs: str) -> None:
+        postgresql = {
+            "listen": "0.0.0.0:5432",
+            "data_dir": self.data_dir,
+            "bin_dir": f"/usr/lib/postgresql/{self.major}/bin",
+            "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+            "pg_hba": ["local all all trust", "host all,replication all samenet trust"],
+        }
+        shared = {"use_pg_rewind": True, "parameters": {"archive_mode": "on"}}
+        bootstrap = {"dcs": {"ttl": 20, "loop_wait": 2, "retry_timeout": 5, "postgresql": shared}}
+        for name, machine in self.members.items():
+            own = {"connect_address": f"{machine.address}:5432"}
+            machine.configure(*self.members.values(), name=name, bootstrap=bootstrap, postgresql=postgresql | own)
+        self.on_all("printf '[global]\\nrepo1-path=/backup\\nstart-fast=y\\n' >/etc/pgbackrest.conf")
+        self.on_all("install -d -o postgres -g postgres -m 700 /srv/ssd/shop; systemctl enable --now patroni")
+        self.on_all("sync --file-system /")
+        self.sql(self.members[self.primary()], SCHEMA, "postgres")
+        hosts = ",".join(machine.address for machine in self.members.values())
+        self.application.server = f"host={hosts} dbname=shop {TIMEOUTS}"
+        self.application.start()
+        self.wait_for("[ $(patronictl list | grep -c streaming) = 2 ]")
+        self.run("patronictl backup enable", "y\n")
+
+    def primary(self) -> str:
+        return self.wait_for("patronictl list -f tsv | grep -P '\\tLeader\\trunning'").split()[1]
 
 
 def keep_a_directory(cluster: Cluster, name: str) -> str:
@@ -129,7 +172,7 @@ def install_package(cluster: Cluster, package: str, release: str) -> None:
     cluster.run(pause)
     # The machines' dpkg flushes nothing by itself.
     on_all(cluster.servers, f"apt-get install -y {package}; sync --file-system /", 900)
-    cluster.run("test -e /etc/patroni/keepalived-check.sh || patronictl setup apply")
+    cluster.run("test ! -e patroni-setup || test -e /etc/patroni/keepalived-check.sh || patronictl setup apply")
     for machine in cluster.members.values():
         machine.run(restart)
     if cluster.witness:  # The pattern matches nothing with etcd.
@@ -262,6 +305,80 @@ def survive_dcs_outage(cluster: Cluster) -> None:
         wait_until(lambda: ledger.acknowledged()[-1].sent > end, 4 * ttl, "commits without the DCS")
         cluster.on_all("systemctl start etcd-patroni")
         assert_healthy(cluster)
+
+
+def modes(cluster: Cluster) -> tuple[set[str], set[str]]:
+    """Return the standbys' `sync_state`, and the modes that the running poolers report."""
+    states = cluster.sql(cluster.members[cluster.primary()], _SYNC_STATES)
+    return set(states.split()), set(cluster.on_all(_POOL_MODE))
+
+
+@pytest.mark.timeout(2400)
+def test_a_default_cluster_keeps_its_modes_until_the_commands_of_the_changelog_change_them() -> None:
+    with released_template("1.8.1") as template, Machines() as machines:
+        cluster = ClusterWithDefaultModes(machines, template, 1)
+        cluster.set_up("new-etcd")
+        create, backup = cluster.create_command("new-etcd"), cluster.take_backup()
+        config = cluster.run("patronictl show-config")
+        assert modes(cluster) == ({"async"}, {"transaction"})
+        with undisturbed_application(cluster), undisturbed_pooled_clients(cluster):
+            install_package(cluster, PACKAGE, RELEASE)
+            cluster.run(f"patronictl setup apply\n{create}\npatronictl setup apply")
+        assert backup in cluster.run(f"patronictl backup verify --backup {backup}")
+        make_primary(cluster, cluster.choose_standby())
+        assert_fails_over(cluster)
+        assert_intact(cluster)
+        assert cluster.run("patronictl show-config") == config
+        assert modes(cluster) == ({"async"}, {"transaction"})
+
+        in_dcs, in_directory = blocks(_CHANGELOG, "Make the cluster synchronous")
+        in_directory = in_directory.replace("patronictl setup create ...", create)
+        unforced = cluster.home.attempt(in_directory.partition(" --force")[0])
+        assert "has other values for: replication. " in unforced.stdout
+        with undisturbed_application(cluster):
+            cluster.run(f"{in_dcs}\n{in_directory}", "y\n")
+            cluster.follow(_CHANGELOG, "Put the pooler into session mode")
+        wait_until(lambda: modes(cluster) == ({"quorum"}, {"session"}), 60, "the new modes")
+        assert "synchronous_mode_strict: true" in cluster.run("patronictl show-config")
+        make_primary(cluster, cluster.choose_standby())
+        assert_fails_over(cluster)
+        assert_intact(cluster)
+
+
+@pytest.mark.timeout(1800)
+def test_a_cluster_without_passwords_refuses_only_the_clients_that_the_changelog_names() -> None:
+    with released_template("1.8.1") as template, Machines() as machines:
+        cluster = ClusterWithoutPasswords(machines, template, 1)
+        cluster.set_up("raft")
+        application, client = cluster.application, cluster.application.machine
+        voters = [f"{machine.address}:2222" for machine in cluster.members.values()]
+        client.write("/etc/patroni/patronictl.yaml", yaml.safe_dump({"raft": {"partner_addrs": voters}}))
+        requests = "patronictl list batman | grep Leader", f"curl -sf -d '' http://{cluster.home.address}:8008/reload"
+        for request in requests:
+            client.run(request)
+        config, backup = cluster.run("patronictl show-config"), cluster.take_backup()
+        with undisturbed_application(cluster):
+            install_package(cluster, PACKAGE, RELEASE)
+
+        assert all(client.attempt(request).returncode for request in requests)
+        journals = "".join(cluster.on_all("journalctl -u patroni"))
+        assert set(re.findall(r"Refused a raft connection from (.*?),", journals)) == {CLIENT}
+        assert backup in cluster.run(f"patronictl backup verify --backup {backup}")
+        assert cluster.take_backup() != backup
+        OPERATIONS["switchover"].run(cluster)
+        cluster.wait_for("patronictl status")
+        application.await_commits()
+        with cluster.without_power(cluster.members[cluster.primary()]):
+            application.await_commits()
+        cluster.wait_for("patronictl status")
+        assert application.ledger.required() <= application.stored_rows()
+        assert cluster.run("patronictl show-config") == config
+        assert set(cluster.sql(cluster.members[cluster.primary()], _SYNC_STATES).split()) == {"async"}
+
+        allow = rf"s/^raft:/&\n  allowlist: [{CLIENT}]/; s/^restapi:/&\n  allowlist: [127.0.0.1, 10.0.0.0\/24]/"
+        cluster.on_all(f"sed -i '{allow}' /etc/patroni/patroni.yml; systemctl reload patroni")
+        for request in requests:
+            client.wait_for(request)
 
 
 @pytest.mark.timeout(2400)

@@ -123,13 +123,16 @@ class Cluster:
     def data_dir(self) -> str:
         return f"/var/lib/postgresql/batman/{self.major}/data"
 
-    def create(self, dcs: str) -> None:
-        """Create the cluster and the schema, and start the application."""
+    def create_command(self, dcs: str) -> str:
         [create] = blocks("start.md", "2. Create the bundles")
         if self.witness:
             create = blocks("replication.md", "A witness for two database machines")[0].splitlines()[0]
         mode = "sync" if self.witness else "quorum-strict"  # Releases before 2.0.0 have another default.
-        output = self.run(f"{create.replace('new-etcd', dcs)} {OPTIONS} --replication {mode} --pooler")
+        return f"{create.replace('new-etcd', dcs)} {OPTIONS} --pooler --replication {mode}"
+
+    def create(self, dcs: str) -> None:
+        """Create the cluster and the schema, and start the application."""
+        output = self.run(self.create_command(dcs))
         self.home.run("cd patroni-setup; cat >settings.yml; sync settings.yml; install ca.pem /share", stdin=_SETTINGS)
         output += self.follow("start.md", "3. Install the bundles")
         self.on_all("install -d -o postgres -g postgres -m 700 /srv/ssd/shop")
