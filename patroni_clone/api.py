@@ -271,9 +271,13 @@ class RestApi:
         yield from (member.api_url or "" for member in (*cluster.members, *others))
         yield from map(str, (cluster.failsafe or {}).values())
 
-    def _trusted_urls(self, others: Sequence[Member]) -> Iterator[str]:
-        """Yield the `api_url` of all members whose machines an API without access control trusts."""
+    def _trusted_urls(self, others: Sequence[Member], *, routine: bool = False) -> Iterator[str]:
+        """Yield the `api_url` of all members whose machines an API without access control trusts.
+
+        A stopped member counts only for a `routine` request, because another machine may have its address by now."""
         yield from self._peer_urls(others)
+        if routine:
+            yield from self._services.events.known_peers().values()
         for feature in self._features:
             with suppress(DcsError):
                 yield from (member.api_url or "" for member in feature.relatives())
@@ -289,7 +293,8 @@ class RestApi:
         refusal = access.check(request, wider, members_allowed=endpoint.members_allowed, peers=self._peer_urls(others))
         restricted = endpoint.method != "GET" or endpoint.routine or endpoint.secrets
         if refusal is None and restricted and not endpoint.any_client:
-            refusal = access.check_trusted(request, status.cluster, trusted, routine=endpoint.routine)
+            peers = partial(trusted, routine=endpoint.routine)
+            refusal = access.check_trusted(request, status.cluster, peers, routine=endpoint.routine)
         if refusal is None and endpoint.confidential:
             refusal = access.check_confidential()
         if refusal is None and endpoint.commands:

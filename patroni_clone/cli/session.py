@@ -75,7 +75,7 @@ def explain_denial(member: Member, answer: Response) -> None:
             "member's configuration with -c",
             err=True,
         )
-    elif answer.status == 403:
+    elif answer.status == 403 and "restapi.allowlist" not in answer.text:  # An open API names its own remedy.
         click.echo(
             f"The REST API of {member.name} denies access to this client. Add this machine to the member's "
             "restapi.allowlist, or set ctl.certfile and ctl.keyfile if the member requires a client certificate",

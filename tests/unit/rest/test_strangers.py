@@ -12,10 +12,12 @@ from typing import Any
 import pytest
 
 from patroni_clone.api import RestApi
+from patroni_clone.cli.session import explain_denial
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.node import Answer
 from patroni_clone.domain.server import Role
-from patroni_clone.peers.httpclient import basic_credentials
+from patroni_clone.peers.httpclient import Response, basic_credentials
+from patroni_clone.rest.events import EventSource
 from patroni_clone.rest.feature import RestFeature
 from testbed.machine.ports import free_ports
 from tests.support.api import LivingNode, call, member, node_status, running, view
@@ -84,6 +86,26 @@ def test_a_member_behind_nat_can_still_keep_its_lock_and_collect_votes() -> None
     body = {"name": "n0", "candidate": "n0"}
     with running(_node(config={"failsafe_mode": True, "synchronous_mode": "quorum"})) as (_api, port):
         assert {_status(port, _STRANGER, path=p, body=body) for p in ("/failsafe", "/vote", "/citus", "/mpp")} == {200}
+
+
+def test_patronictl_adds_no_second_remedy_to_the_refusal(capsys: pytest.CaptureFixture[str]) -> None:
+    """An allowlist with only the client's machine would refuse the requests of failsafe mode."""
+    for restapi, advised in ({}, False), ({"allowlist": ["127.0.0.1"]}, True):
+        with running(_node(), **restapi) as (_api, port):
+            refusal = call(port, "POST", "/reload", b"{}", x_patroni_client=_STRANGER)
+        explain_denial(member("n1"), Response(refusal.status, refusal.text))
+        assert ("Add this machine" in capsys.readouterr().err) == advised
+
+
+def test_a_stopped_member_may_make_routine_changes_but_not_set_or_read_commands() -> None:
+    stopped = "192.0.2.8"
+    events = EventSource(known_peers=lambda: {"n2": f"http://{stopped}:8008/patroni"})
+    with running(_node(), events=events) as (_api, port):
+        assert _status(port, stopped, "PATCH", "/config", {"pause": True}) == 200
+        assert (_status(port, stopped), _status(port, _STRANGER)) == (202, 403)
+        command = {"postgresql": {"parameters": {"archive_command": "true"}}}
+        assert _status(port, stopped, "PATCH", "/config", command) == 403
+        assert "canary" not in call(port, "GET", "/config", x_patroni_client=stopped).text
 
 
 def test_a_member_of_another_citus_group_is_trusted() -> None:
