@@ -267,8 +267,9 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         if not isinstance(value, dict) or not self.__conditions_hold(old, cond):
             return False
         new = dict(value)
-        if old is not None and old.get("created") != new.get("created"):  # A key keeps its time of creation.
-            new["updated"], new["created"] = new.get("created"), old.get("created")
+        # The entry must equal Patroni's, because Patroni ignores an `_expire` with other timestamps than its own.
+        if old is not None and old.get("created") != new.get("created"):
+            new["created"] = new.get("updated")
         new["index"] = self.raftLastApplied + 1  # This is the index of the log entry that is being applied.
         self.__data[key] = new
         self.__on_applied(key, old, new)

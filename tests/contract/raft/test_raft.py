@@ -651,8 +651,9 @@ def test_data_dir_must_be_a_directory(tmp_path: Path) -> None:
         Members(tmp_path, 1).start(0)
 
 
+@pytest.mark.ci
 def test_names_shared_with_members_of_other_make(tmp_path: Path) -> None:
-    """Journals hold method numbers, snapshots attribute names."""
+    """Journals hold method numbers, and snapshots attribute names. The entries are those that Patroni 4.1.6 stores."""
     dump = tmp_path / "dump"
     conf = SyncObjConf(autoTick=False, fullDumpFile=str(dump), useFork=False, dynamicMembershipChange=True)
     store = KVStoreTTL(addresses(1)[0], [], conf, Contact(), lambda key, old, new: None)
@@ -663,7 +664,7 @@ def test_names_shared_with_members_of_other_make(tmp_path: Path) -> None:
         until(lambda: (store.doTick(0.01), store._isLeader())[1])
         store._set("/a", {"value": "1", "created": 1.0, "updated": 1.0}, callback=done, prevExist=False)
         store._set("/a", {"value": "2", "created": 2.0, "updated": 2.0}, callback=done, prevIndex=-1)
-        store._set("/a", {"value": "2", "created": 2.0, "updated": 2.0, "expire": 9.0}, callback=done, prevValue="1")
+        store._set("/a", {"value": "2", "created": 2.0, "updated": 3.0, "expire": 9.0}, callback=done, prevValue="1")
         store._expire("/a", {"value": "1", "index": 1}, callback=done)
         store._delete("/b", callback=done, prevExist=True)
         until(lambda: (store.doTick(0.01), len(results) == 5)[1])
@@ -671,7 +672,7 @@ def test_names_shared_with_members_of_other_make(tmp_path: Path) -> None:
         index = created["index"]
         assert created == {"value": "1", "created": 1.0, "updated": 1.0, "index": index}
         assert (refused, kept, missing) == (False, False, False)
-        assert changed == {"value": "2", "created": 1.0, "updated": 2.0, "expire": 9.0, "index": index + 2}
+        assert changed == {"value": "2", "created": 3.0, "updated": 3.0, "expire": 9.0, "index": index + 2}
         store.forceLogCompaction()
         until(lambda: (store.doTick(0.01), dump.exists())[1])
         state = pickle.loads(gzip.decompress(dump.read_bytes()))[0]
