@@ -42,7 +42,10 @@ class Context:
         leader = cluster.leader_name or self.name  # while paused, a primary may run without the lock
         version = self.state.last.server.installed_version if self.state.last else 0
         login = {**server.rewind_login(version).conn_kwargs(), "dbname": server.database}
+        superuser = {**server.superuser.conn_kwargs(), "dbname": server.database}
         standby = cluster.leader_member is not None and cluster.leader_member.role == Role.STANDBY_LEADER
         members, virtual_ip = member_addresses(cluster), str(lookup(self.config.effective, "virtual_ip.address") or "")
-        servers = Servers(server.scope, cluster.initialize or "", leader, members, login, standby, virtual_ip)
+        servers = Servers(
+            server.scope, cluster.initialize or "", leader, members, login, standby, virtual_ip, superuser
+        )
         return Occasion(hold_id, reason, old or leader, servers)

@@ -29,7 +29,7 @@ from .inspection import inspect
 from .messages import Outcome, PoolerProblem, Result, Step
 from .pause import Pause, Unit
 from .pgbouncer import WHOLE
-from .probe import Identity, identify
+from .probe import Identity
 from .settings import Pooler
 
 _POLL_SECONDS = 0.02
@@ -151,7 +151,7 @@ class Holder:
 
         def probe(name: str) -> None:
             try:
-                identities[name] = identify(servers.members[name], servers.login)
+                identities[name] = servers.identify(servers.members[name])
             except QueryError as error:
                 failures[name] = f"cannot log in to the server of {name}: {error}"
 

@@ -17,7 +17,7 @@ from . import target
 from .events import Occasion, run_event
 from .messages import ANOTHER_CLUSTER, Database, Inspection, PoolerProblem
 from .pgbouncer import TIMEOUT, Console
-from .probe import IN_A_ROW, Address, Identity, accepts_connections, identify, is_local
+from .probe import IN_A_ROW, Address, Identity, accepts_connections, is_local
 from .settings import Pooler
 
 _LONGEST_LOGIN_RETRY = 1.0
@@ -126,7 +126,7 @@ class _Inspector:
             return _POOLER_LOCAL, None
         try:
             for _ in range(1 if is_member else IN_A_ROW):  # Another address may be a load balancer's.
-                server = identify(address, self._servers.login)
+                server = self._servers.identify(address)
                 is_remote_primary = self._servers.standby_cluster and not server.in_recovery
                 if is_remote_primary or server.system_identifier != self._servers.system_identifier:
                     return ANOTHER_CLUSTER, server
@@ -142,7 +142,7 @@ class _Inspector:
         """Return True if this is the leader's server, which in a standby cluster is in recovery too."""
         leader = self._servers.members.get(self._servers.primary)
         with suppress(QueryError):
-            return leader is not None and identify(leader, self._servers.login) == server
+            return leader is not None and self._servers.identify(leader) == server
         return False
 
     def _generated_databases(self) -> set[str]:

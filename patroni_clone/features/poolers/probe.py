@@ -20,6 +20,7 @@ IN_A_ROW = 3
 _INTERVAL = 0.02
 _FIRST_TIMEOUT = 0.25
 """Short, because HAProxy keeps a connection to a stopped server waiting. It grows for slow networks."""
+_FULL = "connection slots are reserved"
 _QUERY = (
     "SELECT system_identifier::text, pg_catalog.pg_is_in_recovery(), "
     "EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time())::text FROM pg_catalog.pg_control_system()"
@@ -45,6 +46,17 @@ class Servers(Struct, frozen=True):
     standby_cluster: bool = False
     """True if the leader is a standby leader. The remote primary then has the same system identifier."""
     virtual_ip: str = ""
+    superuser_login: Mapping[str, str] | None = None
+    """It is used only at the primary's own address, and only if that server has no connection for `login`."""
+
+    def identify(self, address: Address) -> Identity:
+        """Probe an address. If the primary has only its reserved connections left, use one. Raises QueryError."""
+        try:
+            return identify(address, self.login)
+        except QueryError as error:
+            if not (self.superuser_login and _FULL in str(error) and address == self.members.get(self.primary)):
+                raise
+        return identify(address, self.superuser_login)
 
     def __repr__(self) -> str:
         return f"Servers({self.scope!r})"  # without the password

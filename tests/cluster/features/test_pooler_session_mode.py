@@ -6,7 +6,7 @@ import select
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 import psycopg2
@@ -17,6 +17,7 @@ from tests.support import poolers as p
 from tests.support.pooled_cluster import PooledCluster, pooled_cluster
 
 MAX_CONNECTIONS = 40
+SHOP = {"user": "shop", "password": "wren", "dbname": "postgres"}
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +68,10 @@ def test_a_full_pooler_refuses_logins_but_admits_them_during_a_switchover(cluste
     with ExitStack() as sessions, ThreadPoolExecutor(2 * MAX_CONNECTIONS) as threads:
         connected = fill(cluster, sessions)
         assert len(connected) >= MAX_CONNECTIONS - 13  # The superusers, the daemons and their probes have the rest.
+        with suppress(psycopg2.OperationalError):  # Direct clients take the rest, so only a superuser can log in.
+            while True:
+                direct = psycopg2.connect(host="127.0.0.1", port=old.pg_port, **SHOP)
+                sessions.enter_context(closing(direct))
         value(connected[0], "BEGIN")  # An open transaction does not prevent the switchover.
         switchover = threads.submit(p.switch_over, cluster)
         select.select(connected[1:], [], [], 60)  # The stop of the primary disconnects them.
