@@ -14,8 +14,10 @@ from ...postgresql.server.logins import Logins
 from .rules import WAL_HEADERS, shows_reset
 
 _SECONDS = 5.0
+_FIRST_SEGMENT = "0000000000000001"
+"""The number of the segment that initdb writes. Its first record has no predecessor either."""
 _OLDEST_SEGMENT = f"""
-SELECT pg_catalog.pg_read_binary_file(%s || '/' || name, 0, %s, false)
+SELECT name, pg_catalog.pg_read_binary_file(%s || '/' || name, 0, %s, false)
 FROM (SELECT name FROM pg_catalog.pg_ls_dir(%s, false, false) AS name WHERE name ~ '^{SEGMENT}$'
       ORDER BY pg_catalog.substr(name, 9) COLLATE "C" LIMIT 1) AS oldest
 """
@@ -27,5 +29,5 @@ def was_reset(logins: Logins, primary: Upstream) -> bool:
     conn = {**address(primary, settings.rewind_login(logins.runtime.major)), "dbname": settings.database}
     directory = os.path.basename(settings.wal_dir)
     with logins.session(conn) as session:
-        [[content]] = session.query(_OLDEST_SEGMENT, [directory, WAL_HEADERS.size, directory], timeout=_SECONDS)
-    return shows_reset(bytes(content))
+        [[name, content]] = session.query(_OLDEST_SEGMENT, [directory, WAL_HEADERS.size, directory], timeout=_SECONDS)
+    return not name.endswith(_FIRST_SEGMENT) and shows_reset(bytes(content))

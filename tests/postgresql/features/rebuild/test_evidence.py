@@ -19,7 +19,8 @@ SHORT_WAL = {"postgresql": {"parameters": {"wal_keep_size": "16MB"}}}
 def test_a_reset_of_the_wal_and_a_damaged_page_are_recognized():
     with short_directory() as where, primary(member_config(where), SHORT_WAL) as member:
         logins, settings = Logins(member.server.runtime, tuple), member.settings
-        for number in range(3):  # The first segment of initdb looks like that of pg_resetwal.
+        assert not was_reset(logins, member.upstream)  # The first segment of initdb looks like that of pg_resetwal.
+        for number in range(3):
             member.query(f"CREATE TABLE t{number} AS SELECT 1; SELECT pg_switch_wal()")
             member.query("CHECKPOINT")
         assert (was_reset(logins, member.upstream), has_damaged_page(logins, member.upstream)) == (False, False)
