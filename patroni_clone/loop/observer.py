@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ..dcs import DcsError
 from ..domain.cluster import Cluster
 from ..domain.server import DataDir, PgState, Role, ServerSnapshot
-from ..rules.failover import failsafe, foreign_timeline
+from ..rules.failover import election_on_request, failsafe, foreign_timeline
 from ..rules.memory import election_memory, observed_memory, promotion_memory
 from ..rules.observation import Observation
 from ..rules.step_down import assessment
@@ -64,6 +64,8 @@ class Observer:
         snapshot = self._observe_server()
         state.failsafe.seen(state.view.status)
         cluster = failsafe.led_by(state.view, state.failsafe.leader())
+        if not dynamic.pause:
+            cluster = election_on_request.with_due_switchover(cluster, wall)
         last_led_view = state.memory.election.last_led_view if cluster.unlocked else cluster
         position = state.last.server.position if state.last is not None else 0
         moved = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()

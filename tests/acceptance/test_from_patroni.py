@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import psutil
@@ -86,6 +87,23 @@ def _power_off(member: Member) -> None:
         with suppress(psutil.NoSuchProcess):
             process.kill()
     member.process.wait()
+
+
+def test_a_switchover_that_a_leader_of_patroni_has_scheduled_goes_to_its_candidate() -> None:
+    def change(config: dict[str, Any]) -> None:
+        config["tags"] = {"failover_priority": next(priorities)}
+
+    priorities = iter((1, 2, 1))
+    with running_cluster(etcd=True, change=change) as cluster:
+        patroni, preferred, candidate = cluster.members
+        Side(cluster, patroni=True)
+        preferred.launcher = candidate.launcher = ()
+        cluster.bootstrap()
+        assert "release" not in patroni.get("/patroni")["patroni"]
+        when = datetime.now(timezone.utc) + timedelta(seconds=3)
+        request = {"leader": patroni.name, "candidate": candidate.name, "scheduled_at": when.isoformat()}
+        assert cluster.rest(patroni, "POST", "/switchover", request)[0] == 202
+        assert cluster.leader(other_than=patroni) is candidate
 
 
 @pytest.mark.timeout(900)

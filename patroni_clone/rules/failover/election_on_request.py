@@ -6,9 +6,11 @@ of both is in `leader_on_request`.
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from msgspec.structs import replace
 
-from ...domain.cluster import Failover, Member
+from ...domain.cluster import Cluster, Failover, Member
 from ...domain.replay import published_wait
 from ..asking import require_peers
 from ..observation import Observation
@@ -19,6 +21,17 @@ from . import clean_stop, eligibility, leader_race, positions, precedence, still
 from .candidates import Verdict, check_candidates, left_behind, limitation, refuse, request_name
 
 PAUSED = refuse(Code.PAUSE, "only a requested candidate is promoted while the cluster is paused")
+
+
+def with_due_switchover(cluster: Cluster, now: datetime) -> Cluster:
+    """Return the cluster with an immediate request in place of a scheduled switchover that is due, if the lock is free.
+
+    A leader that runs Patroni releases the lock without rewriting the request, and the candidate could otherwise lose
+    the election. Nothing that is scheduled happens during a pause, so the caller must not use this then."""
+    request = cluster.failover
+    if request is None or not request.leader or request.scheduled_at is None or request.scheduled_at > now:
+        return cluster
+    return replace(cluster, failover=replace(request, scheduled_at=None)) if cluster.unlocked else cluster
 
 
 def evaluate(obs: Observation, request: Failover) -> Verdict | None:

@@ -367,6 +367,21 @@ def test_a_scheduled_switchover_goes_to_its_candidate_also_if_the_cluster_is_pau
     world.end()
 
 
+@pytest.mark.parametrize("due", [False, True])
+def test_the_candidate_of_a_due_switchover_wins_although_the_request_is_still_scheduled(due: bool) -> None:
+    """A leader that runs Patroni releases the lock without rewriting the request."""
+    world, first = settled(1, untagged=True)
+    preferred, candidate = (node for node in world.nodes.values() if node is not first)
+    preferred.config.tags = Tags({"failover_priority": 2})
+    world.run(30.0)
+    when = first.runtime.wall() + timedelta(seconds=5 if due else 3600)
+    submit(first, WriteFailover(first.name, candidate.name, when))
+    world.run(2.0)
+    first.power_off()
+    assert until_led(world, 90, but=first) is (candidate if due else preferred)
+    world.end()
+
+
 @pytest.mark.seeds(6)
 def test_a_standby_lets_one_go_first_that_has_published_more_wal_and_does_not_answer(seed: int) -> None:
     """The primary fails while no REST API is reachable, for example because all certificates have expired."""
