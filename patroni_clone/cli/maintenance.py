@@ -30,7 +30,15 @@ from .selection import (
     parse_schedule,
     warn_of_clones,
 )
-from .session import RESTART_SECONDS, ApiError, ClusterConnection, Session, explain_denial, loop_seconds
+from .session import (
+    RESTART_SECONDS,
+    ApiError,
+    ClusterConnection,
+    Session,
+    exit_if_stranger,
+    explain_denial,
+    loop_seconds,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -61,6 +69,7 @@ def _send_request(
     if text := messages.get(answer.status, failure):
         click.echo(text)
     explain_denial(member, answer)
+    exit_if_stranger(answer)
     return answer
 
 

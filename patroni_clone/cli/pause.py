@@ -12,7 +12,15 @@ from ..system.polling import polls
 from .config_checks import refuse_unsafe_change
 from .member_table import dynamic, is_paused
 from .selection import leader_first
-from .session import ApiError, ClusterConnection, DcsUnreachable, Session, explain_denial, loop_seconds
+from .session import (
+    ApiError,
+    ClusterConnection,
+    DcsUnreachable,
+    Session,
+    exit_if_stranger,
+    explain_denial,
+    loop_seconds,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -41,6 +49,7 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
         if answer.status != 200:
             click.echo(f"Failed: {action} cluster management status code={answer.status}, ({answer.text})")
             explain_denial(member, answer)
+            exit_if_stranger(answer)
         elif not wait or _wait_for_members(dcs, cluster, paused):
             click.echo(f"Success: cluster management is {'paused' if paused else 'resumed'}")
         if leader_may_miss_it and not paused:

@@ -75,12 +75,24 @@ def explain_denial(member: Member, answer: Response) -> None:
             "member's configuration with -c",
             err=True,
         )
-    elif answer.status == 403 and "restapi.allowlist" not in answer.text:  # An open API names its own remedy.
+    elif answer.status == 403 and not _is_refused_as_stranger(answer):
         click.echo(
             f"The REST API of {member.name} denies access to this client. Add this machine to the member's "
             "restapi.allowlist, or set ctl.certfile and ctl.keyfile if the member requires a client certificate",
             err=True,
         )
+
+
+def exit_if_stranger(answer: Response) -> None:
+    """Exit with status 1 if an API without a password has refused this machine.
+
+    Other refusals end with 0, as with Patroni. But Patroni would accept this request, so a script must notice."""
+    if _is_refused_as_stranger(answer):
+        raise click.exceptions.Exit(1)
+
+
+def _is_refused_as_stranger(answer: Response) -> bool:
+    return answer.status == 403 and "restapi.allowlist" in answer.text  # Only this refusal names its own remedy.
 
 
 @contextmanager

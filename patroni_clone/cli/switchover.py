@@ -27,7 +27,15 @@ from . import replay_progress, sites
 from .explain import show_dry_run, warn_of_faults
 from .member_table import dynamic, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule, warn_of_clones
-from .session import REQUEST_SECONDS, ApiError, ClusterConnection, DcsUnreachable, Session, explain_denial
+from .session import (
+    REQUEST_SECONDS,
+    ApiError,
+    ClusterConnection,
+    DcsUnreachable,
+    Session,
+    exit_if_stranger,
+    explain_denial,
+)
 from .wrapping import escaped
 
 logger = logging.getLogger(__name__)
@@ -285,6 +293,7 @@ def _send_request(dcs: ClusterConnection, cluster: Cluster, request: Request) ->
     outcome = "result unknown" if _RESULT_UNKNOWN in answer.text else "failed"
     click.echo(f"{request.action.title()} {outcome}, details: {answer.status}, {answer.text}")
     explain_denial(member, answer)
+    exit_if_stranger(answer)
     for remark in _remarks(answer.headers):
         click.echo(escaped(remark), err=True)
     if answer.status == 412:  # A precondition has failed, as when no member can be promoted.

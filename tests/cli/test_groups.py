@@ -14,6 +14,7 @@ from patroni_clone.cli.session import with_group
 from patroni_clone.dcs import factory
 from patroni_clone.domain.timing import Timing
 from testbed.machine.ports import free_ports
+from tests.support.api import LivingNode, call, node_status, running
 from tests.support.batman import Cluster3
 from tests.support.patronictl import MemberApi, run
 
@@ -147,3 +148,14 @@ def test_a_denial_exits_with_0_and_names_the_remedy(batman: Cluster3, status: in
         assert (result.exit_code, str(status) in result.stdout, remedy in result.stdout) == (0, True, False)
         assert "The REST API of n0" in result.stderr
         assert remedy in result.stderr
+
+
+@pytest.mark.ci
+def test_a_machine_that_only_patroni_would_admit_gets_status_1(batman: Cluster3) -> None:
+    with running(LivingNode(node_status())) as (_api, port):
+        refusal = call(port, "POST", "/reload", b"{}", x_patroni_client="192.0.2.7")
+    for request in "POST /switchover", "POST /restart", "PATCH /config":
+        batman.apis["n0"].answers[request] = (refusal.status, refusal.text)
+    for command in ("switchover", "--force"), ("restart", batman.name, "n0", "--force"), ("pause",):
+        result = run(batman.config, *command)
+        assert (result.exit_code, refusal.text in result.stdout) == (1, True)
