@@ -78,6 +78,7 @@ ON_EVERY_VERSION = {
 
 DEFAULT = ONLY or "system"
 ONLY_ON = {
+    "test_socket_that_a_crash_left_in_the_data_directory_does_not_prevent_a_rewind": ("14",),
     "test_invalidated_copy_is_made_again": ("16",),
     "test_logical_slot_created_on_a_standby_is_kept": ("16",),
     "test_the_servers_own_synchronization_is_left_alone": ("17", "18"),

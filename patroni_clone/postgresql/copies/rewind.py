@@ -153,6 +153,9 @@ class Rewinder:
             logger.error("pg_rewind cannot run, because a point-in-time recovery went back before an earlier promotion")
             return RewindResult.FAILED
         self._source_history = remote.history
+        # With `unix_socket_directories: .`, a crash leaves this socket behind, and pg_rewind cannot overwrite it.
+        with contextlib.suppress(OSError):
+            os.unlink(os.path.join(data_dir, f".s.PGSQL.{self._settings.port}"))
         diverged = DivergedWal(self._settings, timeline, remote, replicated=replicated)
         for _ in range(_TRIES):
             result = self._copy(source, _origin(remote), diverged)

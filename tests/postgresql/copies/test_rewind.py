@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import stat
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,23 @@ def test_diverged_former_primary_is_rewound(tmp_path: Path) -> None:
         assert one.server.rewind(two.upstream) is RewindResult.OK
         comes_back(one, two)
         assert rows(one) == [1, 2, 100]
+
+
+@pytest.mark.ci
+def test_socket_that_a_crash_left_in_the_data_directory_does_not_prevent_a_rewind(tmp_path: Path) -> None:
+    """Both members have the same port and `unix_socket_directories: .`. From PostgreSQL 15 on, pg_rewind also fails on
+    the source's socket."""
+    with pair(tmp_path) as (one, two):
+        promote(two)
+        one.query("INSERT INTO t VALUES (-1)")
+        assert one.server.stop()
+        one.server.observe()
+        for member in (one, two):
+            os.mknod(Path(member.settings.data_dir, f".s.PGSQL.{one.settings.port}"), stat.S_IFSOCK | 0o700)
+        checkpointed(two)
+        assert one.server.rewind(two.upstream) is RewindResult.OK
+        comes_back(one, two)
+        assert rows(one) == [1, 100]
 
 
 def test_a_server_that_is_rewound_after_a_segment_switch_starts_while_the_source_is_idle(tmp_path: Path) -> None:
