@@ -322,6 +322,8 @@ class ServerSnapshot(Struct, frozen=True):
     """The libraries of the installed version that the running server has failed to load, such as `WAL_RECEIVER`."""
     last_timeline: int | None = None
     """If the query has failed, the timeline that this postmaster has reported as a primary, which cannot change."""
+    avoids_timeline: bool = False
+    """The standby was started so that it ignores a later timeline, and has not streamed under a leader since."""
 
     @property
     def known_timeline(self) -> int | None:
@@ -412,6 +414,8 @@ class ClusterWal(Struct, frozen=True):
     position: int
     may_be_restored: bool = False
     """The whole cluster has been stopped, so an operator may have restored that primary to an earlier time."""
+    confirmed: bool = False
+    """That primary holds the leader lock and this server streams, so the cluster still uses this timeline."""
 
     def excludes(self, timeline: int, begun: int) -> bool:
         """Return True if a timeline that began at `begun`, which is 0 if unknown, has branched off before this WAL."""

@@ -165,7 +165,8 @@ class Postgresql:
 
     def observe(self) -> ServerSnapshot:
         seen = replace(self._monitor.observe(), installed_version=self._installed.recent())
-        self._last = replace(seen, unloadable_libraries=self._libraries.unloadable(seen))
+        unloadable = self._libraries.unloadable(seen)
+        self._last = replace(seen, unloadable_libraries=unloadable, avoids_timeline=self._follower.avoids_timeline)
         if self._last.in_recovery is False and not self.runtime.bootstrapping and not self.runtime.disk_silent():
             recovery.remove_stale_signal(self.settings)
         if self._last.receiving or self._last.in_recovery is False:
@@ -418,7 +419,7 @@ class Postgresql:
         self.runtime.wal_budget.commits_wait = commits_wait
 
     def set_cluster_wal(self, wal: ClusterWal | None) -> None:
-        self._follower.cluster_wal = wal
+        self._follower.set_cluster_wal(wal)
 
     def give_up_archive(self, waited: float) -> bool:
         return restore_commands.give_up_archive(self.runtime, waited)

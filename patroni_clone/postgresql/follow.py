@@ -51,12 +51,23 @@ class Follower:
         self.starter = starter
         self.monitor = monitor
         self.upstream: Upstream | None = None
-        self.cluster_wal: ClusterWal | None = None
+        self._cluster_wal: ClusterWal | None = None
         self._timeline = 0  # the target timeline of the running standby; 0 means the latest
+        self._confirmed_timeline = 0  # the last such target on which the server has streamed under a leader
         self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None  # the `_files_key`, and its settings
         self._unchanged_inputs: tuple[Any, ...] | None = None
         """The inputs of the last comparison, if it found nothing to change."""
         self.login = ReplicationLogin(runtime)
+
+    def set_cluster_wal(self, wal: ClusterWal | None) -> None:
+        self._cluster_wal = wal
+        if wal is not None and wal.confirmed and wal.timeline == self._timeline:
+            self._confirmed_timeline = wal.timeline
+
+    @property
+    def avoids_timeline(self) -> bool:
+        """See `ServerSnapshot.avoids_timeline`."""
+        return self._timeline not in (0, self._confirmed_timeline)
 
     # -- whether a reload or a restart is needed
 
@@ -209,7 +220,7 @@ class Follower:
         return start(upstream_timeline)
 
     def _timeline_to_keep(self) -> int:
-        wal = self.cluster_wal
+        wal = self._cluster_wal
         return 0 if wal is None else foreign_history.timeline_to_keep(self.runtime, wal, self.monitor.control_data())
 
     def _timeline_of(self, upstream: Upstream | None) -> int:

@@ -27,8 +27,9 @@ def timeline_to_keep(runtime: ServerRuntime, wal: ClusterWal, control: ControlDa
     After a crash, the standby would even skip WAL that it has, because recovery begins at its last checkpoint."""
     if not 0 < control.timeline <= wal.timeline:
         return 0  # A standby that is on a later timeline already cannot start on the cluster's.
-    if wal.may_be_restored and control.state == "shut down in recovery":
-        return 0  # If this standby is past the branch, it must not start, or it would be promoted and undo the restore.
+    from_backup = Path(runtime.settings.data_dir, "backup_label").exists()
+    if wal.may_be_restored and (from_backup or control.state == "shut down in recovery"):
+        return 0  # On the former timeline, this standby would replay what the restore has undone.
     following = wal.timeline + 1
     lines = _history(runtime, following, control)
     if not lines or not wal.excludes(following, lines[-1].lsn):  # There is no next timeline, or it is not foreign.

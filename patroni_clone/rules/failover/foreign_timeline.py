@@ -36,7 +36,8 @@ def cluster_wal(obs: Observation) -> ClusterWal | None:
     leaders = (cluster.leader_name, obs.last_leader and obs.last_leader.name, cluster.sync.leader)
     if any(name and name.lower() != primary.name.lower() for name in leaders):
         return None  # Another member has been the leader since, and may have been promoted.
-    return ClusterWal(primary.timeline, cluster.status.optime, _may_be_restored(obs, primary))
+    confirmed = not cluster.unlocked and obs.server.receiving  # The lock alone may have outlived its holder.
+    return ClusterWal(primary.timeline, cluster.status.optime, _may_be_restored(obs, primary), confirmed)
 
 
 def _may_be_restored(obs: Observation, primary: PublishedPrimary) -> bool:
@@ -48,6 +49,20 @@ def _may_be_restored(obs: Observation, primary: PublishedPrimary) -> bool:
     stopped = cluster.unlocked and cluster.status.clean_stop is not None and obs.memory.election.last_led_view is None
     back = member is not None and member.running and member.timeline == primary.timeline
     return stopped and not back and primary.name != obs.name
+
+
+def possible_authors(obs: Observation) -> list[str]:
+    """Return the members on which an operator may have begun the timeline that this standby avoids.
+
+    In the archive, a restore in place or `pg_ctl promote` looks like a copy of the cluster. A member is ruled out once
+    it runs on an earlier timeline, or reports that it has merely followed a foreign one."""
+    wal = cluster_wal(obs) if obs.server.avoids_timeline else None
+    if wal is None:
+        return []
+    members = obs.cluster.members
+    ruled_out = {m.name for m in members if m.running and (m.diverged or 0 < (m.timeline or 0) <= wal.timeline)}
+    names = {*obs.known_peers, *(m.name for m in members)}
+    return sorted(names - ruled_out - {obs.name, *obs.options.removed_members})
 
 
 def branch_point(obs: Observation) -> tuple[int, int] | None:

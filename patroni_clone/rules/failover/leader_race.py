@@ -88,6 +88,18 @@ def _diverged(obs: Observation, race: _Race) -> Verdict | None:
     return refuse(Code.DIVERGED, f"{text}, so other members go first for {wait_left(obs):.0f} seconds")
 
 
+def _avoided_timeline(obs: Observation, race: _Race) -> Verdict | None:
+    """A promotion could undo the operator's restore, or create a second primary beside one without a daemon."""
+    names = foreign_timeline.possible_authors(obs)
+    if not names:
+        return None
+    text = (
+        f"The archive has a later timeline, which {' or '.join(names)} may have begun in a restore or a manual "
+        "promotion. Start all members, or choose the primary with patronictl failover"
+    )
+    return refuse(Code.TIMELINE, text, about=names[0], warning=True)
+
+
 def _lagging(obs: Observation, race: _Race) -> Verdict | None:
     lag, limit = _lag(obs), obs.dynamic.maximum_lag_on_failover
     if not race.lag_test or not eligibility.lags_too_far(obs, lag):
@@ -111,6 +123,7 @@ def _old_timeline(obs: Observation, race: _Race) -> Verdict | None:
 VETOES: tuple[Callable[[Observation, _Race], Verdict | None], ...] = (
     _foreign_wal,  # The data have run as a separate server.
     _diverged,  # The standby has diverged and cannot be rewound. This veto ends after ttl.
+    _avoided_timeline,  # The archive has a later timeline, which an operator may have begun on another member.
     _lagging,  # Replication is asynchronous, and the standby lags by more than maximum_lag_on_failover.
     _old_timeline,  # check_timeline is on, and the standby has missed a promotion.
 )

@@ -53,6 +53,8 @@ def test_a_standby_that_starts_without_a_leader_keeps_its_rows_and_names_the_fil
             return run_process("-c", str(standby.config_file), "status").stdout
 
         cluster.wait(lambda: "00000002.history" in report(), 30, "the name of the file in the report")
+        # The operator may have restored the absent member, and a promotion would undo that.
+        cluster.wait(lambda: f"{leader.name} may have begun" in standby.log_text(), 30, "the wait for the other member")
         leader.start()
         assert cluster.value(cluster.settle(), ROWS) == 500
 

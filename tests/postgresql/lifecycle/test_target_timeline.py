@@ -81,6 +81,10 @@ def test_without_a_leader_servers_start_on_the_timeline_of_the_last_primary(tmp_
             assert member.server.follow(None, Role.REPLICA) is StartResult.UP
             assert "supplied 00000002.history" in member.server.runtime.remarks.get("foreign timeline")[0]
         eventually(lambda: replica.query("SELECT 1 FROM pg_class WHERE relname = 't'"))
+        assert replica.server.observe().avoids_timeline
+        replica.server.set_cluster_wal(ClusterWal(wal.timeline, wal.position, confirmed=True))
+        replica.server.set_cluster_wal(wal)  # The leader that has confirmed the timeline fails.
+        assert not replica.server.observe().avoids_timeline
         assert replica.server.promote(wait_seconds=60)
         assert replica.server.observe().timeline == 3
         assert not replica.server.runtime.remarks.get("foreign timeline")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from patroni_clone.domain.server import ClusterWal, ControlData
@@ -46,6 +48,14 @@ def test_the_timeline_to_keep(
         server.add_history(timeline, begins, server.archive)
     assert timeline_to_keep(server.runtime, wal, local) == kept
     assert bool(server.runtime.remarks.get(TOPIC)) is bool(kept)
+
+
+def test_a_standby_that_was_restored_together_with_the_primary_follows_it(server: ImitatedServer) -> None:
+    for timeline, begins in FOREIGN.items():
+        server.add_history(timeline, begins, server.archive)
+    Path(server.runtime.settings.data_dir, "backup_label").touch()
+    assert timeline_to_keep(server.runtime, RESTORED, control("in production", 2)) == 0
+    assert timeline_to_keep(server.runtime, WAL, control("in production", 2)) == 2
 
 
 def test_history_files_in_pg_wal_count_without_the_archive(server: ImitatedServer) -> None:

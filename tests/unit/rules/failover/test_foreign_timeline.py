@@ -9,8 +9,10 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import (
     CleanStop,
+    Failover,
     FlushedWal,
     History,
+    Member,
     PublishedPrimary,
     RawKey,
     Status,
@@ -148,6 +150,40 @@ def test_a_synchronous_standby_is_not_promoted_without_commits_that_it_may_have_
     obs = astray(keys=keys, memory={"unlocked_since": 900.0}, dynamic={"synchronous_mode": True})
     verdict = election.evaluate(answered(obs, peers=peers(peer("n2", error=former), peer("n3", BRANCH - 1))))
     assert (None if verdict.ok else codes(verdict)[0][0]) == refusal
+
+
+@pytest.mark.parametrize(
+    ("other", "failover", "elected"),
+    [
+        pytest.param(None, None, False, id="a member is absent"),
+        pytest.param(member("n2", state="starting"), None, False, id="it has not started yet"),
+        pytest.param(member("n2", timeline=2), None, False, id="it has begun that timeline"),
+        pytest.param(member("n2", timeline=2, diverged=True), None, True, id="it has followed that timeline"),
+        pytest.param(member("n2", timeline=1), None, True, id="it is on the cluster's timeline"),
+        pytest.param(None, Failover(candidate=ME), True, id="the operator has decided"),
+    ],
+)
+def test_a_standby_that_avoids_a_timeline_is_not_promoted_while_a_member_may_have_begun_it(
+    other: Member | None, failover: Failover | None, elected: bool
+) -> None:
+    obs = astray(
+        {"timeline": 1, "timeline_begun": 0, "avoids_timeline": True},
+        {"members": (other,) if other else (), "failover": failover},
+        {"unlocked_since": 0.0},
+        known_peers={"n2": "http://n2:8008/patroni"},
+    )
+    assert election.evaluate(answered(obs, peers=peers(peer("n2", error="down")))).ok is elected
+
+
+@pytest.mark.parametrize(
+    ("leader", "receiving", "confirmed"), [("n2", True, True), ("n2", False, False), (None, True, False)]
+)
+def test_only_streaming_under_a_leader_confirms_a_timeline(
+    leader: str | None, receiving: bool, confirmed: bool
+) -> None:
+    wal = foreign_timeline.cluster_wal(astray({"timeline": 1, "receiving": receiving}, leader=leader))
+    assert wal is not None
+    assert wal.confirmed is confirmed
 
 
 def test_a_member_that_was_promoted_by_hand_counts_the_standbys_that_have_followed_it() -> None:
