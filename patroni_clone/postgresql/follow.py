@@ -32,6 +32,7 @@ from .lifecycle.start import Starter
 from .monitor import Monitor
 from .server.callbacks import Action
 from .server.connection import QueryError, run_once
+from .server.postmaster import Postmaster
 from .server.runtime import ServerRuntime
 from .wal import incomplete_record, timelines
 
@@ -53,7 +54,7 @@ class Follower:
         self.upstream: Upstream | None = None
         self._cluster_wal: ClusterWal | None = None
         self._timeline = 0  # the target timeline of the running standby; 0 means the latest
-        self._confirmed_timeline = 0  # the last such target on which the server has streamed under a leader
+        self._confirmed: Postmaster | None = None  # the last one that has streamed under a leader
         self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None  # the `_files_key`, and its settings
         self._unchanged_inputs: tuple[Any, ...] | None = None
         """The inputs of the last comparison, if it found nothing to change."""
@@ -61,13 +62,18 @@ class Follower:
 
     def set_cluster_wal(self, wal: ClusterWal | None) -> None:
         self._cluster_wal = wal
-        if wal is not None and wal.confirmed and wal.timeline == self._timeline:
-            self._confirmed_timeline = wal.timeline
+        if wal is not None and wal.confirmed and str(wal.timeline) == self._target:
+            self._confirmed = self.runtime.held_postmaster
 
     @property
     def avoids_timeline(self) -> bool:
         """See `ServerSnapshot.avoids_timeline`."""
-        return self._timeline not in (0, self._confirmed_timeline)
+        return self._target.isdigit() and self.runtime.held_postmaster is not self._confirmed
+
+    @property
+    def _target(self) -> str:
+        """The server's `recovery_target_timeline`, also if an earlier daemon has started it."""
+        return (self.configuration.recovery or {}).get(_TARGET, "")
 
     # -- whether a reload or a restart is needed
 

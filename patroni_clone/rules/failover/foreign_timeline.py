@@ -55,12 +55,12 @@ def possible_authors(obs: Observation) -> list[str]:
     """Return the members on which an operator may have begun the timeline that this standby avoids.
 
     In the archive, a restore in place or `pg_ctl promote` looks like a copy of the cluster. A member is ruled out once
-    it runs on an earlier timeline, or reports that it has merely followed a foreign one."""
+    it runs on an earlier timeline. Its `diverged` proves nothing, because a new daemon does not know who began one."""
     wal = cluster_wal(obs) if obs.server.avoids_timeline else None
     if wal is None:
         return []
     members = obs.cluster.members
-    ruled_out = {m.name for m in members if m.running and (m.diverged or 0 < (m.timeline or 0) <= wal.timeline)}
+    ruled_out = {m.name for m in members if m.running and 0 < (m.timeline or 0) <= wal.timeline}
     names = {*obs.known_peers, *(m.name for m in members)}
     return sorted(names - ruled_out - {obs.name, *obs.options.removed_members})
 

@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.server import ClusterWal, RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.domain.values import format_lsn
-from testbed.postgresql.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
+from testbed.postgresql.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 
 
 def test_one_failed_start_does_not_pin_the_timeline(tmp_path: Path) -> None:
@@ -82,9 +82,13 @@ def test_without_a_leader_servers_start_on_the_timeline_of_the_last_primary(tmp_
             assert "supplied 00000002.history" in member.server.runtime.remarks.get("foreign timeline")[0]
         eventually(lambda: replica.query("SELECT 1 FROM pg_class WHERE relname = 't'"))
         assert replica.server.observe().avoids_timeline
+        assert Member.of(replica.config, NO_SLOTS).server.observe().avoids_timeline  # The next daemon knows it too.
         replica.server.set_cluster_wal(ClusterWal(wal.timeline, wal.position, confirmed=True))
         replica.server.set_cluster_wal(wal)  # The leader that has confirmed the timeline fails.
         assert not replica.server.observe().avoids_timeline
+        assert replica.server.stop()  # An operator may now restore the primary.
+        assert replica.server.follow(None, Role.REPLICA) is StartResult.UP
+        assert replica.server.observe().avoids_timeline, "the confirmation has outlived its server"
         assert replica.server.promote(wait_seconds=60)
         assert replica.server.observe().timeline == 3
         assert not replica.server.runtime.remarks.get("foreign timeline")

@@ -158,7 +158,7 @@ def test_a_synchronous_standby_is_not_promoted_without_commits_that_it_may_have_
         pytest.param(None, None, False, id="a member is absent"),
         pytest.param(member("n2", state="starting"), None, False, id="it has not started yet"),
         pytest.param(member("n2", timeline=2), None, False, id="it has begun that timeline"),
-        pytest.param(member("n2", timeline=2, diverged=True), None, True, id="it has followed that timeline"),
+        pytest.param(member("n2", timeline=2, diverged=True), None, False, id="its daemon has forgotten that"),
         pytest.param(member("n2", timeline=1), None, True, id="it is on the cluster's timeline"),
         pytest.param(None, Failover(candidate=ME), True, id="the operator has decided"),
     ],
