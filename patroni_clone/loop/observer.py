@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from msgspec.structs import replace
 
 from ..dcs import DcsError
@@ -35,6 +37,7 @@ class Observer:
         self._nothing_seen = Observation(
             parts.name, 0.0, parts.runtime.wall(), Cluster(), ServerSnapshot(), site=parts.site
         )
+        self._imminent_schedule: datetime | None = None
         self.failed = False
         """True if the server could not be observed in this cycle."""
 
@@ -56,6 +59,8 @@ class Observer:
         wall, dynamic = parts.runtime.wall(), state.dynamic(state.view)
         if error is None:
             state.dcs_last_seen = int(wall.timestamp())
+            imminent = election_on_request.imminent_schedule(state.view, wall, dynamic.timing.ttl)
+            self._imminent_schedule = imminent or self._imminent_schedule
         # A free lock does not end a lease by consent, or a lapsed lease while paused, which is about to be renewed.
         keeps_lease = state.failsafe.by_consent and state.view.unlocked  # no other member can have acquired it
         keeps_lease = keeps_lease or (dynamic.pause and state.view.unlocked and state.lease.left <= 0)
@@ -65,7 +70,7 @@ class Observer:
         state.failsafe.seen(state.view.status)
         cluster = failsafe.led_by(state.view, state.failsafe.leader())
         if not dynamic.pause:
-            cluster = election_on_request.with_due_switchover(cluster, wall)
+            cluster = election_on_request.with_due_switchover(cluster, wall, self._imminent_schedule)
         last_led_view = state.memory.election.last_led_view if cluster.unlocked else cluster
         position = state.last.server.position if state.last is not None else 0
         moved = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()

@@ -23,13 +23,22 @@ from .candidates import Verdict, check_candidates, left_behind, limitation, refu
 PAUSED = refuse(Code.PAUSE, "only a requested candidate is promoted while the cluster is paused")
 
 
-def with_due_switchover(cluster: Cluster, now: datetime) -> Cluster:
+def imminent_schedule(cluster: Cluster, now: datetime, ttl: float) -> datetime | None:
+    """Return the time of the scheduled switchover, if that is within `ttl` of now and a leader holds the lock."""
+    at = cluster.failover.scheduled_at if cluster.failover and not cluster.unlocked else None
+    return at if at is not None and abs((at - now).total_seconds()) <= ttl else None
+
+
+def with_due_switchover(cluster: Cluster, now: datetime, imminent: datetime | None) -> Cluster:
     """Return the cluster with an immediate request in place of a scheduled switchover that is due, if the lock is free.
 
     A leader that runs Patroni releases the lock without rewriting the request, and the candidate could otherwise lose
-    the election. Nothing that is scheduled happens during a pause, so the caller must not use this then."""
+    the election. Nothing that is scheduled happens during a pause, so the caller must not use this then.
+
+    `imminent` is the last result of `imminent_schedule`. A request whose time has passed during an outage does not
+    count, because its candidate would be promoted without the last commits of the former primary."""
     request = cluster.failover
-    if request is None or not request.leader or request.scheduled_at is None or request.scheduled_at > now:
+    if request is None or not request.leader or imminent is None or request.scheduled_at != imminent or imminent > now:
         return cluster
     return replace(cluster, failover=replace(request, scheduled_at=None)) if cluster.unlocked else cluster
 

@@ -382,6 +382,27 @@ def test_the_candidate_of_a_due_switchover_wins_although_the_request_is_still_sc
     world.end()
 
 
+@pytest.mark.parametrize("outage", ["power", "network"])
+def test_a_switchover_whose_time_has_passed_during_an_outage_loses_no_commit(outage: str) -> None:
+    """The former primary returns with commits that the candidate lacks, and the candidate cannot stream them."""
+    world, first = settled(1, untagged=True, nodes=2)
+    [candidate] = (node for node in world.nodes.values() if node is not first)
+    submit(first, WriteFailover(first.name, candidate.name, first.runtime.wall() + timedelta(seconds=120)))
+    world.run(12.0)
+    world.cut({first.name}, store=False)
+    world.run(3.0)
+    written = set(first.server.data.wal)
+    for node in (first, candidate):
+        node.power_off() if outage == "power" else node.cut_from_store()
+    world.run(600.0)
+    world.heal()
+    world.closed_ports.add(first.name)
+    assert until_led(world, 200) is first
+    assert written <= set(first.server.data.wal)
+    world.heal()
+    world.end()
+
+
 @pytest.mark.seeds(6)
 def test_a_standby_lets_one_go_first_that_has_published_more_wal_and_does_not_answer(seed: int) -> None:
     """The primary fails while no REST API is reachable, for example because all certificates have expired."""
