@@ -69,7 +69,7 @@ OTHERS = {
     # Replication slots, and the files of etcd
     "features/setup/installing/etcd_servers.py": "_rename_data",
     "features/upgrade/postgresql/rollback_slots.py": "drop",
-    "postgresql/copies/rewind.py": "_remove_copied_slots",
+    "postgresql/copies/rewind.py": "_remove_copied_slots rewind",  # `rewind` removes only a socket.
     "postgresql/slots/slot_copy.py": "prepare place",
 }
 """The other functions that rename or remove anything. Add one only if it cannot touch tables or needed WAL."""
