@@ -235,7 +235,9 @@ def _compare_standby(obs: Observation, member: Member, answer: PeerAnswer) -> _C
     if why_ahead is not None:
         why_ignored = _reason_to_ignore(obs, member, answer)
         if why_ignored is None:
-            return _Comparison((why_ahead,), ahead=True)
+            # In quorum mode, the votes of others can elect this member, even if it has just stepped down.
+            preferred = obs.quorum_active and precedence.compare(obs, member, answer, ahead=True).other_first
+            return _Comparison((why_ahead,), ahead=True, preferred=preferred)
         return _Comparison((why_ahead, why_ignored), vote=obs.quorum_active and votes.for_this_member(obs, answer))
     reasons, preferred = precedence.compare(obs, member, answer)
     if preferred or not obs.quorum_active:

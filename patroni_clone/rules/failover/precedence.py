@@ -63,7 +63,7 @@ class _Rival(Struct, frozen=True):
     member: Member
     answer: PeerAnswer
     level: bool
-    """It has exactly as much WAL as this member."""
+    """It has at least as much WAL as this member."""
     held_lock: bool
     """It held the leader lock last. It then lets the others go first for as long as they would wait for it."""
     can_catch_up: bool
@@ -75,8 +75,8 @@ class _Rival(Struct, frozen=True):
         return self.level and not self.held_lock
 
 
-def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
-    """Return whether the other standby, which is not ahead of this member, goes first."""
+def compare(obs: Observation, member: Member, answer: PeerAnswer, *, ahead: bool = False) -> Preference:
+    """Return whether the other standby goes first. If it is `ahead` of this member, only their health is compared."""
     in_requested_site = answer.site is not None and answer.site == _target_site(obs)
     if wait_left(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not in_requested_site):
         return _NO_WAIT
@@ -85,8 +85,8 @@ def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
     held_lock = obs.last_leader is not None and obs.last_leader.name == member.name
     within_lag = obs.cluster.status.optime - answer.position <= obs.dynamic.maximum_lag_on_failover
     can_catch_up = not held_lock and answer.timeline == obs.server.timeline and within_lag
-    rival = _Rival(member, answer, answer.position == obs.server.position, held_lock, can_catch_up)
-    for row in PREFERENCES:
+    rival = _Rival(member, answer, answer.position >= obs.server.position, held_lock, can_catch_up)
+    for row in (_health,) if ahead else PREFERENCES:
         preference = row(obs, rival)
         if preference is not None:
             return preference

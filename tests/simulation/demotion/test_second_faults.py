@@ -35,6 +35,11 @@ def test_every_step_and_member(first: str, second: str, seed: int) -> None:
     check(cases(seed, first, second))
 
 
+def test_a_primary_that_has_stepped_down_does_not_win_with_the_vote_of_a_lagging_standby() -> None:
+    """It reports less WAL than the healthy standby n1 while it replays its own, and n3 has received none."""
+    check([Case(0, "closed_port", 0.0005, "closed_port", "n3")])
+
+
 @pytest.mark.parametrize("page", LIMITS)
 def test_the_manual_admits_the_exemptions(page: str) -> None:
     assert LIMITS[page] in (TOP / "docs" / page).read_text("utf-8"), "Restore that limit, or remove its exemption."
