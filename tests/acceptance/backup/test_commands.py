@@ -6,12 +6,14 @@ import json
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from patroni_clone.demo.members import Member
 from testbed.clusters.cluster import foreign_launcher, running_cluster
 from testbed.dcs.kubernetes import patroni_program
+from testbed.machine.programs import needed
 from testbed.postgresql.postgres import bin_dir
 from tests.support.backup import Backups, backed_up_cluster
 
@@ -88,9 +90,11 @@ def test_a_malformed_secret_is_not_quoted(backups: Backups) -> None:
     assert "hunter2" not in said + standby.log_text()
 
 
-def test_a_missing_program_is_refused(backups: Backups) -> None:
+def test_a_missing_program_is_refused(backups: Backups, tmp_path: Path) -> None:
+    for program in ("timeout", "true"):  # The daemon looks for these first.
+        (tmp_path / program).symlink_to(needed(program))
     standby = backups.cluster.replicas()[0]
-    path, standby.environment["PATH"] = standby.environment["PATH"], bin_dir()
+    path, standby.environment["PATH"] = standby.environment["PATH"], f"{bin_dir()}:{tmp_path}"
     restart_daemon(backups, standby)
     standby.environment["PATH"] = path
     with nothing_changes(backups):
