@@ -251,9 +251,9 @@ usable_python() { # can the account run it, is it new enough, and can it make en
     "${as_account[@]}" env "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
 }
 
-find_python() {
+find_python() { # The newest supported version is preferred, and the distribution's is enough.
     local candidate
-    for candidate in $(type -aP python3) /usr/bin/python3 /usr/local/bin/python3 \
+    for candidate in $(type -aP python3.15 python3) /usr/bin/python3 /usr/local/bin/python3 \
         $(compgen -G '/usr/bin/python3.1[1-9]') $(compgen -G '/usr/local/bin/python3.1[1-9]'); do
         if usable_python "$candidate"; then
             echo "$candidate"

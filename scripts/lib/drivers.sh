@@ -37,7 +37,7 @@ need_default_clients() { # Adds the remaining clients of tests/support/default_c
     php --ri pdo_pgsql >/dev/null 2>&1 || apt_install php-cli php-pgsql
     [ -e "$target/.complete" ] ||
         "$venv/bin/python" -m pip --disable-pip-version-check --no-input install --upgrade --target "$target" \
-            'Django>=5.2,<6' 'psycopg[binary]>=3.2,<4' >"$target.log" 2>&1 </dev/null ||
+            'Django>=5.2' 'psycopg[binary]>=3.2,<4' >"$target.log" 2>&1 </dev/null ||
         die "pip could not install Django and psycopg (log: $target.log)"
     touch "$target/.complete"
 }
