@@ -147,10 +147,11 @@ class Cluster(BridgedCluster):
         # The crashes of earlier rounds must not make a primary step down.
         dynamic = {**BOOTSTRAP_TIMERS, "failsafe_mode": True, "unable_primary": {"crashes": 1000}}
         shared = {"use_pg_rewind": True, "parameters": {"max_connections": 100 + self.options.connections}}
+        api = dict.fromkeys(("listen", "connect_address"), f"{machine.address}:8008")
         config = {
             "scope": self.scope,
             "name": machine.name,
-            "restapi": dict.fromkeys(("listen", "connect_address"), f"{machine.address}:8008"),
+            "restapi": {**api, "allowlist": ["10.0.0.0/24"]},  # The benchmark's requests do not come from a member.
             "bootstrap": {"dcs": {**dynamic, "postgresql": shared}, "initdb": ["data-checksums"]},
             "postgresql": {
                 **dict.fromkeys(("listen", "connect_address"), f"{machine.address}:5432"),
