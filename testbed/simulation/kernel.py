@@ -17,6 +17,8 @@ from patroni_clone.domain.python310 import UTC
 
 EPOCH = datetime(2030, 1, 1, tzinfo=UTC)
 _INSTANT = 1e-6  # seconds; a difference up to this is a rounding error
+_STARTED: set[Any] = set()
+"""The greenlets that have not ended. The garbage collector would end those of an abandoned run during a later one."""
 
 
 class Kernel:
@@ -86,9 +88,11 @@ class Host:
         incarnation = self.incarnation
 
         def body() -> None:
+            _STARTED.add(getcurrent())
             try:
                 function()
             finally:
+                _STARTED.discard(getcurrent())
                 self._greenlets.discard(getcurrent())
 
         thread = greenlet(body, self.kernel.hub)

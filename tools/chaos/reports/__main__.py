@@ -33,8 +33,8 @@ def _arguments() -> argparse.Namespace:
     add("--mode", choices=_MODES, default=_MODES[0], help=f"the replication mode (default {_MODES[0]})")
     add("--only", choices=FAULTS, nargs="+", metavar="FAULT", help="begin each round with one of these: %(choices)s")
     add("--ours", type=Path, metavar="DIR", help="test `patroni` and `python` in DIR instead of this checkout")
-    add("--record", type=argparse.FileType("ab", 0), metavar="FILE", help="append the records to FILE")
-    add("--judge", type=argparse.FileType("rb"), nargs="+", metavar="FILE", help="only judge earlier records")
+    add("--record", type=Path, metavar="FILE", help="append the records to FILE")
+    add("--judge", type=Path, nargs="+", metavar="FILE", help="only judge earlier records")
     add("--verbose", action="store_true", help="also print the statements that were true")
     return parser.parse_args()
 
@@ -65,10 +65,12 @@ def _run(options: argparse.Namespace) -> Iterator[Round]:
 def main() -> int:
     options, faults = _arguments(), 0
     compared, false = Counter[str](), Counter[str]()
-    stored = (msgspec.json.decode(line, type=Round) for file in options.judge or () for line in file)
+    lines = (line for file in options.judge or () for line in file.read_bytes().splitlines())
+    stored = (msgspec.json.decode(line, type=Round) for line in lines)
     for record in stored if options.judge else _run(options):
         if options.record:
-            options.record.write(msgspec.json.encode(record) + b"\n")
+            with options.record.open("ab") as file:
+                file.write(msgspec.json.encode(record) + b"\n")
         verdicts = judge(record)
         faults += len(record.faults)
         compared.update(verdict.statement for verdict in verdicts)
