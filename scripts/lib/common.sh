@@ -330,7 +330,7 @@ need_lowest() {
         if ! PIP_ROOT_USER_ACTION=ignore "$venv/bin/python" -m pip --disable-pip-version-check --no-input \
             install --quiet --target "$new" -r <(printf '%s\n' "$wanted") >"$cache/lowest.log" 2>&1 </dev/null; then
             rm -rf "$new"
-            die "pip could not install them; they may be too old for this Python (log: $cache/lowest.log)"
+            die "pip could not install them (log: $cache/lowest.log)"
         fi
         chmod -R a+rX "$new"
         mv -T "$new" "$target" 2>/dev/null || rm -rf "$new"

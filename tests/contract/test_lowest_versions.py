@@ -1,4 +1,4 @@
-"""The lowest versions that pyproject.toml allows work. scripts/test installs them."""
+"""The lowest versions that pyproject.toml allows work. scripts/test installs them for the oldest Python."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ TESTS = (
 )
 """Together they import every module and call every library."""
 
-pytestmark = pytest.mark.skipif(not LOWEST.is_dir(), reason="scripts/test has not installed the lowest versions")
+pytestmark = pytest.mark.skipif(
+    sys.version_info >= (3, 11) or not LOWEST.is_dir(), reason="run scripts/complete lowest, which uses Python 3.10"
+)
 
 
 def test_the_installed_versions_are_the_lower_bounds() -> None:
