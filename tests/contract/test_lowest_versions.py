@@ -27,7 +27,7 @@ TESTS = (
     "tests/unit/cli/test_tables.py",
     "tests/unit/log/test_writer.py::test_json_has_one_object_a_line",
     "tests/unit/domain/test_schedule_time.py",
-    "tests/unit/released/test_child_programs.py",
+    "tests/unit/released/test_replaced_package.py",
 )
 """Together they import every module and call every library."""
 
