@@ -52,6 +52,7 @@ class Observer:
             last_read_at, state.view_at = state.view_at, parts.runtime.monotonic()
             if last_read_at and state.view_at > last_read_at + parts.config.timing.ttl:
                 state.apply(election_memory.dcs_regained(state.view_at))
+                self._imminent_schedule = None
         except Exception as problem:
             unexpected = None if isinstance(problem, DcsError) else problem
             logger.error("Error communicating with DCS: %s", problem, exc_info=unexpected)
@@ -60,7 +61,7 @@ class Observer:
         if error is None:
             state.dcs_last_seen = int(wall.timestamp())
             imminent = election_on_request.imminent_schedule(state.view, wall, dynamic.timing.ttl)
-            self._imminent_schedule = imminent or self._imminent_schedule
+            self._imminent_schedule = None if dynamic.pause else imminent or self._imminent_schedule
         # A free lock does not end a lease by consent, or a lapsed lease while paused, which is about to be renewed.
         keeps_lease = state.failsafe.by_consent and state.view.unlocked  # no other member can have acquired it
         keeps_lease = keeps_lease or (dynamic.pause and state.view.unlocked and state.lease.left <= 0)
@@ -69,8 +70,7 @@ class Observer:
         snapshot = self._observe_server()
         state.failsafe.seen(state.view.status)
         cluster = failsafe.led_by(state.view, state.failsafe.leader())
-        if not dynamic.pause:
-            cluster = election_on_request.with_due_switchover(cluster, wall, self._imminent_schedule)
+        cluster = election_on_request.with_due_switchover(cluster, wall, self._imminent_schedule)
         last_led_view = state.memory.election.last_led_view if cluster.unlocked else cluster
         position = state.last.server.position if state.last is not None else 0
         moved = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()

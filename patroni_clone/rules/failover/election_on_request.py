@@ -24,8 +24,11 @@ PAUSED = refuse(Code.PAUSE, "only a requested candidate is promoted while the cl
 
 
 def imminent_schedule(cluster: Cluster, now: datetime, ttl: float) -> datetime | None:
-    """Return the time of the scheduled switchover, if that is within `ttl` of now and a leader holds the lock."""
-    at = cluster.failover.scheduled_at if cluster.failover and not cluster.unlocked else None
+    """Return the time of the scheduled switchover, if that is within `ttl` of now and the leader may run Patroni.
+
+    A leader that publishes `Status.primary` runs this daemon, and rewrites the request when it is due."""
+    may_run_patroni = not cluster.unlocked and cluster.status.primary is None
+    at = cluster.failover.scheduled_at if cluster.failover and may_run_patroni else None
     return at if at is not None and abs((at - now).total_seconds()) <= ttl else None
 
 
@@ -33,10 +36,11 @@ def with_due_switchover(cluster: Cluster, now: datetime, imminent: datetime | No
     """Return the cluster with an immediate request in place of a scheduled switchover that is due, if the lock is free.
 
     A leader that runs Patroni releases the lock without rewriting the request, and the candidate could otherwise lose
-    the election. Nothing that is scheduled happens during a pause, so the caller must not use this then.
+    the election.
 
-    `imminent` is the last result of `imminent_schedule`. A request whose time has passed during an outage does not
-    count, because its candidate would be promoted without the last commits of the former primary."""
+    `imminent` is the last result of `imminent_schedule`, which the caller forgets after a DCS outage and while paused.
+    A request whose time has passed meanwhile does not count, because its candidate would be promoted without the last
+    commits of the former primary."""
     request = cluster.failover
     if request is None or not request.leader or imminent is None or request.scheduled_at != imminent or imminent > now:
         return cluster

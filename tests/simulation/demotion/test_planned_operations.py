@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import timedelta
 from typing import Any
 
@@ -367,6 +368,11 @@ def test_a_scheduled_switchover_goes_to_its_candidate_also_if_the_cluster_is_pau
     world.end()
 
 
+def publish_as_patroni(world: World) -> None:
+    """Rewrite `/status` as a leader that runs Patroni leaves it."""
+    world.store.put(STATUS, Status(json.loads(world.store.keys[STATUS].value)["optime"]).encode())
+
+
 @pytest.mark.parametrize("due", [False, True])
 def test_the_candidate_of_a_due_switchover_wins_although_the_request_is_still_scheduled(due: bool) -> None:
     """A leader that runs Patroni releases the lock without rewriting the request."""
@@ -378,27 +384,57 @@ def test_the_candidate_of_a_due_switchover_wins_although_the_request_is_still_sc
     submit(first, WriteFailover(first.name, candidate.name, when))
     world.run(2.0)
     first.power_off()
+    publish_as_patroni(world)
     assert until_led(world, 90, but=first) is (candidate if due else preferred)
     world.end()
 
 
-@pytest.mark.parametrize("outage", ["power", "network"])
-def test_a_switchover_whose_time_has_passed_during_an_outage_loses_no_commit(outage: str) -> None:
+@pytest.mark.parametrize(
+    ("outage", "seconds_before", "patroni"),
+    [
+        ("power", 100, True),
+        ("network", 100, True),
+        ("network", 10, True),
+        ("pause", 10, True),
+        ("network of the leader", 10, False),
+    ],
+)
+@pytest.mark.seeds(2)
+def test_a_switchover_whose_time_has_passed_during_an_outage_loses_no_commit(
+    seed: int, outage: str, seconds_before: int, patroni: bool
+) -> None:
     """The former primary returns with commits that the candidate lacks, and the candidate cannot stream them."""
-    world, first = settled(1, untagged=True, nodes=2)
+    world, first = settled(seed, untagged=True, nodes=2)
     [candidate] = (node for node in world.nodes.values() if node is not first)
-    submit(first, WriteFailover(first.name, candidate.name, first.runtime.wall() + timedelta(seconds=120)))
+    submit(
+        first, WriteFailover(first.name, candidate.name, first.runtime.wall() + timedelta(seconds=15 + seconds_before))
+    )
     world.run(12.0)
     world.cut({first.name}, store=False)
     world.run(3.0)
     written = set(first.server.data.wal)
-    for node in (first, candidate):
-        node.power_off() if outage == "power" else node.cut_from_store()
+    assert not written <= set(candidate.server.data.wal)
+    first.power_off() if outage in ("power", "pause") else first.cut_from_store()
+    if patroni:
+        publish_as_patroni(world)
+        world.run(10.0)
+    if outage == "power":
+        candidate.power_off()
+    elif outage == "network":
+        candidate.cut_from_store()
+    elif outage == "pause":
+        world.configure(pause=True)
+    else:
+        world.heal()
+        first.cut_from_store()
+        world.closed_ports.add(first.name)
     world.run(600.0)
     world.heal()
     world.closed_ports.add(first.name)
-    assert until_led(world, 200) is first
-    assert written <= set(first.server.data.wal)
+    if outage == "pause":
+        world.run(30.0)
+        world.configure(pause=None)
+    assert written <= set(until_led(world, 200).server.data.wal)
     world.heal()
     world.end()
 
