@@ -95,7 +95,7 @@ def _avoided_timeline(obs: Observation, race: _Race) -> Verdict | None:
         return None
     text = (
         f"The archive has a later timeline, which {' or '.join(names)} may have begun in a restore or a manual "
-        "promotion. Start all members, or choose the primary with patronictl failover"
+        "promotion. Start all members. If none is then promoted, choose the primary with patronictl failover"
     )
     return refuse(Code.TIMELINE, text, about=names[0], warning=True)
 
