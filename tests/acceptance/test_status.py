@@ -84,7 +84,9 @@ def test_dead_primary(cluster: TestCluster) -> None:
         assert cluster.stored("leader").value == primary.name
 
     unreachable = f"The primary {primary.name} is unreachable"
-    shown = diagnosis(cluster, "failing over", unreachable, "systemctl", via=standby, fault=cut_power)
+    shown = diagnosis(
+        cluster, "failing over", unreachable, "Check its machine and its daemon", via=standby, fault=cut_power
+    )
     assert states(shown)[primary.name] == "unreachable"
     primary.kill()
     missing = f"^{primary.name} is missing"
