@@ -132,7 +132,7 @@ def test_a_standby_streams_again(cluster: list[Machine]) -> None:
     db1 = cluster[0]
     db1.run(f"sed -i '/replicator samenet/d' {HBA}; {RELOAD}")
     db1.run(f"{SQL} 'SELECT pg_terminate_backend(pid) FROM pg_stat_replication'")
-    edit_rules(db1, advice(db1, "refuses the replication login"), f"$a {REPLICATION}")
+    edit_rules(db1, advice(db1, "does not stream, because db1 refuses"), f"$a {REPLICATION}")
 
 
 def test_a_failed_clone_leads_to_the_log_and_to_the_rules(cluster: list[Machine]) -> None:
