@@ -18,6 +18,12 @@ from tests.support.setup_site import CTL, NAMES, Site, site
 
 __all__ = ["site"]
 
+MEMFD_CREATE = """
+import ctypes, os
+vars(os).setdefault("memfd_create", lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1))
+"""
+"""Release 1.1.0 needs this function, which a Python that was built for an old C library lacks."""
+
 
 def setup(site: Site, *arguments: str, code: int = 0) -> str:
     return site.run("db1", *CTL, "setup", *arguments, code=code)
@@ -37,8 +43,9 @@ def content(directory: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_a_member_that_1_1_0_has_installed_takes_new_passwords_and_a_new_ca(site: Site) -> None:
-    old = ("env", f"PYTHONPATH={released_tree('1.1.0')}", *CTL, "setup")
+def test_a_member_that_1_1_0_has_installed_takes_new_passwords_and_a_new_ca(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(MEMFD_CREATE)
+    old = ("env", f"PYTHONPATH={released_tree('1.1.0')}:{tmp_path}", *CTL, "setup")
     site.run("db1", *old, "create", "batman", *members(site), "--failover-time", "30", "--bin-dir", bin_dir())
     for name in NAMES[:2]:
         directory_options = ("--config-dir", f"{name}/etc", "--data-dir", f"{name}/data", "--bin-dir", bin_dir())
