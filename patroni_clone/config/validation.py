@@ -105,6 +105,8 @@ def _findings_of_change(
         for finding in validate_dynamic(after, catalogue, citus=citus).findings
         if finding.whole or finding.text not in existing or finding.path in requested
     ]
+    if dynamic.prepares_demotion(before, after):
+        found = [finding for finding in found if finding.path != dynamic.NO_SOURCE]
     irreversible = (*backup.removal(before, after), *losses.findings(before, after))
     return (*mask_findings(after, before), *found, *irreversible, *restart_notes(before, after, catalogue))
 

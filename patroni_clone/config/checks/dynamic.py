@@ -28,6 +28,8 @@ _SLOT_SECTIONS = ("slots", "permanent_slots", "permanent_replication_slots")
 _LONG_TTL = 3600
 _BELONGS_IN_FILE = "has no effect here, because it belongs in each member's configuration file"
 _STANDBY_SOURCES = ("host", "port", "restore_command")
+NO_SOURCE = f"standby_cluster.({' or '.join(_STANDBY_SOURCES)})"
+"""The path of the finding that `standby_cluster` names no source."""
 
 
 def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
@@ -131,13 +133,20 @@ def standby_cluster(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
             "standby_cluster: none of host, port and restore_command is set. The cluster would accept writes instead "
             "of following another cluster"
         )
-        yield Finding(f"standby_cluster.({' or '.join(_STANDBY_SOURCES)})", None, text, "is not defined.")
+        yield Finding(NO_SOURCE, None, text, "is not defined.")
     elif isinstance(standby, Mapping):
         hosts, ports = (str(standby.get(name) or "").count(",") + 1 for name in ("host", "port"))
         if ports not in (1, hosts):
             text = f"{ports} ports for {hosts} in host. Give one port for all hosts, or one for each host"
             hint = f"expected 1 or {hosts} ports"
             yield Finding.at("standby_cluster.port", standby.get("port"), text, WRONG_VALUE, hint)
+
+
+def prepares_demotion(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
+    """Return True if a primary cluster gets only the TLS settings for the source that `demote-cluster` will name."""
+    section = after.get("standby_cluster")
+    only_tls = isinstance(section, Mapping) and section.keys() <= {"remote_sslmode", "remote_sslrootcert"}
+    return only_tls and Dynamic(before).standby_cluster is None
 
 
 def permanent_slots(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:

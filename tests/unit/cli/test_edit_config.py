@@ -182,6 +182,25 @@ def test_force_refuses_a_typo_that_would_lose_commits(setting: str) -> None:
     assert edit_config._validate(before, wanted, True, {}, skip_checks=True) == wanted
 
 
+@pytest.mark.parametrize("force", [False, True])
+def test_the_tls_settings_for_a_remote_server_are_stored_before_the_demotion(force: bool) -> None:
+    wanted = {"standby_cluster": {"remote_sslmode": "verify-ca", "remote_sslrootcert": "ca.pem"}}
+    assert edit_config._validate({}, wanted, force, {}) == wanted
+
+
+@pytest.mark.parametrize(
+    ("before", "section"),
+    [
+        ({"standby_cluster": {"host": "h", "remote_sslmode": "prefer"}}, {"remote_sslmode": "prefer"}),
+        ({}, {"remote_sslmode": "prefer", "hots": "h"}),
+        ({}, {"remote_sslmode": "always"}),
+    ],
+)
+def test_tls_settings_excuse_no_mistake_in_standby_cluster(before: dict[str, Any], section: dict[str, str]) -> None:
+    with pytest.raises(click.ClickException, match="Nothing was changed"):
+        edit_config._validate(before, {"standby_cluster": section}, True, {})
+
+
 @pytest.fixture
 def editor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A script that stands for the editor, called with an argument of its own."""
