@@ -12,8 +12,9 @@ from tests.support.book import TOP
 def test_an_interpreter_in_a_private_directory_is_passed_over(tmp_path: Path) -> None:
     """pyenv installs such an interpreter in the home directory of root."""
     tmp_path.chmod(0o700)
-    (tmp_path / "python3").symlink_to(Path(sys.executable).resolve())
+    for name in ("python3", f"python3.{sys.version_info.minor}"):
+        (tmp_path / name).symlink_to(Path(sys.executable).resolve())
     readable = Path(sys.executable).parent
     command = ["bash", "-c", '. "$0"; find_python', TOP / "scripts/lib/common.sh"]
     chosen = subprocess.check_output(command, env={"PATH": f"{tmp_path}:{readable}:/usr/bin:/bin"}, cwd="/", text=True)
-    assert chosen == f"{readable}/python3\n"
+    assert Path(chosen).parent == readable
