@@ -114,10 +114,8 @@ def test_prometheus_scrapes_the_members_and_alerts_only_on_a_failure(site: Site)
     db1 = site.db1
     site.assert_healthy()
     site.follow("monitoring.md", "Prometheus")
-    # The rules are evaluated more often than once a minute, so that the test is shorter.
-    db1.run(
-        "printf 'global: {evaluation_interval: 2s}\\n' >>/etc/prometheus/prometheus.yml; systemctl restart prometheus"
-    )
+    # The rules are evaluated more often than the sample says, so that the test is shorter.
+    db1.run("sed -i '/evaluation_interval/s/15s/2s/' /etc/prometheus/prometheus.yml; systemctl restart prometheus")
     until_prometheus(db1, 'count(count_over_time(patroni_version{job="patroni"}[5m]) >= 2) == 3')
     [group] = json.loads(db1.run("curl -sf http://127.0.0.1:9090/api/v1/rules"))["data"]["groups"]
     assert {rule["health"] for rule in group["rules"]} == {"ok"}
