@@ -30,8 +30,8 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
             continue
         if path in schema.DYNAMIC and path not in schema.LOCAL:
             text = (
-                f"{path} has no effect in the local configuration, because it is a cluster-wide setting. Change it "
-                "with: patronictl edit-config"
+                f"{path} has no effect in the local configuration, because it is a cluster-wide setting. Set it in "
+                "bootstrap.dcs for a new cluster, and otherwise with: patronictl edit-config"
             )
             hint = "set it in bootstrap.dcs, or in a running cluster with patronictl edit-config"
             yield Finding(path, value, text, "has no effect in the local configuration", hint, refused=False)

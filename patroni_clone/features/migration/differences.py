@@ -508,7 +508,11 @@ DIFFERENCES = (
     Difference(
         "a key for one role", "The parameters and access rules for one role take effect.", _any_set(*_ROLE_KEYS)
     ),
-    Difference("a new cluster would", "No cluster is created with a misplaced standby_cluster or invalid timers."),
+    Difference(
+        "a new cluster would",
+        "No cluster is created with invalid timers, the password #FIXME, or a misplaced standby_cluster or "
+        "synchronous setting.",
+    ),
     Difference("`use_slots` is off", "Permanent slots are created, and retain WAL.", _slots_without_use_slots),
     Difference(
         "a list or a boolean",

@@ -46,8 +46,9 @@ class Group:
         for row in variant.declared:
             report = json.loads(run.report)
             if expected["start n1 state"].startswith("exit"):  # Without members, doctor lists no differences.
-                errors = str([each["text"] for each in report["findings"] if each["severity"] == "error"])
-                assert any(key in errors for key in variant.local)
+                severity = "hint" if row == "a new cluster would" else "error"  # An existing cluster is not affected.
+                texts = str([each["text"] for each in report["findings"] if each["severity"] == severity])
+                assert any(key in texts for key in variant.local)
             else:
                 assert TEXTS[row] in [each["text"] for each in report["differences"]]
 

@@ -524,6 +524,7 @@ local_parameters_are_a_list:
   validate exit code: 1
 cluster_wide_parameters_are_local: {}
 dynamic_keys_are_local: {}
+synchronous_mode_is_local_in_a_new_cluster: {}
 parameter_names_in_capitals:
   start n1 TimeZone: UTC
   start n1 shared_buffers: '2560'

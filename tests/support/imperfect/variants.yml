@@ -379,6 +379,11 @@ cluster_wide_parameters_are_local:
   local: {postgresql.parameters: {max_connections: 50, wal_level: logical, wal_keep_size: 1GB}}
 dynamic_keys_are_local:
   local: {ttl: 70, synchronous_mode: true, failsafe_mode: true, slots: {a: {type: physical}}}
+  dynamic: {maximum_lag_on_failover: 1048576}
+synchronous_mode_is_local_in_a_new_cluster:
+  local: {synchronous_mode: true}
+  declared:
+    a new cluster would: {start n1 state: exit code 1}
 parameter_names_in_capitals:
   local: {postgresql.parameters: {Work_Mem: 8MB, SHARED_BUFFERS: 20MB, timezone: UTC}}
 parameters_are_out_of_range:
