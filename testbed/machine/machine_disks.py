@@ -14,7 +14,7 @@ import subprocess
 import threading
 import warnings
 from contextlib import suppress
-from multiprocessing import parent_process
+from multiprocessing import get_context, parent_process
 from multiprocessing.connection import wait
 from multiprocessing.managers import BaseManager
 from pathlib import Path
@@ -57,7 +57,8 @@ def use_loop_devices(user: str) -> None:
         raise OSError(ctypes.get_errno(), "could not create a mount namespace")
     for propagation in ("--make-rslave", "--make-rshared"):  # Mounts reach the members' namespaces, but not the host.
         subprocess.run(["mount", propagation, "/"], check=True)
-    _root = _RootProcess(f"\0machine-disks-{os.getpid()}")  # Only this process has the key for the socket.
+    # Only this process has the key for the socket. A fork server would leave a directory that `user` cannot remove.
+    _root = _RootProcess(f"\0machine-disks-{os.getpid()}", ctx=get_context("fork"))
     _root.start(_exit_with_parent)
     os.initgroups(user, account.pw_gid)
     os.setgid(account.pw_gid)
