@@ -38,9 +38,9 @@ def with_due_switchover(cluster: Cluster, now: datetime, imminent: datetime | No
     A leader that runs Patroni releases the lock without rewriting the request, and the candidate could otherwise lose
     the election.
 
-    `imminent` is the last result of `imminent_schedule`, which the caller forgets after a DCS outage and while paused.
-    A request whose time has passed meanwhile does not count, because its candidate would be promoted without the last
-    commits of the former primary."""
+    `imminent` is the last result of `imminent_schedule`, which the caller forgets while paused, and after `ttl`
+    without the DCS. A request whose time has passed meanwhile does not count, because its candidate would be promoted
+    without the last commits of the former primary."""
     request = cluster.failover
     if request is None or not request.leader or imminent is None or request.scheduled_at != imminent or imminent > now:
         return cluster
@@ -155,7 +155,7 @@ def _switchover_veto(obs: Observation, request: Failover) -> Verdict | None:
     elif obs.quorum_active:
         verdict = leader_race.run(obs, _without_leader(obs, request), lag_test=False)
     elif _leader_crashed(obs, request):
-        verdict = _check_failover_loss(obs, _without_leader(obs, request))
+        verdict = _check_failover_loss(obs, list(positions.known_members(obs)))  # The former leader may be ahead.
     else:
         verdict = clean_stop.check_commits(obs) or Verdict(True)
         if clean_stop.lacks_commits(obs):

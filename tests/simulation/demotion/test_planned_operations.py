@@ -396,6 +396,7 @@ def test_the_candidate_of_a_due_switchover_wins_although_the_request_is_still_sc
         ("network", 100, True),
         ("network", 10, True),
         ("pause", 10, True),
+        ("network of the leader", 10, True),
         ("network of the leader", 10, False),
     ],
 )
@@ -433,6 +434,7 @@ def test_a_switchover_whose_time_has_passed_during_an_outage_loses_no_commit(
     world.closed_ports.add(first.name)
     if outage == "pause":
         world.run(30.0)
+        assert world.store.holder != candidate.name
         world.configure(pause=None)
     assert written <= set(until_led(world, 200).server.data.wal)
     world.heal()

@@ -376,7 +376,8 @@ def test_a_diverged_voter_votes_even_if_its_position_is_higher(promoted: str, re
 
 def test_the_candidate_of_a_switchover_goes_first() -> None:
     request = switchover("n1", leader="n2")
-    assert race(peer("n3"), view=cluster(None, failover=request)).ok
+    assert race(peer("n2"), peer("n3"), view=cluster(None, failover=request)).ok
+    assert not race(peer("n2", POSITION + 8), peer("n3"), view=cluster(None, failover=request)).ok
     others = cluster(None, failover=switchover("n3", leader="n2"))
     verdict = race(peer("n3"), view=others)
     assert not verdict.ok

@@ -216,9 +216,9 @@ def test_in_quorum_mode_the_candidate_of_a_crashed_leader_needs_votes() -> None:
 
 
 def test_the_candidate_of_a_crashed_leader_ignores_a_member_that_cannot_be_promoted() -> None:
-    request, ahead = switchover("n1", leader="n2"), peer("n3", POSITION + 8)
-    assert not election_on_request.evaluate(unlocked(ahead), request).ok
-    assert election_on_request.evaluate(unlocked(ahead, members=tagged("n3", nofailover=True)), request).ok
+    request, answers = switchover("n1", leader="n2"), (peer("n2", error="down"), peer("n3", POSITION + 8))
+    assert not election_on_request.evaluate(unlocked(*answers), request).ok
+    assert election_on_request.evaluate(unlocked(*answers, members=tagged("n3", nofailover=True)), request).ok
 
 
 def test_a_failed_candidate_is_no_longer_considered() -> None:
