@@ -100,6 +100,8 @@ def _findings_of_change(
 ) -> tuple[Finding, ...]:
     """Return the findings that are new or fatal, or that concern a path in `requested`, and the change's effects."""
     existing = {finding.text for finding in validate_dynamic(before, catalogue).findings}
+    if before.get("standby_cluster") != after.get("standby_cluster"):
+        requested = {*requested, dynamic.NO_SOURCE}
     found = [
         finding
         for finding in validate_dynamic(after, catalogue, citus=citus).findings

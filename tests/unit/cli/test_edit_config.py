@@ -193,6 +193,7 @@ def test_the_tls_settings_for_a_remote_server_are_stored_before_the_demotion(for
     [
         ({"standby_cluster": {"host": "h", "remote_sslmode": "prefer"}}, {"remote_sslmode": "prefer"}),
         ({}, {"remote_sslmode": "prefer", "hots": "h"}),
+        ({"standby_cluster": {"remote_sslmode": "prefer"}}, {"remote_sslmode": "prefer", "hots": "h"}),
         ({}, {"remote_sslmode": "always"}),
     ],
 )
