@@ -224,7 +224,8 @@ class Auditor:
 
     def _check_alarm(self, report: overview.Overview, works: bool) -> None:
         world, now = self._world, self._world.kernel.now
-        if excuses.disk_on_probation(world, now - self._last_disk_fault):
+        repairs = (node.disk.troubled_until for node in world.nodes.values())  # A fault can fall between two samples.
+        if excuses.disk_on_probation(world, now - max(self._last_disk_fault, *repairs)):
             return
         if self._is_flawless() and not excuses.state_lags(world, now - self._last_fault):
             text = f"false alarm: nothing is wrong, but the state is {report.state}: {report.reason}"
