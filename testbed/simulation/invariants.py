@@ -33,7 +33,7 @@ from patroni_clone.rules.steps import (
 
 from . import excuses
 from .data import Commit, Data, Promise
-from .ports import Node, World
+from .ports import Node, Server, World
 from .watchdogs import MARGIN
 
 _FULL_SECONDS = 90.0  # after a full disk, the probes must succeed for a while before the server is healthy
@@ -98,6 +98,16 @@ def electable(world: World, promise: Promise) -> None:
         world.fail(f"{' and '.join(lacking)} could elect a leader, and lack an acknowledged commit ({promise.record})")
 
 
+def streams(world: World, server: Server, origin: Server) -> bool:
+    """Return True if the server receives the WAL of `origin`, directly or through other standbys."""
+    source: Server | None = server
+    for _ in world.nodes:
+        source = source.source if source is not None else None
+        if source is origin:
+            return True
+    return False
+
+
 def acquired(world: World, node: Node) -> None:
     """Check that the member which has just created the leader lock was entitled to it."""
     loop, server = node.loop, node.server
@@ -117,7 +127,7 @@ def acquired(world: World, node: Node) -> None:
     lag = view.status.optime - server.end
     if world.restored is not None and max(view.timeline, view.status.announced or 0) < world.restored.timeline:
         lag = 0  # an outdated DCS has the position of the discarded data
-    if world.outside is not None and server.source is world.outside.server:
+    if world.outside is not None and streams(world, server, world.outside.server):
         followed = view.status.followed  # WAL that the last leader wrote itself, as during a drill, does not count
         highest_lsn = max(other.server.end for other in world.nodes.values() if other.server.data is not None)
         lag = (

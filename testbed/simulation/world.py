@@ -38,7 +38,7 @@ from .disk_promises import DiskPromises
 from .invariants import Violation
 from .kernel import Kernel
 from .machine import SimNode, SimNote
-from .ports import Node, Server
+from .ports import Node
 from .restore_invariants import Restores
 from .watchdogs import Kind
 
@@ -426,19 +426,10 @@ class World:
                 continue  # an operator must save its commits first
             if not (server.alive and server.accepting and server.recovering):
                 return f"{node.name} is {server.state}"
-            if not (self._streams(server, leader) or apart or excuses.recovered_apart(self, server, leader)):
+            if not (invariants.streams(self, server, leader) or apart or excuses.recovered_apart(self, server, leader)):
                 return f"{node.name} does not stream from {holder}"
         misplaced = site_invariants.misplaced_standbys(self) if self.sites else None
         return f"{misplaced[0]} is a synchronous standby in the wrong site" if misplaced else None
-
-    def _streams(self, server: Server, leader: Server) -> bool:
-        """Return True if the server receives the leader's WAL, directly or through other standbys."""
-        source: Server | None = server
-        for _ in self.nodes:
-            source = source.source if source is not None else None
-            if source is leader:
-                return True
-        return False
 
     def settle(self, limit: float) -> None:
         """Run until the cluster has recovered by itself. Raise Violation if that takes more than `limit` seconds."""
