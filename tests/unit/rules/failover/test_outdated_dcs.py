@@ -13,9 +13,11 @@ from patroni_clone.rules.failover import election, outdated_dcs
 from patroni_clone.rules.member_key import Identity, record
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication import sync
+from patroni_clone.rules.status_key import publishable
 from tests.support.rules import (
     EMPTY,
     POSITION,
+    PRIMARY,
     STANDBY,
     SYSTEM_ID,
     answered,
@@ -259,3 +261,18 @@ def test_a_cascading_standby_is_in_touch_only_while_its_source_streams(state, in
     view = cluster("n2", member("n1"), member("n2", role="primary"), member("n3", replication_state=state))
     obs = observation(replace(STANDBY, receiving=True), view, FOREVER, tags=Tags({"replicatefrom": "n3"}))
     assert after_upkeep(obs).memory.election.in_touch is in_touch
+
+
+@pytest.mark.parametrize("mode", [True, "quorum"])
+def test_a_successor_that_fails_before_its_promotion_does_not_make_the_dcs_look_outdated(mode):
+    """n1 was listed in `/sync` just before the primary n2 failed. It took the lock, and restarted with less WAL."""
+    settings, behind = {"synchronous_mode": mode}, replace(STANDBY, receive_lsn=POSITION - 8, replay_lsn=POSITION - 8)
+    status = publishable(observation(behind, cluster("n1", sync=LISTS_ME, status=Status(POSITION)), settings))
+    view, note = cluster(None, sync=LISTS_ME, status=status), replace(NOTE, voters=())
+    assert awaited(restarted(settings, silent("n2"), peer("n3"), view=view, memory={"note": note})) is None
+
+
+@pytest.mark.parametrize(("server", "settings"), [(STANDBY, {}), (PRIMARY, SYNC)])
+def test_a_primary_or_an_asynchronous_successor_publishes_its_lower_position(server, settings):
+    view = cluster("n1", sync=LISTS_ME if settings else SyncState(), status=Status(POSITION + 8))
+    assert publishable(observation(server, view, settings)).optime == POSITION
