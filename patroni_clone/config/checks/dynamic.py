@@ -144,9 +144,11 @@ def standby_cluster(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
 
 def prepares_demotion(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
     """Return True if a primary cluster gets only the TLS settings for the source that `demote-cluster` will name."""
-    section = after.get("standby_cluster")
-    only_tls = isinstance(section, Mapping) and section.keys() <= {"remote_sslmode", "remote_sslrootcert"}
-    return only_tls and Dynamic(before).standby_cluster is None
+    old, new = before.get("standby_cluster") or {}, after.get("standby_cluster")
+    if not (isinstance(old, Mapping) and isinstance(new, Mapping)):
+        return False
+    changed = {name for name, value in new.items() if old.get(name) != value}
+    return changed <= {"remote_sslmode", "remote_sslrootcert"} and Dynamic(before).standby_cluster is None
 
 
 def permanent_slots(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:

@@ -183,9 +183,10 @@ def test_force_refuses_a_typo_that_would_lose_commits(setting: str) -> None:
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_the_tls_settings_for_a_remote_server_are_stored_before_the_demotion(force: bool) -> None:
-    wanted = {"standby_cluster": {"remote_sslmode": "verify-ca", "remote_sslrootcert": "ca.pem"}}
-    assert edit_config._validate({}, wanted, force, {}) == wanted
+@pytest.mark.parametrize("stored", [{}, {"create_replica_methods": ["basebackup"]}])
+def test_the_tls_settings_for_a_remote_server_are_stored_before_the_demotion(stored: dict, force: bool) -> None:
+    wanted = {"standby_cluster": {**stored, "remote_sslmode": "verify-ca", "remote_sslrootcert": "ca.pem"}}
+    assert edit_config._validate({"standby_cluster": stored} if stored else {}, wanted, force, {}) == wanted
 
 
 @pytest.mark.parametrize(
