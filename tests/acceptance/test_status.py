@@ -302,7 +302,7 @@ def test_citus_cluster_has_the_state_of_its_worst_group() -> None:
         standby = formation[1].replicas()[0]
         standby.kill()
         until_state(formation[1], "degraded", f"{standby.name} is (unreachable|missing)", via=worker)
-        done = status(coordinator)
-        print(done.stdout)
-        assert (done.returncode, f"Group 1: {standby.name} is" in done.stdout) == (1, True)
+        # Until the primary has given up its synchronous standby, the reason is that commits wait.
+        formation.wait(lambda: f"Group 1: {standby.name} is" in status(coordinator).stdout, 60, "the group's reason")
+        assert status(coordinator).returncode == 1
         assert status(coordinator, "--group", "0").returncode == 0
