@@ -18,7 +18,13 @@ from testbed.clusters.cluster import TestCluster
 from testbed.clusters.released import RELEASES, released_tree, run_from
 from tests.support.backup import Backups, backed_up_cluster
 
-_DYNAMIC = {"synchronous_mode": True, "synchronous_node_count": 2, "primary_start_timeout": 0, "warm_cache": False}
+_DYNAMIC = {
+    "synchronous_mode": True,
+    "synchronous_node_count": 2,
+    "primary_start_timeout": 0,
+    "warm_cache": False,
+    "failsafe_mode": False,  # Otherwise no standby is promoted in the first `ttl` seconds after its daemon's start.
+}
 _REFUSAL = "patroni_clone was upgraded while this daemon was running. Restart the daemon"
 _REFUSING_MODULES = {"release_check", "choice", "restore.private_server", "verify.scratch"}
 
