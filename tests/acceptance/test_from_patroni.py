@@ -98,7 +98,10 @@ def test_a_switchover_that_a_leader_of_patroni_has_scheduled_goes_to_its_candida
         patroni, preferred, candidate = cluster.members
         Side(cluster, patroni=True)
         preferred.launcher = candidate.launcher = ()
-        cluster.bootstrap()
+        patroni.start()  # Any member that starts with it could create the cluster.
+        assert cluster.leader() is patroni
+        cluster.start(preferred.name, candidate.name)
+        assert cluster.settle() is patroni
         assert "release" not in patroni.get("/patroni")["patroni"]
         when = datetime.now(timezone.utc) + timedelta(seconds=3)
         request = {"leader": patroni.name, "candidate": candidate.name, "scheduled_at": when.isoformat()}
