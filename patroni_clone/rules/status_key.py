@@ -106,15 +106,10 @@ def _optime(obs: Observation) -> int:
     """Return the position against which a successor's lag is measured.
 
     A standby on a timeline that has ended does not raise it. If that standby failed before its promotion, the member
-    with the newest timeline would seem to lag, and all others would wait for that member.
-
-    In the synchronous modes a standby does not lower it, because the members would take the DCS for outdated."""
-    position, published = obs.server.position, obs.cluster.status.optime
-    if not (published and obs.server.in_recovery) or remote.configured(obs):
-        return position
-    if 0 < obs.server.timeline < obs.cluster.timeline:
-        position = min(position, published)
-    return max(position, published) if obs.sync_active or obs.quorum_active else position
+    with the newest timeline would seem to lag, and all others would wait for that member."""
+    server = obs.server
+    ended = server.in_recovery and not remote.configured(obs) and 0 < server.timeline < obs.cluster.timeline
+    return min(server.position, obs.cluster.status.optime or server.position) if ended else server.position
 
 
 def _followed(obs: Observation) -> Followed | None:

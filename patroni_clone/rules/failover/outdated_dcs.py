@@ -105,6 +105,9 @@ def _behind_note(obs: Observation) -> bool:
     timeline, optime = max(history.newest(view), 1), view.status.optime
     if timeline != note.timeline:
         return timeline < note.timeline
+    flushed = protected_commits.published_wal(obs)
+    if flushed and flushed.timeline == timeline and flushed.positions.get(flushed.primary, 0) >= note.optime:
+        return False  # A successor that is still a standby may lower `optime`, but keeps the primary's position here.
     # A clean stop can lower the position a little, so a lower position alone proves nothing.
     return optime < note.optime and (not optime or view.sync.voters != note.voters)
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.cluster import Cluster, History, Status, SyncState
+from patroni_clone.domain.cluster import Cluster, FlushedWal, History, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote, parse_election_note
 from patroni_clone.domain.peer_messages import PeerAnswer
 from patroni_clone.domain.server import ServerOptions
@@ -17,7 +17,6 @@ from patroni_clone.rules.status_key import publishable
 from tests.support.rules import (
     EMPTY,
     POSITION,
-    PRIMARY,
     STANDBY,
     SYSTEM_ID,
     answered,
@@ -36,6 +35,7 @@ STRICT = {**SYNC, "synchronous_mode_strict": True}
 FOREVER = {"primary_return_timeout": -1}
 NOTE = ElectionNote(SYSTEM_ID, "n2", ("n1",), 1, POSITION)
 LISTS_ME, LISTS_N3 = SyncState("n2", ("n1",), revision=1), SyncState("n2", ("n3",), revision=1)
+FLUSHED = FlushedWal(SYSTEM_ID, "n2", 1, 1, {"n2": POSITION})
 ON_MEMBERS = {"quorum_store": True}
 WAITS = "outdated dcs"
 
@@ -264,15 +264,24 @@ def test_a_cascading_standby_is_in_touch_only_while_its_source_streams(state, in
 
 
 @pytest.mark.parametrize("mode", [True, "quorum"])
-def test_a_successor_that_fails_before_its_promotion_does_not_make_the_dcs_look_outdated(mode):
+@pytest.mark.parametrize(
+    ("flushed", "expected"),
+    [
+        (FLUSHED, None),
+        (replace(FLUSHED, positions={"n2": POSITION - 8}), "n2"),
+        (replace(FLUSHED, timeline=2), "n2"),
+        (replace(FLUSHED, system_identifier="1"), "n2"),
+        (None, "n2"),
+    ],
+)
+def test_a_position_that_a_successor_has_lowered_does_not_make_the_dcs_look_outdated(mode, flushed, expected):
     """n1 was listed in `/sync` just before the primary n2 failed. It took the lock, and restarted with less WAL."""
-    settings, behind = {"synchronous_mode": mode}, replace(STANDBY, receive_lsn=POSITION - 8, replay_lsn=POSITION - 8)
-    status = publishable(observation(behind, cluster("n1", sync=LISTS_ME, status=Status(POSITION)), settings))
-    view, note = cluster(None, sync=LISTS_ME, status=status), replace(NOTE, voters=())
-    assert awaited(restarted(settings, silent("n2"), peer("n3"), view=view, memory={"note": note})) is None
+    view, note = cluster(None, sync=LISTS_ME, status=Status(POSITION - 8, flushed=flushed)), replace(NOTE, voters=())
+    obs = restarted({"synchronous_mode": mode}, silent("n2"), peer("n3"), view=view, memory={"note": note})
+    assert awaited(obs) == expected
 
 
-@pytest.mark.parametrize(("server", "settings"), [(STANDBY, {}), (PRIMARY, SYNC)])
-def test_a_primary_or_an_asynchronous_successor_publishes_its_lower_position(server, settings):
+@pytest.mark.parametrize("settings", [{}, SYNC])
+def test_a_successor_publishes_its_own_position_as_patroni_does(settings):
     view = cluster("n1", sync=LISTS_ME if settings else SyncState(), status=Status(POSITION + 8))
-    assert publishable(observation(server, view, settings)).optime == POSITION
+    assert publishable(observation(STANDBY, view, settings)).optime == POSITION
