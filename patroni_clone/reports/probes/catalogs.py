@@ -78,7 +78,7 @@ SELECT concat(current_database(), '.', oid::regclass, CASE relkind WHEN 'S' THEN
 
 
 class Contents(NamedTuple):
-    """What only a login to a database shows. It is equal on all members that have replayed the same WAL."""
+    """What only a login to a database shows."""
 
     required: list[Requirement]
     unlogged: list[str]

@@ -95,33 +95,29 @@ def query_servers(members: Sequence[Member], known: Mapping[str, Credentials]) -
     `known` has the logins by purpose, such as `superuser` or `rewind`. Without the first, all results are None."""
     if "superuser" not in known:
         return [None] * len(members)
-    answers = map_in_parallel(partial(_query_server, known=known), members)
-    of_databases = iter(extensions.find_missing([server for _, server in answers if server]))
-    return [_with_databases(facts, next(of_databases)) if server else facts for facts, server in answers]
+    return map_in_parallel(partial(_query_server, known=known), members)
 
 
-def _query_server(member: Member, known: Mapping[str, Credentials]) -> tuple[ServerFacts, extensions.Server | None]:
-    """Return the facts that need no login to each database and, if the server has answered, how to reach it."""
+def _query_server(member: Member, known: Mapping[str, Credentials]) -> ServerFacts:
     superuser = _conn_kwargs(member, known["superuser"])
     if not member.conn_kwargs.get("host"):
-        return ServerFacts("the member has not published the address of its server"), None
+        return ServerFacts("the member has not published the address of its server")
     try:
         with closing(Connection(lambda: superuser, "Patroni ctl", any_encoding=True)) as connection:
             connection.query("SELECT 1", timeout=SQL_SECONDS)
             try:
                 clock, found = _measure_clock(connection), read_server(connection, known)
             except QueryError as error:
-                return ServerFacts(str(error), unchecked={"server": str(error)}), None  # The login itself has worked.
-            position = extensions.read_position(partial(connection.query, timeout=SQL_SECONDS))
+                return ServerFacts(str(error), unchecked={"server": str(error)})  # The login itself has worked.
     except QueryError as error:
-        return ServerFacts(str(error), not_admitted=("superuser",) if error.login.by_rules else ()), None
+        return ServerFacts(str(error), not_admitted=("superuser",) if error.login.by_rules else ())
     errors = {
         who: why for who, login in known.items() if who != "superuser" and (why := _try_login(member, who, login))
     }
     refused = {who: str(why) for who, why in errors.items()}
     not_admitted = tuple(who for who, why in errors.items() if why.login.by_rules)
     facts = replace(found, clock=clock, refused=refused, not_admitted=not_admitted)
-    return facts, extensions.Server(superuser, position)
+    return _with_databases(facts, extensions.find_missing(superuser))
 
 
 def _measure_clock(connection: Connection) -> Offset:

@@ -131,5 +131,5 @@ def test_the_probe_and_doctor_find_a_library_outside_any_extension_and_a_columns
     assert (libraries.failed, libraries.detail) == (True, f"library {tmp_path}/own in postgres")
     expected = (f"library {tmp_path}/own", f"locale {LOCALE}")
     wait_until(lambda: compare(profile(server), before).errors == expected)
-    [found] = extensions.find_missing([extensions.Server(server.server.runtime.conn_kwargs())])
+    found = extensions.find_missing(server.server.runtime.conn_kwargs())
     assert tuple(each.requirement.label for each in found.lacking) == expected

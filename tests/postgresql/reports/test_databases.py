@@ -1,5 +1,6 @@
 """What `doctor` finds in the databases of a primary and its standby, and how many logins that takes."""
 
+import os
 import re
 import shutil
 import uuid
@@ -14,7 +15,7 @@ from patroni_clone.demo.members import wait_until
 from patroni_clone.domain import cluster as keys
 from patroni_clone.domain.reporting.diagnosis import ServerFacts
 from patroni_clone.postgresql.server.logins import Logins
-from patroni_clone.reports.probes import extensions, local, queries
+from patroni_clone.reports.probes import local, queries
 from testbed.postgresql.postgres import Member, member_config, primary, short_directory, standby
 
 pytestmark = pytest.mark.ci
@@ -55,12 +56,6 @@ def pair(directory: Path) -> Iterator[Pair]:
             yield first, second
 
 
-@pytest.fixture(autouse=True)
-def many_databases(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the members divide even these few databases."""
-    monkeypatch.setattr(extensions, "FEW_DATABASES", 0)
-
-
 def catch_up(pair: Pair) -> None:
     [(position,)] = pair[0].query("SELECT pg_current_wal_flush_lsn()")
     wait_until(lambda: pair[1].query(f"SELECT pg_last_wal_replay_lsn() >= '{position}'")[0][0])
@@ -86,7 +81,7 @@ def lacking(*servers: Member) -> list[list[tuple[str, str]]]:
     return [[(row[0], row[1].label) for row in facts.rows["extensions"]] for facts in ask(*servers)]
 
 
-def test_members_with_the_same_catalogs_log_in_to_each_database_once(pair: Pair) -> None:
+def test_each_member_logs_in_to_each_database_once(pair: Pair) -> None:
     def logged() -> Counter[str]:
         marker = uuid.uuid4().hex
         files = [Path(each.settings.data_dir, "log", "server.log") for each in pair]
@@ -95,13 +90,10 @@ def test_members_with_the_same_catalogs_log_in_to_each_database_once(pair: Pair)
         wait_until(lambda: all(marker in file.read_text() for file in files))
         return Counter(name for file in files for name in re.findall(r"database=(one|two|three)", file.read_text()))
 
-    def logins() -> Counter[str]:
-        catch_up(pair)
-        before = logged()
-        assert all(facts.databases and facts.databases.has_files for facts in ask(*pair))
-        return logged() - before
-
-    wait_until(lambda: logins() == Counter(DATABASES))  # The standby does not share if the primary has just written.
+    catch_up(pair)
+    before = logged()
+    assert all(facts.databases and facts.databases.has_files for facts in ask(*pair))
+    assert logged() - before == Counter(DATABASES * len(pair))
 
 
 @pytest.mark.parametrize("database", DATABASES)
@@ -115,7 +107,7 @@ def test_only_the_member_without_a_library_lacks_it_until_the_remedy(pair: Pair,
 
 def test_a_standby_that_lags_is_judged_by_its_own_catalogs(pair: Pair) -> None:
     with ExitStack() as stack:
-        for database in DATABASES:  # With only one, the standby might be the member that reads it.
+        for database in DATABASES:
             stack.enter_context(changed(pair, database, OWN_FUNCTION, "DROP FUNCTION IF EXISTS public.own()"))
         pair[1].query("SELECT pg_wal_replay_pause()")
         try:
@@ -187,14 +179,31 @@ def damaged(member: Member, databases: tuple[str, ...]) -> Iterator[None]:
             other.rename(file)
 
 
-@pytest.mark.parametrize("database", DATABASES)
-def test_each_member_logs_in_to_each_of_a_few_databases(
-    pair: Pair, database: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.undo()
-    catch_up(pair)
-    with damaged(pair[1], (database,)):
-        assert [facts.unchecked for facts in ask(*pair)] == [{}, {"extensions": f"{database} could not be queried"}]
+@contextmanager
+def many_databases(pair: Pair) -> Iterator[list[str]]:
+    """Add 30 databases, and yield their names. Their files are hard links to those of template0, to save disk space."""
+    [(template,)] = pair[0].query("SELECT oid FROM pg_database WHERE datname = 'template0'")
+    oids = range(1_000_000, 1_000_030)
+    copies = [Path(each.settings.data_dir, "base", str(oid)) for each in pair for oid in oids]
+    for copy in copies:
+        shutil.copytree(copy.with_name(str(template)), copy, copy_function=os.link)
+    changes = "json_build_object('oid', n, 'datname', 'copy' || n, 'datallowconn', true, 'datistemplate', false)"
+    insert = (
+        f"INSERT INTO pg_database SELECT (json_populate_record(d, {changes})).* "
+        f"FROM pg_database AS d, generate_series({oids[0]}, {oids[-1]}) AS n WHERE d.oid = {template}"
+    )
+    with changed(pair, "postgres", insert, f"DELETE FROM pg_database WHERE oid >= {oids[0]}"):
+        yield [f"copy{oid}" for oid in oids]
+
+
+def test_one_of_many_databases_that_only_one_member_cannot_open_is_found(pair: Pair) -> None:
+    with many_databases(pair) as names:
+        for name in names[::10]:
+            for member in pair:
+                unchecked = {"extensions": f"{name} could not be queried"}
+                with damaged(member, (name,)):
+                    found = [facts.unchecked for facts in ask(*pair)]
+                assert found == [unchecked if each is member else {} for each in pair]
 
 
 def test_a_member_reads_the_databases_that_another_cannot_open(pair: Pair) -> None:

@@ -278,7 +278,7 @@ def test_an_extension_without_its_control_file_fails(server: Member, logins: Log
 def test_doctor_finds_another_version_of_an_extension_only_in_its_database(server: Member) -> None:
     update = "UPDATE pg_extension SET extversion = '{}'"
     with changed(server, update.format("0.9"), update.format("1.0")):
-        [found] = extensions.find_missing([extensions.Server(server.server.runtime.conn_kwargs())])
+        found = extensions.find_missing(server.server.runtime.conn_kwargs())
     assert found.lacking == [extensions.Lacking("postgres", Requirement(Kind.EXTENSION, "plpgsql", "0.9"), True)]
 
 
