@@ -26,7 +26,7 @@ from ..findings.failed_probes import FAILURES
 from . import catalogs
 from .catalogs import Contents
 
-SECONDS = 10.0
+SECONDS = 15.0
 """The timeout for all databases of one member. The databases that remain after it are not checked."""
 _QUERY_SECONDS = 5.0  # A database that hangs leaves time for the others.
 
