@@ -16,9 +16,10 @@ from . import target
 from .events import Occasion, run_event
 from .messages import Database, Destination, Inspection, PoolerProblem
 from .pgbouncer import TIMEOUT, Console
-from .probe import IN_A_ROW, Address, Identity, accepts_connections, is_local, login_remedy
+from .probe import Address, Identity, accepts_connections, is_local, login_remedy
 from .settings import Pooler
 
+_BALANCER_PROBES = 3
 _LONGEST_LOGIN_RETRY = 1.0
 _WAIT_MARGIN = 5
 
@@ -140,7 +141,7 @@ class _Inspector:
         if not self._pooler.via and is_local(address.host) and not is_local(self._console.host) and not is_member:
             return _Route(Destination.POOLER_LOCAL)
         try:
-            for _ in range(1 if is_member else IN_A_ROW):  # Another address may be a load balancer's.
+            for _ in range(1 if is_member else _BALANCER_PROBES):  # Another address may be a load balancer's.
                 server = self._servers.identify(address)
                 is_remote_primary = self._servers.standby_cluster and not server.in_recovery
                 if is_remote_primary or server.system_identifier != self._servers.system_identifier:

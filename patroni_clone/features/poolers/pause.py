@@ -16,7 +16,7 @@ from . import target
 from .events import Occasion, run_event
 from .messages import Database, PoolerProblem
 from .pgbouncer import OVERTIME, TIMEOUT, WHOLE, Console, repeat_for
-from .probe import Address, Identity, wait_for_server
+from .probe import Address, Identity, wait_for_only_server, wait_for_server
 from .settings import SETUP_POOLER, Pooler
 
 _POLL_SECONDS = 0.005
@@ -107,16 +107,18 @@ class Pause:
     def _watch_route(self, address: Address) -> None:
         """Mark the address as ready once it leads only to the new primary.
 
-        HAProxy may list the former primary for another second. The probes cannot notice that while its port is closed,
-        because HAProxy then tries the next server. They are therefore repeated when it has restarted as a standby."""
+        HAProxy may still list the former primary when it lists the new one. The probes cannot notice that while the
+        former primary's port is closed, because HAProxy then tries the next server. They therefore wait for its
+        restart as a standby."""
         occasion, servers = self._occasion, self._occasion.servers
-        probe = partial(wait_for_server, address, servers.login, self._is_new_primary, self._is_over, balanced=True)
-        is_ready, former = probe(), servers.members.get(occasion.old)
+        is_ready = wait_for_server(address, servers.login, self._is_new_primary, self._is_over, balanced=True)
+        former = servers.members.get(occasion.old)
         if former and occasion.reason == "switchover" and address.host != servers.virtual_ip:
             deadline = Deadline(_ROUTE_SECONDS)  # An open port proves nothing, because the shutdown may not have ended.
             is_standby, give_up = attrgetter("in_recovery"), lambda: self._is_over() or deadline.passed
             wait_for_server(former, servers.login, is_standby, give_up, balanced=False)
-            is_ready = probe()
+        if occasion.reason != "restart":  # A restart does not change the member that a load balancer lists.
+            is_ready = wait_for_only_server(address, servers.login, self._is_new_primary, self._is_over)
         if is_ready:
             self._ready_routes.add(address)
 

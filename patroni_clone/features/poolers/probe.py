@@ -10,11 +10,15 @@ from msgspec import Struct
 
 from ...domain.cluster import Cluster
 from ...domain.values import join_host_port
-from ...postgresql.server.connection import Connection, QueryError
+from ...postgresql.server.connection import Connection, QueryError, failure_of
+from ...system.worker_pool import map_in_parallel
 from .pgbouncer import APPLICATION, TIMEOUT
 
-IN_A_ROW = 3
-"""The number of consecutive probes that must agree, because a load balancer may alternate between servers."""
+_SAMPLE_SIZE = 20
+"""The number of probes that must agree before an address counts as leading to only one server.
+
+Other connections take turns in a load balancer's rotation, so each probe may reach either of two servers at random."""
+_SAMPLE_THREADS = 4
 _INTERVAL = 0.02
 _FIRST_TIMEOUT = 0.25
 """Short, because HAProxy keeps a connection to a stopped server waiting. It grows for slow networks."""
@@ -128,22 +132,37 @@ def wait_for_server(
 ) -> bool:
     """Probe an address until `accept` is true for its server. Return False as soon as `give_up` is true.
 
-    If the address is `balanced`, each connection may reach another server, so several must agree."""
-    timeout, in_a_row = _FIRST_TIMEOUT, 0
+    If the address is `balanced`, a new connection may reach another server, so a session with a standby is closed. One
+    with the old primary is kept, because new ones would load the server that is about to stop."""
+    timeout = _FIRST_TIMEOUT
     with closing(connect(address, login)) as connection:
         while not give_up():
-            began, server = time.monotonic(), None
+            began = time.monotonic()
             try:
                 server = Identity(*connection.query(_QUERY, timeout=timeout)[0])
             except QueryError:
                 if time.monotonic() - began >= timeout:
                     timeout = min(1.5 * timeout, TIMEOUT)
-            in_a_row = in_a_row + 1 if server is not None and accept(server) else 0
-            if in_a_row >= (IN_A_ROW if balanced else 1):
-                return True
-            # A session with the old primary is kept, because new ones would load the server that is about to stop.
-            if balanced and server is not None and (in_a_row or server.in_recovery):
-                connection.close()
-            if not in_a_row:
-                time.sleep(_INTERVAL)
+            else:
+                if accept(server):
+                    return True
+                if balanced and server.in_recovery:
+                    connection.close()
+            time.sleep(_INTERVAL)
+    return False
+
+
+def wait_for_only_server(
+    address: Address, login: Mapping[str, str], accept: Callable[[Identity], bool], give_up: Callable[[], bool]
+) -> bool:
+    """Probe an address until `accept` is true for every server that it leads to. Return False if `give_up` is true."""
+
+    def probe(_number: int) -> None:
+        if not accept(identify(address, login)):
+            raise QueryError("the address leads to another server")  # This cancels the rest of the sample.
+
+    while not give_up():
+        if not failure_of(lambda: map_in_parallel(probe, range(_SAMPLE_SIZE), threads=_SAMPLE_THREADS)):
+            return True
+        time.sleep(_INTERVAL)
     return False

@@ -55,8 +55,8 @@ def _count_holds(member: Member) -> float:
     return sum(float(line.removeprefix(sample)) for line in lines if line.startswith(sample))
 
 
+@pytest.mark.ci("poolers")
 def test_a_switchover_and_a_restart_cause_no_error(cluster: TestCluster, pooler: p.PgBouncer) -> None:
-    """The route through HAProxy needs an idle machine; see docs/reference/proxies.md."""
     events, script = cluster.where / "events", cluster.where / "other pooler"
     script.write_text(f'#!/bin/sh\necho "$1 $HOLD_REASON $HOLD_SCOPE $HOLD_OLD ${{HOLD_NEW-none}}" >>{events}\n')
     script.chmod(0o755)
@@ -92,9 +92,12 @@ def _relay_session(client: socket.socket, member: Member) -> None:
 
 
 @pytest.mark.ci("poolers")
-def test_a_balanced_route_is_probed_again_when_the_former_primary_is_back(cluster: TestCluster) -> None:
-    """The balancer hides the former primary until its port has been tried, and then routes one session to a standby."""
-    leader, reached_standby = cluster.settle(), False
+def test_clients_are_held_while_a_balanced_route_sometimes_leads_to_a_standby(cluster: TestCluster) -> None:
+    """The balancer hides the former primary until its port has been tried. It then routes only every sixth probe to a
+    standby, as happens when other connections take that server's turns."""
+    leader, standby = cluster.settle(), cluster.replicas()[0]
+    routes, paused_at_standby = iter(3 * [*5 * [leader], standby]), list[bool]()
+    former_was_tried = False
     identifier = cluster.value(leader, "SELECT system_identifier::text FROM pg_control_system()")
     with (
         p.pgbouncer(cluster, "a", leader.pg_port) as pooler,
@@ -111,11 +114,13 @@ def test_a_balanced_route_is_probed_again_when_the_former_primary_is_back(cluste
                 readable = select.select([balancer, former], [], [], 0.05)[0]
                 if former in readable:
                     former.accept()[0].close()
-                    _relay_session(balancer.accept()[0], cluster.others(leader)[0])
-                    reached_standby = pooler.paused
+                    former_was_tried = True
                 elif readable:
-                    _relay_session(balancer.accept()[0], leader)
-        assert (reached_standby, pause.expired, pooler.paused) == (True, False, False)
+                    member = next(routes, leader) if former_was_tried else leader
+                    _relay_session(balancer.accept()[0], member)
+                    if member is standby:
+                        paused_at_standby.append(pooler.paused)
+        assert (paused_at_standby, pause.expired, pooler.paused) == ([True] * 3, False, False)
 
 
 def test_unusable_poolers_are_named_and_refuse_the_stop(cluster: TestCluster, pooler: p.PgBouncer) -> None:
