@@ -11,9 +11,10 @@ breaks. Any other request always gets a new connection and is sent only once.
 import base64
 import json
 import logging
-import platform
+import os
 import socket
 import ssl
+import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -166,7 +167,7 @@ class ApiClient:
         self._with_server_certificate: ApiClient | None = None
         """The client that repeats a request with the certificate of the REST API, if a member asks for one."""
         self._headers = {
-            "user-agent": f"Patroni/{__version__} Python/{platform.python_version()} {platform.system()}",
+            "user-agent": f"Patroni/{__version__} Python/{sys.version.split()[0]} {os.uname().sysname}",
             "connection": "keep-alive",
         }
 

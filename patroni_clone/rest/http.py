@@ -13,7 +13,6 @@ from email.utils import formatdate
 from http import HTTPStatus
 from typing import Any, NoReturn
 from urllib.parse import parse_qsl
-lazy import html
 
 from msgspec import Struct, field
 
@@ -34,6 +33,7 @@ A response may repeat text from the request or from another member, and clients 
 text/html.
 """
 _PHRASES: Mapping[int, tuple[str, str]] = {int(status): (status.phrase, status.description) for status in HTTPStatus}
+_HTML_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})  # The module `html` takes 0.3 MiB.
 _ERROR_PAGE = """<!DOCTYPE html>
 <html lang="en">
 <head><meta charset="utf-8"><title>Error response</title></head>
@@ -113,8 +113,8 @@ BARE: Mapping[int, Response] = {status: Response(status, bare=True) for status i
 def error_page(status: int, explain: str | None = None, phrase: str | None = None) -> Response:
     """Return an error page with the text of Python's http.server, as in Patroni, followed by the sentence `explain`."""
     short, long = _PHRASES.get(status, ("???", "???"))
-    detail = f"<p>Detail: {html.escape(explain, quote=False)}.</p>\n" if explain and explain != long else ""
-    message = html.escape(phrase or short, quote=False)
+    detail = f"<p>Detail: {explain.translate(_HTML_ESCAPES)}.</p>\n" if explain and explain != long else ""
+    message = (phrase or short).translate(_HTML_ESCAPES)
     page = _ERROR_PAGE.format(code=status, message=message, explain=long, detail=detail)
     return Response(status, page.encode("utf-8", "replace"), ERROR_PAGE, phrase=phrase or short)
 

@@ -2,7 +2,7 @@
 
 import base64
 import logging
-import platform
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
@@ -156,4 +156,4 @@ def _server_header(tokens: str) -> str:
         return "Patroni"
     if tokens == "minimal":
         return f"Patroni/{__version__}"
-    return f"BaseHTTP/0.6 Python/{platform.python_version()}"  # Patroni sends this header of Python's http.server.
+    return f"BaseHTTP/0.6 Python/{sys.version.split()[0]}"  # Patroni sends this header of Python's http.server.
