@@ -19,6 +19,18 @@ from patroni_clone.domain.member import Member
 from patroni_clone.ha import HaLoop
 print(*(each.__annotations__ for each in (create_dcs, HaLoop.run, Config.load)), "name" in Member.__annotations__)
 """
+_LIBRARIES = """
+import sys, types
+from patroni_clone.daemon.lean_imports import use_lean_imports
+use_lean_imports()
+import patroni_clone.daemon.command
+from patroni_clone.daemon.feature_list import import_features
+import_features(types.SimpleNamespace(effective={"etcd3": True}))
+print(*sorted(sys.modules.keys() & {"html", "importlib.metadata", "mimetypes", "pickle", "platform"}))
+import urllib3
+print(urllib3.Retry.increment.__annotations__)
+print(urllib3.fields.guess_content_type("a.json"))
+"""
 _IMPORT_SAMPLE = """
 import sys, patroni_clone
 from patroni_clone.daemon.lean_imports import use_lean_imports
@@ -31,6 +43,11 @@ print(sample.RELEASE, sample.__doc__)
 
 def test_functions_lose_their_annotations_and_classes_keep_them() -> None:
     assert subprocess.check_output([sys.executable, "-c", _ANNOTATIONS], text=True) == "{} {} {} True\n"
+
+
+def test_libraries_lose_their_annotations_and_load_unused_modules_only_on_demand() -> None:
+    lines = subprocess.check_output([sys.executable, "-c", _LIBRARIES], text=True).splitlines()
+    assert lines == ["", "{}", "application/json"]
 
 
 @pytest.mark.parametrize(
