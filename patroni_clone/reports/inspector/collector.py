@@ -29,6 +29,7 @@ from ...peers.member_client import protects_password
 from ...postgresql.configuration.manager import Configuration
 from ...postgresql.lifecycle.restore_commands import command_seconds
 from ...postgresql.server.runtime import ServerRuntime
+from ...system.heap import release_free_pages
 from ...system.worker_pool import WorkerPool
 from ...watchdog import Watchdog
 from ..probes import locations, member, member_certificates
@@ -181,6 +182,7 @@ class Inspector:
         return self._plan, server.state, server.role, status.action, status.timers.leader
 
     def _run_round(self) -> None:
+        release_free_pages()  # The probes of an earlier round leave more than 1 MiB of them.
         status = self._node.status()
         self._start(self._checks(status), status, lambda check: check.intervals.periodic, unattended=True)
 

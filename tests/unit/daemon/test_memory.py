@@ -31,6 +31,15 @@ import urllib3
 print(urllib3.Retry.increment.__annotations__)
 print(urllib3.fields.guess_content_type("a.json"))
 """
+_FREE_PAGES = """
+import psutil
+from patroni_clone.system.heap import release_free_pages
+process, blocks = psutil.Process(), [b"x" * 50_000 for _ in range(400)]
+del blocks[:-1]  # The last block keeps the end of the heap in use.
+before = process.memory_info().rss
+release_free_pages()
+print(before - process.memory_info().rss)
+"""
 _IMPORT_SAMPLE = """
 import sys, patroni_clone
 from patroni_clone.daemon.lean_imports import use_lean_imports
@@ -48,6 +57,10 @@ def test_functions_lose_their_annotations_and_classes_keep_them() -> None:
 def test_libraries_lose_their_annotations_and_load_unused_modules_only_on_demand() -> None:
     lines = subprocess.check_output([sys.executable, "-c", _LIBRARIES], text=True).splitlines()
     assert lines == ["", "{}", "application/json"]
+
+
+def test_free_pages_in_the_middle_of_the_heap_are_released() -> None:
+    assert int(subprocess.check_output([sys.executable, "-c", _FREE_PAGES])) > 10_000_000
 
 
 @pytest.mark.parametrize(
