@@ -3,7 +3,7 @@
 A standby replays the latest timeline that it finds, also in the archive. If a foreign server has archived one there,
 PostgreSQL follows it, or refuses to start ("requested timeline ... is not a child of this server's history"). Then the
 standby starts with the number of the cluster's timeline instead, and returns to the latest one when the leader has a
-new timeline.
+new timeline. The archive may lack the history of that timeline, so the daemon fetches it from the upstream.
 """
 
 import logging
@@ -186,7 +186,7 @@ class Follower:
         task: CriticalTask | None,
         callback: Action | None,
     ) -> StartResult:
-        """Start the server, and start it once more on a fixed timeline if the latest one was to blame for a failure.
+        """Start the server, and start it once more on another timeline if the latest one was to blame for a failure.
 
         The first start targets the latest timeline, or the cluster's if the next one is known to be foreign. The second
         targets the cluster's timeline or the upstream's. `upstream.kept_timeline` replaces the latter if it is set. It
@@ -200,6 +200,8 @@ class Follower:
 
         self.runtime.remarks.put(foreign_history.TOPIC)
         restores = bool(wanted and wanted.get("restore_command"))
+        if restores and self._cluster_wal is not None:
+            self._fetch_history(self._cluster_wal.timeline)
         cluster_timeline = self._timeline_to_keep() if restores else 0
         result = start(cluster_timeline)
         failed = result is StartResult.FAILED and self.runtime.state is PgState.START_FAILED
@@ -212,6 +214,8 @@ class Follower:
         upstream_timeline = self._timeline_of(self.upstream)
         if not upstream_timeline:
             foreign_history.report_refused(self.runtime, self.monitor.control_data())
+        if self._fetch_history(upstream_timeline):
+            return start(0)
         # PostgreSQL keeps the history file of the timeline that it has tried. Only a newer timeline can be to blame.
         if not 0 < upstream_timeline < timelines.newest_history(self.runtime.settings.wal_dir):
             return result
@@ -223,6 +227,9 @@ class Follower:
                 upstream_timeline,
             )
         return start(upstream_timeline)
+
+    def _fetch_history(self, timeline: int) -> bool:
+        return foreign_history.fetch_history(self.runtime, self.upstream, self.monitor.control_data(), timeline)
 
     def _timeline_to_keep(self) -> int:
         wal = self._cluster_wal

@@ -18,7 +18,7 @@ from ..domain.wal_names import segment_name, segment_start, without_timeline
 from .configuration.conninfo import parse_conninfo, primary_conninfo
 from .configuration.recovery import in_files
 from .lifecycle.start_diagnosis import awaited_segment
-from .server.connection import Connection, QueryError
+from .server.connection import Connection, QueryError, read_history
 from .server.controldata import read_control_data
 from .server.logins import SECONDS, Logins
 from .server.settings import PgSettings
@@ -114,8 +114,7 @@ def _request(logins: Logins, session: Connection, segment: str, position: int, t
 
 def _timeline_at(session: Connection, newest: int, position: int) -> int:
     """Return the timeline to which a position belongs in the upstream's history."""
-    content = session.query(f"TIMELINE_HISTORY {newest}", timeout=SECONDS)[0][1] if newest > 1 else ""
-    history = parse_history(content if isinstance(content, str) else bytes(content).decode(errors="replace"))
+    history = parse_history(read_history(session, newest, SECONDS)) if newest > 1 else ()
     return next((line.timeline for line in history if position < line.lsn), newest)
 
 

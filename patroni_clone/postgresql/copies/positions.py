@@ -8,7 +8,7 @@ from ...domain.advice import AccessRules
 from ...domain.server import ControlData, LocalPosition, RemotePosition, ServerSnapshot, Upstream
 from ...domain.values import parse_lsn
 from ..directory.rewind_marker import marked
-from ..server.connection import Connection, QueryError
+from ..server.connection import Connection, QueryError, read_history
 from ..server.settings import PgSettings
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from ..wal.timelines import local_history, newest_segment, parse_history
@@ -166,6 +166,4 @@ def _identify(session: Connection, limits: TimeLimits, *, with_history: bool) ->
     timeline, identifier, position = int(row[1]), str(row[0]), parse_lsn(str(row[2]))
     if not with_history or timeline <= 1:
         return timeline, "", identifier, position
-    content = session.query(f"TIMELINE_HISTORY {timeline}", timeout=limits.source_query)[0][1]
-    text = content if isinstance(content, str) else bytes(content).decode(errors="replace")
-    return timeline, text, identifier, position
+    return timeline, read_history(session, timeline, limits.source_query), identifier, position

@@ -5,13 +5,17 @@ copy archives `00000006.history`, and a standby that targets the latest timeline
 *foreign* if it begins before `ClusterWal.position`, which the cluster's primary has reached on timeline 5."""
 
 import logging
+from contextlib import closing
 from pathlib import Path
 
 from ...domain.advice import Text, patronictl
-from ...domain.server import ClusterWal, ControlData, HistoryLine
+from ...domain.server import ClusterWal, ControlData, HistoryLine, Upstream
 from ...domain.values import format_lsn, parse_lsn
 from ...domain.wal_names import history_name
 from ..archiving import remaining_wal
+from ..configuration.conninfo import replication_conn
+from ..permissions import file_mode, write_atomically
+from ..server.connection import Connection, QueryError, read_history
 from ..server.runtime import ServerRuntime
 from ..wal import timelines
 
@@ -44,6 +48,30 @@ def timeline_to_keep(runtime: ServerRuntime, wal: ClusterWal, control: ControlDa
         + ", so that restores to the latest timeline are correct again",
     )
     return wal.timeline
+
+
+def fetch_history(runtime: ServerRuntime, upstream: Upstream | None, control: ControlData, timeline: int) -> bool:
+    """Copy the history files up to `timeline` from the upstream, and return True if pg_wal has got that last one.
+
+    A promotion skips the number of a foreign timeline. Until the archive has the new history file, a standby would
+    take the foreign timeline for the latest, and fail or follow it before its WAL receiver could fetch that file. The
+    number directly after the server's own timeline has skipped none, so its file is left to the WAL receiver."""
+    settings, seconds = runtime.settings, runtime.settings.limits.upstream_timeline
+    missing = range(max(timelines.newest_history(settings.wal_dir), control.timeline + 1) + 1, timeline + 1)
+    if not missing or upstream is None or upstream.kept_timeline or not upstream.conn_kwargs.get("host"):
+        return False
+    try:
+        with closing(Connection(lambda: replication_conn(upstream, settings), "Patroni")) as session:
+            if str(session.query("IDENTIFY_SYSTEM", timeout=seconds)[0][0]) != control.system_identifier:
+                return False
+            for number in missing:
+                path = str(Path(settings.wal_dir, history_name(number)))
+                write_atomically(path, read_history(session, number, seconds), mode=file_mode(path, settings.data_dir))
+    except (QueryError, OSError) as error:
+        logger.warning("The history of timeline %d could not be fetched from %s: %s", timeline, upstream.name, error)
+        return False
+    logger.info("Fetched the history of timeline %d from %s", timeline, upstream.name)
+    return True
 
 
 def report_refused(runtime: ServerRuntime, control: ControlData) -> None:

@@ -358,6 +358,12 @@ def run_once(
         return connection.query(sql, parameters, timeout=timeout)
 
 
+def read_history(session: Connection, timeline: int, timeout: float) -> str:
+    """Return the history file of a timeline, through a replication connection. Raises Unreachable or QueryError."""
+    content = session.query(f"TIMELINE_HISTORY {timeline}", timeout=timeout)[0][1]
+    return content if isinstance(content, str) else bytes(content).decode(errors="replace")
+
+
 def failure_of(command: Callable[[], object]) -> str:
     """Call a function that may raise QueryError. Return why it has failed, or ''."""
     try:

@@ -39,7 +39,7 @@ def test_a_standby_that_starts_without_a_leader_keeps_its_rows_and_names_the_fil
     with running_cluster(etcd=True, count=2) as cluster:
         leader = cluster.bootstrap()
         [standby] = cluster.replicas()
-        branch_off(cluster, leader, archive := restore_from_archive(cluster))
+        branch_off(cluster, leader, restore_from_archive(cluster))
         cluster.until_value(standby, ROWS, 500)
         standby.kill()
         leader.kill()
@@ -57,8 +57,6 @@ def test_a_standby_that_starts_without_a_leader_keeps_its_rows_and_names_the_fil
         text = cluster.wait(lambda: wait in (found := report()) and found, 30, "the wait in the report")
         assert re.search(f"no primary .* Start all other members.* failover .* --candidate {standby.name}", text)
         leader.start()
-        history = cluster.value(cluster.leader(), "SELECT pg_read_file('pg_wal/00000003.history')")
-        (archive / "00000003.history").write_text(history)  # as the archive_command of a real cluster would
         assert cluster.value(cluster.settle(), ROWS) == 500
 
 
@@ -77,6 +75,27 @@ def test_after_a_planned_stop_a_standby_waits_for_the_primary_that_may_have_been
         cluster.wait(lambda: re.search("cannot follow|has supplied", standby.log_text(since)), 60, "the decision")
         assert "cannot follow 00000002.history" in standby.log_text(since)
         leader.start()  # It has not been restored, so the timeline is foreign.
-        winner = cluster.leader()  # Either member can win once the standby has fetched the shutdown checkpoint.
+        # A standby that has waited for ttl fetches the shutdown checkpoint, and then either member can win.
+        cluster.settle()
         assert "has supplied 00000002.history" in standby.log_text(since)
-        assert cluster.value(winner, ROWS) == 500
+        assert [cluster.value(member, ROWS) for member in (leader, standby)] == [500, 500]
+
+
+@pytest.mark.ci
+def test_standbys_get_the_history_of_the_new_timeline_from_the_primary_if_the_archive_lacks_it() -> None:
+    """The former primary would fail on the foreign timeline. A standby from before the branch would follow it."""
+    with running_cluster(etcd=True, count=3) as cluster:
+        leader = cluster.bootstrap()
+        candidate, absent = cluster.replicas()
+        archive = restore_from_archive(cluster)
+        cluster.stop_daemon(absent)
+        branch_off(cluster, leader, archive)
+        cluster.until_value(candidate, ROWS, 500)
+        cluster.ctl("switchover", "--leader", leader.name, "--candidate", candidate.name, "--force", member=candidate)
+        assert cluster.leader(other_than=leader) is candidate
+        cluster.sql(candidate, "INSERT INTO orders VALUES (501)")
+        cluster.until_value(leader, ROWS, 501, seconds=60)
+        absent.start()
+        cluster.until_value(absent, ROWS, 501, seconds=60)
+        for standby in (leader, absent):
+            assert f"Fetched the history of timeline 3 from {candidate.name}" in standby.log_text()
