@@ -155,10 +155,21 @@ def wait_for_server(
 def wait_for_only_server(
     address: Address, login: Mapping[str, str], accept: Callable[[Identity], bool], give_up: Callable[[], bool]
 ) -> bool:
-    """Probe an address until `accept` is true for every server that it leads to. Return False if `give_up` is true."""
+    """Probe an address until `accept` is true for every server that it leads to. Return False if `give_up` is true.
+
+    A probe that finds no free connection is repeated, because the other probes may have taken the last ones."""
+
+    def identify_when_free() -> Identity:
+        while True:
+            try:
+                return identify(address, login)
+            except QueryError as error:
+                if error.login.sqlstate != _TOO_MANY_CONNECTIONS or give_up():
+                    raise
+            time.sleep(_INTERVAL)
 
     def probe(_number: int) -> None:
-        if not accept(identify(address, login)):
+        if not accept(identify_when_free()):
             raise QueryError("the address leads to another server")  # This cancels the rest of the sample.
 
     while not give_up():
