@@ -117,7 +117,8 @@ class Pause:
             deadline = Deadline(_ROUTE_SECONDS)  # An open port proves nothing, because the shutdown may not have ended.
             is_standby, give_up = attrgetter("in_recovery"), lambda: self._is_over() or deadline.passed
             wait_for_server(former, servers.login, is_standby, give_up, balanced=False)
-        if occasion.reason != "restart":  # A restart does not change the member that a load balancer lists.
+        is_direct = any(address == Address(servers.virtual_ip, member.port) for member in servers.members.values())
+        if not is_direct and occasion.reason != "restart":  # A load balancer keeps its server during a restart.
             is_ready = wait_for_only_server(address, servers.login, self._is_new_primary, self._is_over)
         if is_ready:
             self._ready_routes.add(address)

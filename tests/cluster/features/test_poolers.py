@@ -123,6 +123,28 @@ def test_clients_are_held_while_a_balanced_route_sometimes_leads_to_a_standby(cl
         assert (paused_at_standby, pause.expired, pooler.paused) == ([True] * 3, False, False)
 
 
+@pytest.mark.ci("poolers")
+@pytest.mark.parametrize("is_direct", [True, False], ids=["the server's port", "a load balancer's port"])
+def test_one_probe_confirms_a_server_at_the_virtual_ip_address(cluster: TestCluster, is_direct: bool) -> None:
+    """Clients wait for each further login, which takes long on a slow network."""
+    leader, logins = cluster.settle(), 0
+    identifier = cluster.value(leader, "SELECT system_identifier::text FROM pg_control_system()")
+    with p.pgbouncer(cluster, "a", leader.pg_port) as pooler, socket.create_server(("127.0.0.1", 0)) as route:
+        host, port = route.getsockname()
+        members = {"former": Address("127.0.0.2", port if is_direct else leader.pg_port)}
+        servers = Servers("batman", identifier, "former", members, p.LOGIN, virtual_ip=host)
+        database = Database("app", "transaction", False, host, port, routing="probe")
+        unit = Unit(Pooler("a", pooler.local_entry["conn"]), database, "")
+        with closing(unit.console):
+            pause = Pause([unit], Occasion("1", "switchover", "former", servers), "", 60, 20)
+            assert not pause.wait_until_drained()
+            while not pause.finished:
+                if select.select([route], [], [], 0.05)[0]:
+                    _relay_session(route.accept()[0], leader)
+                    logins += 1
+        assert (logins < 20, pause.expired, pooler.paused) == (is_direct, False, False)
+
+
 def test_unusable_poolers_are_named_and_refuse_the_stop(cluster: TestCluster, pooler: p.PgBouncer) -> None:
     leader = cluster.settle()
     started = cluster.value(leader, "SELECT pg_postmaster_start_time()")
