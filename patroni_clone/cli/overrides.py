@@ -13,7 +13,7 @@ from .session import ClusterConnection
 
 _NEVER_OVERRIDDEN = ("parameters", "use_slots", *schema.LOCAL_ONLY_POSTGRESQL)
 _SETUP = advice(
-    t" In a cluster from `patronictl setup`, add rules to settings.yml in its setup directory, or run: "
+    t" In a cluster from `patronictl setup`, add rules to cluster.yml in its setup directory, or run: "
     t"{patronictl('setup add-clients', '--directory', 'DIRECTORY', operands=['NETWORK'])}"
 )
 

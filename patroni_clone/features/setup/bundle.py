@@ -9,7 +9,8 @@ from msgspec import Struct
 
 from ...domain.advice import patronictl
 from . import certificates
-from .plan import Member, Plan, SetupError, check
+from .plan import Member, Plan, SetupError
+from .plan_checks import check
 
 SecretName = Literal[
     "superuser", "replication", "rewind", "restapi", "raft", "raft-old",
@@ -19,6 +20,12 @@ SecretName = Literal[
     "settings", "pgbackrest",
 ]  # fmt: skip
 """The names of the files in `secrets/`. Those that begin with `etcd` belong to an existing etcd."""
+STATE_FILE = "state.json"
+OWN_SECRETS = (
+    *("superuser", "replication", "rewind", "restapi", "raft", "raft-old"),
+    *("settings", "pgbackrest", "pgpass", STATE_FILE),
+)
+"""The names in `secrets/` that the operator does not supply."""
 
 _MAX_BYTES = 4 << 20
 _REMEDY = "Copy the file NAME.bundle from the setup directory again"

@@ -1,5 +1,6 @@
 """Collects the files that a command will write, so that all checks come first and `--dry-run` can list them."""
 
+import itertools
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -69,12 +70,14 @@ class Action:
 
 @dataclass(frozen=True)
 class _Change:
-    verb: str  # This is "create", "update", "protect" (set a directory's mode and owner) or "remove".
+    verb: str  # This is "create", "update", "protect" (set a directory's mode and owner), "remove" or "move".
     path: Path
     mode: int = 0
     owner: Owner = UNCHANGED
     content: str | None = field(default=None, repr=False)
     """None for a directory."""
+    source: Path | None = None
+    """The file that is moved to `path`."""
 
 
 class Changes:
@@ -100,6 +103,17 @@ class Changes:
         present = read_text(path)
         if present != content:
             self._pending.append(_Change("create" if present is None else "update", path, mode, owner, content))
+
+    def replace(self, path: Path, content: str, mode: int) -> None:
+        """Write a file of the operator, whatever its encoding is."""
+        self._pending.append(_Change("update" if path.exists() else "create", path, mode, UNCHANGED, content))
+
+    def set_aside(self, path: Path, directory: Path) -> None:
+        """Move a file into a private directory, under a name that is free there."""
+        self.directory(directory, 0o700)
+        names = itertools.chain([path.name], (f"{path.name}.{number}" for number in itertools.count(2)))
+        free = next(name for name in names if not os.path.lexists(directory / name))
+        self._pending.append(_Change("move", directory / free, source=path))
 
     def secret(self, path: Path, content: str, owner: Owner = UNCHANGED) -> str:
         """Create a file of mode 0600 unless it exists, and return the content that it will have."""
@@ -128,7 +142,8 @@ class Changes:
         """Print the changes, for a dry run."""
         self.check()
         for change in dict.fromkeys(self._pending):
-            click.echo(f"Would {change.verb} {change.path}" + (f" (mode {change.mode:04o})" if change.mode else ""))
+            verb = f"move {change.source} to" if change.source else change.verb
+            click.echo(f"Would {verb} {change.path}" + (f" (mode {change.mode:04o})" if change.mode else ""))
 
     def make(self) -> None:
         self.check()
@@ -151,6 +166,8 @@ def write_now(path: Path, content: str, mode: int = 0o600, owner: Owner = UNCHAN
 def _make(change: _Change) -> None:
     if change.verb == "remove":
         change.path.unlink()
+    elif change.source is not None:
+        change.source.rename(change.path)
     elif change.content is None:
         change.path.mkdir(0o700, exist_ok=True)
         os.chown(change.path, *change.owner)

@@ -46,7 +46,7 @@ option_directory = click.option(
     metavar="PATH",
     callback=lambda _context, _option, path: Path(os.path.abspath(path)),
     shell_complete=complete_directory,
-    help="Keep the CA, the passwords and the bundles in this directory (default: ./patroni-setup).",
+    help="Keep cluster.yml, the CA and the bundles in this directory (default: ./patroni-setup).",
 )
 option_days = click.option(
     "--days",
@@ -71,9 +71,9 @@ option_dry_run = click.option("--dry-run", is_flag=True, help="Run the checks an
 option_force_bundle = click.option(
     "--force",
     is_flag=True,
-    help="Proceed despite these problems: the bundle undoes a change made from another copy of the setup directory; "
-    "the server to be copied has different collation versions or unreadable files; this machine lacks software; a "
-    "setting fails on this machine; restarting the witness leaves raft without a majority.",
+    help="Proceed despite these problems: cluster.yml or the bundle undoes a change made from another copy of the "
+    "setup directory; the server to be copied has different collation versions or unreadable files; this machine lacks "
+    "software; a setting fails on this machine; restarting the witness leaves raft without a majority.",
 )
 option_no_keepalived = click.option(
     "--no-keepalived", is_flag=True, help="Leave the virtual IP address to another program, such as vip-manager."
@@ -251,7 +251,7 @@ def create(directory: Path, **given: Any) -> None:
         follow.create(source, directory, plan, supplied, create_options)
 
 
-@_setup.command("apply", help="Install the pending bundles on all machines, through SSH.")
+@_setup.command("apply", help="Bring all machines in line with cluster.yml, through SSH.")
 @click.option("--ssh-user", metavar="NAME", help="Log in as this user instead of the one that ssh would choose.")
 @click.option(
     "--ssh-config", type=click.Path(exists=True, dir_okay=False), help="Use this file instead of ~/.ssh/config."
@@ -364,7 +364,7 @@ def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) ->
 
 @_setup.command(
     "enforce-hba",
-    help="Write bundles in which the pg_hba rules of settings.yml also apply to connections from the members. Only a "
+    help="Write bundles in which the pg_hba rules of cluster.yml also apply to connections from the members. Only a "
     "cluster from release 1.6.0 or earlier needs this.",
 )
 @_options_for_bundles

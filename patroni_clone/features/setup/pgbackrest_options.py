@@ -1,35 +1,22 @@
-"""The operator's own options for pgBackRest, such as a second repository. No message quotes their values."""
+"""The operator's own options for pgBackRest, such as a second repository. No message quotes their values.
+
+The description has them below the key `pgbackrest`, and a bundle as a text in pgBackRest's format."""
 
 import re
-from pathlib import Path
+from collections.abc import Mapping
+from typing import Any
 
-from ...domain.advice import patronictl
 from .bundle import SecretName
-from .changes import Changes, read_text
-from .plan import Plan, SetupError
-from .settings.validation import file_text
+from .description.keys import FILE, REMOVED
+from .plan import SetupError
 
-FILE = "pgbackrest.conf"
+PLACE = f"the key pgbackrest of {FILE}"
 SECRET: SecretName = "pgbackrest"
 _SECTION = re.compile(r"\[([^\s:\]]+)(:[a-z-]+)?\]")
 _OPTION = re.compile(r"([a-z][a-z0-9-]*)\s*=\s*(\S.*)")
 
 
-def read(directory: Path, plan: Plan) -> str:
-    """Return the text of a setup directory's file, or '' if it has no options. Raises SetupError."""
-    path = directory / FILE
-    if path.is_symlink() and not path.exists():
-        raise SetupError(f"{path} is a link to a file that does not exist. Restore that file, or delete the link")
-    text = file_text(path)
-    if not parse(text, plan.cluster, str(path)):
-        return ""
-    if plan.repository is None:
-        set_repository = patronictl("setup set-repository", operands=["LOCATION"])
-        raise SetupError(f"{path} needs a first repository. Move it away until you have run: {set_repository}")
-    return text
-
-
-def parse(text: str, cluster: str, place: str = FILE) -> list[tuple[str, str, str]]:
+def parse(text: str, cluster: str, place: str = PLACE) -> list[tuple[str, str, str]]:
     """Return the section, name and value of each option. `[global]` becomes the cluster's section.
 
     It would otherwise apply to the machine's other clusters. Raises SetupError."""
@@ -44,25 +31,37 @@ def parse(text: str, cluster: str, place: str = FILE) -> list[tuple[str, str, st
     return found
 
 
+def as_keys(text: str, cluster: str, place: str = PLACE) -> dict[str, Any]:
+    """Return the options of a text as the description has them. A repeated option becomes a list."""
+    keys: dict[str, Any] = {}
+    for section, name, value in parse(text, cluster, place):
+        command = section.partition(":")[2]
+        options = keys.setdefault(command, {}) if command else keys
+        earlier = options.get(name, [])
+        options[name] = [*([earlier] if isinstance(earlier, str) else earlier), value] if earlier else value
+    return keys
+
+
+def as_text(keys: Mapping[str, Any]) -> str:
+    """Return the description's options in pgBackRest's format, or an empty string. Raises SetupError."""
+    commands = {f"global:{name}": options for name, options in keys.items() if isinstance(options, Mapping)}
+    general = {name: value for name, value in keys.items() if not isinstance(value, Mapping) and value != REMOVED}
+    lines = []
+    for section, options in {"global": general, **commands}.items():
+        if not _SECTION.fullmatch(f"[{section}]"):
+            raise SetupError("Below pgbackrest, only the name of a command, such as archive-push, can have a mapping")
+        lines += [f"[{section}]"] if options else []
+        for name, values in options.items():
+            for value in values if isinstance(values, list) else [values]:
+                if "=" in name or not (_OPTION.fullmatch(f"{name}={value}") and value.isprintable()):
+                    raise SetupError(f"pgbackrest: {name!r} must be the name of an option, with a value on one line")
+                lines.append(f"{name}={value}")
+    return "".join(f"{line}\n" for line in lines)
+
+
 def further_repositories(text: str, cluster: str) -> dict[int, str]:
     """Return the number of each repository but the first, with its directory if that is on the member's machine."""
     values = {name: value for _, name, value in parse(text, cluster)}
     numbers = {int(match[1]) for name in values if (match := re.match(r"repo(\d+)-", name))} - {1}
     remote = {n for n in numbers if f"repo{n}-host" in values or values.get(f"repo{n}-type") not in (None, "posix")}
     return {n: "" if n in remote else values.get(f"repo{n}-path", "") for n in sorted(numbers)}
-
-
-def add_files(changes: Changes, directory: Path, plan: Plan, installed: str | None) -> dict[SecretName, str]:
-    """Return the options for the bundles. `installed` is a member's text, from which the directory is rebuilt.
-
-    The copy in `secrets/` makes an edit count as a revision. Former texts are kept, because of their passphrases."""
-    copy, text = directory / "secrets" / SECRET, installed or read(directory, plan)
-    if (previous := file_text(directory / FILE) if installed else read_text(copy)) and previous != text:
-        changes.secret(copy.with_name(f"{SECRET}.before-{plan.serial + 1}"), previous)
-    if installed:
-        changes.file(directory / FILE, installed)
-    if not text:
-        changes.remove(copy)
-        return {}
-    changes.file(copy, text)
-    return {SECRET: text}

@@ -1,23 +1,20 @@
-"""The *plan*, which describes the cluster as the operator has chosen it, with the parsers and checks of its values.
+"""The *plan*, which has the operator's choices and the cluster's history, with the parsers of its values.
 
-The plan is stored as JSON in the setup directory, in each bundle and on each machine, so its fields keep their names.
+The plan is stored as JSON in each bundle and on each machine, so its fields keep their names.
 """
 
 import ipaddress
 import re
-from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Literal
 
 import click
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ...dcs.etcd_common.endpoints import Endpoint
-from ...domain.failover_time import CHOICES
-from ...domain.values import join_host_port, slot_name
+from ...domain.values import join_host_port
 from ...system.addresses import is_address, is_network, resolve
-from . import locale_names
 
 DcsKind = Literal["raft", "etcd", "new-etcd"]
 Replication = Literal["async", "sync", "sync-strict", "quorum", "quorum-strict"]
@@ -25,6 +22,7 @@ PoolMode = Literal["session", "transaction"]
 
 DCS_SERVERS = 3
 """The smallest number of DCS servers that survives the loss of one."""
+CERTIFICATE_DAYS = 730
 SITE_SLOT = "standby_site"
 """The permanent slot with which the primary site retains WAL for the other one."""
 
@@ -242,6 +240,22 @@ class Plan(Struct, frozen=True):
     """The operator's rules of pg_hba also apply to connections from the members. Earlier releases exempted those."""
     hides_statements: bool = False
     """The servers log no statement that succeeds. Clusters from earlier releases log slow and waiting ones."""
+    generations: dict[str, int] = field(default_factory=dict)
+    """The generation of each password and of the certificates. Those that are missing have the first one."""
+    secret_names: dict[str, str] = field(default_factory=dict)
+    """The operator's name for each supplied secret whose name in the bundles is another one."""
+    certificate_days: int = CERTIFICATE_DAYS
+    description_revision: int = 0
+    """The `revision` of the description from which this plan was made."""
+
+    def generation(self, name: str) -> int:
+        return self.generations.get(name, 1)
+
+    def with_next_generation(self, *names: str) -> Plan:
+        return replace(self, generations=self.generations | {name: self.generation(name) + 1 for name in names})
+
+    def secret_name(self, name_in_bundle: str) -> str:
+        return self.secret_names.get(name_in_bundle, name_in_bundle)
 
     @property
     def pending_follow(self) -> Follow | None:
@@ -366,7 +380,7 @@ def parse_member(text: str) -> Member:
     check_name(name, "member name")
     host = parse_host(address, f"The address of {name}")
     member = Member(name, host, _resolve(host, name))
-    _check_reachable(member)
+    check_reachable(member)
     return member
 
 
@@ -445,7 +459,7 @@ def _is_reachable(address: str) -> bool:
     )
 
 
-def _check_reachable(member: Member) -> None:
+def check_reachable(member: Member) -> None:
     ip = member.ip
     if not _is_reachable(ip):
         if member.host == member.ip:
@@ -464,121 +478,3 @@ def check_name(name: str, what: str) -> str:
             "letter or a digit"
         )
     return name
-
-
-def check(plan: Plan) -> None:
-    """Check a whole plan, including one that was read from a file. Raises SetupError."""
-    check_name(plan.cluster, "cluster name")
-    for member in (*plan.machines, *plan.etcd_servers, *plan.former_members):
-        check_name(member.name, "member name")
-        if parse_host(member.host, f"The address of {member.name}") != member.host or not is_ip(member.ip):
-            raise SetupError(f"The address of {member.name} is damaged")
-        _check_reachable(member)
-    for network in plan.clients:
-        parse_clients(network)
-    for name in plan.alt_names:
-        parse_host(name, "--alt-name")
-    if plan.locale and not locale_names.NAME.fullmatch(plan.locale):
-        raise SetupError(f"--locale: {plan.locale!r} is not the name of a locale. Write, for example, en_US.UTF-8")
-    if plan.failover_time not in CHOICES:
-        raise SetupError(f"--failover-time must be one of {', '.join(map(str, CHOICES))}")
-    if duplicate := _duplicate(slot_name(member.name) for member in plan.members):
-        names = " and ".join(member.name for member in plan.members if slot_name(member.name) == duplicate)
-        raise SetupError(f"The members {names} would share one replication slot. Give them different names")
-    if duplicate := _duplicate(member.ip for member in plan.members):
-        raise SetupError(f"Two members have the address {duplicate}. Each member needs its own")
-    if plan.witness is not None:
-        _check_witness(plan, plan.witness)
-    _check_dcs(plan)
-    if plan.other_site is not None:
-        _check_other_site(plan, plan.other_site)
-    if plan.virtual_ip is not None:
-        _check_virtual_ip(plan, plan.virtual_ip)
-    if plan.repository is not None:
-        check_repository(plan.repository)
-        if plan.cluster == "global":
-            raise SetupError("A cluster named global cannot have a repository, because pgBackRest reserves that name")
-    if plan.source is not None:
-        check_repository(plan.source.repository)
-        check_name(plan.source.stanza, "stanza")
-        if plan.source.stanza == plan.cluster:
-            raise SetupError(f"A copy needs another name than its source {plan.cluster}")
-    for member in plan.machines:
-        ports = plan.ports_in_use(member)
-        if duplicate := _duplicate(map(str, ports.values())):
-            options = " and ".join(option for option, port in ports.items() if str(port) == duplicate)
-            raise SetupError(f"{options} are both {duplicate}. Choose different ports")
-
-
-def check_repository(repository: Repository) -> None:
-    """Check the values that go into pgBackRest's file. Raises SetupError."""
-    if repository.bucket:
-        if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}", repository.bucket):  # It may be a mistyped login.
-            raise SetupError("The name of the bucket may contain only letters, digits, '_', '-' and '.'")
-        if parse_host(repository.host, "The host of --s3-endpoint") != repository.host:
-            raise SetupError("The host of --s3-endpoint is damaged")
-        check_name(repository.region, "region")
-    if not (re.fullmatch(r"(/[\w.+@-]+)+", repository.path) or (repository.bucket and repository.path == "/")):
-        raise SetupError(
-            f"{repository.path!r} is not a usable path for the repository. Name a directory below /, with only "
-            "letters, digits and the characters / . _ - + @"
-        )
-
-
-def _check_other_site(plan: Plan, site: OtherSite) -> None:
-    if site.cluster == plan.cluster:
-        raise SetupError(f"The second site needs another name than {site.cluster}")
-    if same := _duplicate([SITE_SLOT, *(slot_name(member.name) for member in (*plan.members, *site.members))]):
-        raise SetupError(
-            f"The name {same} is taken by the site {site.cluster}. Choose another one, because a primary could "
-            "otherwise mistake a member of the other site for its synchronous standby"
-        )
-    for member in site.members:
-        if not is_ip(member.ip):
-            raise SetupError(f"The address of {member.name} is damaged")
-        if site.port == plan.ports.postgresql and any(own.ip == member.ip for own in plan.members):
-            raise SetupError(f"{member.ip} is the address of {member.name} in the site {site.cluster}. Use another")
-
-
-def _check_virtual_ip(plan: Plan, virtual_ip: VirtualIp) -> None:
-    address = parse_virtual_ip(virtual_ip.address)
-    for member in plan.machines:
-        if member.ip == address:
-            raise SetupError(f"{address} cannot be both the virtual IP address and that of {member.name}. Change one")
-        if virtual_ip.keepalived and member in plan.members and (":" in member.ip) != (":" in address):
-            raise SetupError(f"The virtual IP address {address} and that of {member.name} must both be IPv4 or IPv6")
-
-
-def _check_witness(plan: Plan, witness: Member) -> None:
-    if plan.dcs == "etcd":
-        raise SetupError("A cluster with an existing etcd needs no witness. Omit --witness")
-    for member in plan.members:
-        if slot_name(member.name) == slot_name(witness.name):
-            raise SetupError(f"The witness needs another name than the member {member.name}")
-        if member.ip == witness.ip:
-            raise SetupError(f"The witness {witness.name} has the address of {member.name}. It needs its own machine")
-    if len(plan.members) < 2:
-        raise SetupError("A witness has no data, so the cluster also needs at least two members. Add a member first")
-
-
-def _check_dcs(plan: Plan) -> None:
-    if plan.recoveries and plan.members:
-        return  # The cluster grows again from its survivor.
-    single_copy = plan.source is not None and len(plan.members) == 1  # A restored copy may consist of one member.
-    if single_copy and plan.replication.endswith("-strict"):
-        raise SetupError("A single member cannot commit in a strict mode. Use --replication sync")
-    if plan.dcs != "etcd" and len(plan.machines) < DCS_SERVERS and not single_copy:
-        raise SetupError(
-            f"The DCS {plan.dcs} needs at least three members, because it works only while a majority of them runs. "
-            "For two members, add a third machine with --witness NAME=ADDRESS, or use an existing etcd: --dcs etcd"
-        )
-    if len(plan.members) < 2 and not single_copy:
-        raise SetupError("A cluster needs at least two members")
-    if plan.dcs == "etcd" and not plan.etcd_urls:
-        raise SetupError("--dcs etcd needs the servers of the existing etcd: --etcd-url https://HOST:2379")
-    if len({parse_etcd_url(url).partition(":")[0] for url in plan.etcd_urls}) > 1:
-        raise SetupError("--etcd-url: use either https or http for all servers")
-
-
-def _duplicate(values: Iterable[str]) -> str:
-    return next((value for value, count in Counter(values).items() if count > 1), "")

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from . import certificates
 from .bundle import SecretName
 from .changes import read_text
-from .plan import Repository, SetupError, Source, check_repository, parse_host
+from .plan import Repository, SetupError, Source, parse_host
+from .plan_checks import check_repository
 
 _S3_OPTIONS = ("s3_endpoint", "s3_region", "s3_uri_style", "s3_key_file", "s3_cacert")
 _OPTIONS = ("keep_days", "passphrase_file", "backup_from", "backup_port", *_S3_OPTIONS)

@@ -17,7 +17,7 @@ _READ_ONLY = "default_transaction_read_only"
 _RULES, _PARAMETERS = Topic("pg_hba"), Topic("parameters")
 _SAME_RULES = advice(
     t"Give all members the same pg_hba and pg_ident rules, beginning with {AccessRules('{member}')}, and reload "
-    t"them. In a cluster from `patronictl setup`, add your rules to settings.yml in the setup directory, and run: "
+    t"them. In a cluster from `patronictl setup`, add your rules to cluster.yml in the setup directory, and run: "
     t"{patronictl('setup apply')}"
 )
 _SAME_PARAMETERS = advice(

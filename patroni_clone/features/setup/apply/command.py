@@ -2,12 +2,8 @@
 
 Each `_Round` calls `check`, which collects a `Report` from `steps.py` on each machine, and then `carry_out`."""
 
-import fcntl
-import os
-import shlex
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,23 +12,23 @@ from msgspec.structs import replace
 
 from ....cli.progress import notice_on_interrupt
 from ....domain.advice import patronictl
-from .. import bundle, certificates, clients, locale_names, pgbackrest_options, printing, readers
-from ..bundle import Bundle
+from .. import certificates, clients, locale_names, printing, readers
 from ..configuration import step_label
 from ..installing import company_certificate
 from ..plan import Member, Plan, SetupError
-from ..planning import follow, gitignore, rollout
-from ..planning.directory import require_plan, write_directory
+from ..planning import contents, follow, own_certificate, rollout
 from ..settings import own_rules, validation
 from ..sites import link
 from . import order
+from .holding import held
 from .messages import Report, Request, Step
 from .outcome import Outcome
 from .ssh import Login
+from .target import Target
 
 _INTERRUPTED = "A machine that is being changed finishes its step. Repeat the command to do the remaining steps."
 _HBA_BYPASSED = (
-    "On the members' machines, a password suffices for every role, although pg_hba in settings.yml demands more. To "
+    "On the members' machines, a password suffices for every role, although pg_hba in cluster.yml demands more. To "
     "apply your rules there too, run"
 )
 _NO_COPY = (
@@ -59,82 +55,74 @@ class Options:
 
 
 def apply(directory: Path, login: Login, options: Options) -> None:
-    """Bring all machines in line with the setup directory, through all steps of a new CA or raft password."""
+    """Bring all machines in line with the description, through all steps of a new CA or raft password."""
     outcome = Outcome()
     with outcome.printed(options.output, dry_run=options.dry_run):
         _apply(directory, login, options, outcome)
 
 
 def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) -> None:
-    plan = require_plan(directory)
-    outcome.cluster = plan.cluster
-    if unknown := set(options.skip) - {member.name for member in (*plan.machines, *plan.former_members)}:
+    stored = contents.require(directory)
+    keys = stored.description.keys
+    outcome.cluster = keys.cluster
+    former = (member.name for member in (stored.known.former_members if stored.known else ()))
+    if unknown := set(options.skip) - {*keys.addresses, *keys.removed, *former}:
         raise SetupError(f"--skip: there is no member {min(unknown)!r}")
-    if all(member.name in options.skip for member in plan.members):
+    if all(name in (*options.skip, *keys.removed) for name in keys.members):
         raise SetupError("--skip names all members, so nothing can be installed")
     if options.new_cluster and options.skip:
         raise SetupError("--new-cluster must check that all machines are empty. Omit --skip")
-    validation.check_other_site(directory, plan)
+    stored.check()
     login = login.or_remembered(directory)
-    with _locked(directory), notice_on_interrupt(_INTERRUPTED):
-        last_round = _Round(directory, login, options, outcome, first=True)
-        last_round.check()
-        last_round.show_plan()
-        if options.dry_run:
-            last_round.record_plan()
-            printing.say("\nThis was a dry run. Nothing was changed.")
-            return
-        last_round.confirm_losses()
-        login.remember(directory)
-        gitignore.write(directory, plan)
-        last_round.carry_out()
-        source = last_round.plan.pending_follow  # The later rounds remove the source from the plan.
-        for _ in range(2):  # A change of the certificate has up to two further steps.
-            if last_round.certificate_step != last_round.last_certificate_step:
-                last_round = last_round.run_another()
-        while step_label(last_round.plan):  # A new CA, a new raft password or a first copy has steps left.
-            last_round.write_next_step()
+    machines = [machine for machine in stored.machines() if machine.name not in options.skip]
+
+    def request(member: Member) -> Request:
+        return Request(
+            name=member.name,
+            cluster=keys.cluster,
+            config_dir=options.config_dir,
+            timeout=options.timeout,
+            setup_directory=readers.option_for(directory),
+        )
+
+    for machine in stored.machines():
+        outcome.of(machine).action = "skip" if machine.name in options.skip else "none"
+    with held(login, machines, request, lock=not options.dry_run) as holder, notice_on_interrupt(_INTERRUPTED):
+        _refuse_if_any(holder.errors)
+        target = Target(stored, holder, options.skip, force=options.force)
+        own_certificate.check_other_site(directory, target.state.plan)
+        _install(target, directory, login, options, outcome)
+
+
+def _install(target: Target, directory: Path, login: Login, options: Options, outcome: Outcome) -> None:
+    last_round = _Round(target, directory, login, options, outcome, first=True)
+    last_round.check()
+    last_round.show_plan()
+    if options.dry_run:
+        last_round.record_plan()
+        printing.say("\nThis was a dry run. Nothing was changed.")
+        return
+    last_round.confirm_losses()
+    login.remember(directory)
+    last_round.carry_out()
+    source = last_round.plan.pending_follow  # The later rounds remove the source from the plan.
+    for _ in range(2):  # A change of the certificate has up to two further steps.
+        if last_round.certificate_step != last_round.last_certificate_step:
             last_round = last_round.run_another()
-        last_round.show_result()
-        if source and source.system_identifier:  # The source is an existing server, and not the other site.
-            follow.add_promotion_step(last_round.plan)
+    while step_label(last_round.plan):  # A new CA, a new raft password or a first copy has steps left.
+        last_round.take_next_step()
+        last_round = last_round.run_another()
+    target.record_success()
+    last_round.show_result()
+    if source and source.system_identifier:  # The source is an existing server, and not the other site.
+        follow.add_promotion_step(last_round.plan)
 
 
-@contextmanager
-def _locked(directory: Path) -> Iterator[None]:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        with suppress(OSError):  # Some network file systems cannot lock a directory.
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise SetupError(f"Another `patronictl setup apply` is using {directory}. Wait until it ends") from None
-        yield
-    finally:
-        os.close(descriptor)
-
-
-def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
-    """Return the bundles with the present settings. With `repair`, write those that are missing or outdated."""
-    plan = require_plan(directory)
-    settings, options = validation.read(directory, plan), pgbackrest_options.read(directory, plan)
-    paths = {member: directory / f"{member.name}.bundle" for member in plan.machines}
-    on_disk = {member: bundle.read(str(path)) for member, path in paths.items() if path.exists()}
-    if all(m in on_disk and (on_disk[m].name, on_disk[m].plan) == (m.name, plan) for m in plan.machines):
-        with_edits = {member: _with_settings(each, settings, options) for member, each in on_disk.items()}
-        if with_edits == on_disk or not repair:
-            return with_edits
-    if not repair:
-        raise SetupError(f"The bundles in {directory} are incomplete. Repeat the command that has written them")
-    write_directory(directory, plan, plan, quiet=True)
-    return _read_bundles(directory, repair=False)
-
-
-def _with_settings(stored: Bundle, text: str, pgbackrest: str) -> Bundle:
-    """Return the bundle with the present text of settings.yml and pgbackrest.conf."""
-    edited: dict[bundle.SecretName, str] = {"settings": text, "pgbackrest": pgbackrest}
-    secrets = {name: content for name, content in (stored.secrets | edited).items() if content or name not in edited}
-    return stored if stored.is_witness else replace(stored, secrets=secrets)
+def _refuse_if_any(obstacles: Mapping[Member, str], *, begun: bool = False) -> None:
+    if obstacles:
+        lines = "".join(f"\n  {_label(member)}: {reason}" for member, reason in obstacles.items())
+        outcome = "The change is not complete" if begun else "No machine was changed"
+        raise SetupError(f"{outcome}. Correct the following, and repeat the command:{lines}")
 
 
 def _label(member: Member) -> str:
@@ -144,21 +132,18 @@ def _label(member: Member) -> str:
 class _Round:
     """The installation of one set of bundles on all machines. A change with several steps needs a round for each."""
 
-    def __init__(self, directory: Path, login: Login, options: Options, outcome: Outcome, *, first: bool) -> None:
-        self._outcome = outcome
+    def __init__(
+        self, target: Target, directory: Path, login: Login, options: Options, outcome: Outcome, *, first: bool
+    ) -> None:
+        self._target, self._outcome = target, outcome
         self._directory, self._login, self._options, self._is_first_round = directory, login, options, first
-        self._bundles = _read_bundles(directory, repair=not options.dry_run)
-        sample = next(iter(self._bundles.values()))
-        self.plan = self._stored_plan = sample.plan  # The checks may change `plan` before it is stored.
+        self._bundles = target.bundles()
+        self.plan = self._described_plan = target.state.plan  # The checks may change `plan` before it is stored.
         if options.new_cluster:
             founders = [replace(member, founder=True) for member in self.plan.members]
             self._change_plan(self.plan.detached().with_members(founders))
-        self._cas = (certificates.ca_identity(sample.ca), *self.plan.former_cas)
-        self._members = [member for member in self.plan.machines if member.name not in options.skip]
-        for member in self.plan.machines:
-            entry = outcome.of(member)
-            if member not in self._members:
-                entry.action = "skip"
+        self._cas = (certificates.ca_identity(target.state.ca), *self.plan.former_cas)
+        self._members = list(self._bundles)
         self._data_dir = options.data_dir
         self._reports: dict[Member, Report] = {}
         self._former: dict[Member, Report] = {}  # These are the reports of the machines that leave the cluster.
@@ -171,9 +156,9 @@ class _Round:
         self.certificate_step: company_certificate.Step = self.last_certificate_step
 
     def _change_plan(self, plan: Plan) -> None:
-        """Check the machines with another plan, which `carry_out` then writes to the directory."""
-        bundles = [replace(each, plan=plan) for each in self._bundles.values()]
-        self.plan, self._bundles = plan, {each.member: each for each in bundles}
+        """Check the machines with another plan, which `carry_out` then stores."""
+        self._target.revise(plan)
+        self.plan, self._bundles = self._target.state.plan, self._target.bundles()
 
     def _request(self, member: Member) -> Request:
         options = self._options
@@ -220,14 +205,14 @@ class _Round:
         """Require `--new-cluster` if all machines are empty and none may create the cluster. Allow it on no others.
 
         Only a *founder* may run initdb, and the plan of an existing cluster may have none left. With `--new-cluster`,
-        `__init__` has made all members founders in `plan`, which then differs from `_stored_plan`."""
+        `__init__` has made all members founders in `plan`, which then differs from `_described_plan`."""
         occupied = {member: report for member, report in self._reports.items() if not report.empty}
         if not self._options.skip and all(map(self.plan.is_witness, occupied)):  # No member is installed.
-            link.check_new_cluster(self._stored_plan)
+            link.check_new_cluster(self._described_plan)
         if self.plan.witness and list(occupied) == [self.plan.witness] and not self._options.skip:
             self._reset_witness(self.plan.witness)  # Only the witness is left of the cluster.
             occupied = {}
-        if self.plan != self._stored_plan:  # At this point, only --new-cluster can have changed the plan.
+        if self.plan != self._described_plan:  # At this point, only --new-cluster can have changed the plan.
             reason = "It is already a member, but --new-cluster needs empty machines. Omit that option"
             self._refuse_if_any({member: report.error or reason for member, report in occupied.items()})
             self._check_former_are_gone()
@@ -281,17 +266,7 @@ class _Round:
         return self._login.run(member, step, self._request(member), self._dry_run_output[member].append)
 
     def _refuse_if_any(self, obstacles: Mapping[Member, str]) -> None:
-        if obstacles:
-            lines = "".join(f"\n  {_label(member)}: {reason}" for member, reason in obstacles.items())
-            outcome = "No machine was changed" if self._is_first_round else "The change is not complete"
-            raise SetupError(f"{outcome}. Correct the following, and repeat the command:{lines}{self._reminder()}")
-
-    def _reminder(self) -> str:
-        """Name the directory below the machines' errors, whose commands lack it if a machine runs an older release."""
-        directory = readers.option_for(self._directory)
-        return (
-            directory and f"\nEach `setup` command for {self.plan.cluster} needs --directory {shlex.quote(directory)}"
-        )
+        _refuse_if_any(obstacles, begun=not self._is_first_round)
 
     def show_plan(self) -> None:
         pending = order.pending_in_order(self._reports)
@@ -322,11 +297,11 @@ class _Round:
             for warning in report.warnings:
                 printing.say(f"Warning: {member.name}: {warning}.")
             self._outcome.of(member).warnings += report.warnings
-        settings = validation.bundled(self._bundles[self.plan.members[0]].secrets)
+        settings = validation.bundled(self._target.state.secrets)
         if own_rules.are_bypassed(settings, self.plan):
             self._outcome.warnings.append(f"{_HBA_BYPASSED}: {patronictl('setup enforce-hba')}")
             printing.say(f"Warning: {self._outcome.warnings[-1]}")
-        for warning in own_rules.pooler_warnings(settings, self.plan):
+        for warning in (*self._target.warnings, *own_rules.pooler_warnings(settings, self.plan)):
             self._outcome.warnings.append(warning)
             printing.say(f"Warning: {warning}")
 
@@ -354,9 +329,7 @@ class _Round:
 
     def carry_out(self) -> None:
         """Stop the departing members, the leader last. Install the bundles, and wait for all. Raises SetupError."""
-        if self.plan != self._stored_plan:
-            write_directory(self._directory, self._stored_plan, self.plan, quiet=True)
-            self._bundles, self.plan = _read_bundles(self._directory, repair=False), require_plan(self._directory)
+        self._target.store()
         for member in sorted(self._former, key=lambda member: self._former[member].leader):
             if not self._former[member].error:
                 self._outcome.add_change(member, "stop")
@@ -374,8 +347,8 @@ class _Round:
             self._create_extension(reports)
 
     def run_another(self) -> _Round:
-        """Check the machines again, install the directory's present bundles, and return that round."""
-        next_round = _Round(self._directory, self._login, self._options, self._outcome, first=False)
+        """Check the machines again, install the target's present bundles, and return that round."""
+        next_round = _Round(self._target, self._directory, self._login, self._options, self._outcome, first=False)
         next_round.check()
         next_round.carry_out()
         return next_round
@@ -394,10 +367,10 @@ class _Round:
                 printing.add_step(each.phase, each.text, *each.lines, note=each.note)
         if report.error:
             repetition = "A repetition of this command continues from here."
-            raise SetupError(f"{_label(member)}: {report.error}\n{repetition}{self._reminder()}")
+            raise SetupError(f"{_label(member)}: {report.error}\n{repetition}")
         return report
 
-    def write_next_step(self) -> None:
+    def take_next_step(self) -> None:
         """Do what `patronictl setup continue` does. Raises SetupError."""
         if self.plan.ca_step == "trust" and not self._options.ca_distributed:
             ca = self._directory / "ca.pem"
@@ -413,10 +386,8 @@ class _Round:
                     "--ca-distributed"
                 )
         self._run(self._members[0], "confirm", "Checking that all members have taken this step")
-        if require_plan(self._directory) != self.plan:
-            raise SetupError(f"Another command has changed {self._directory}. Repeat this command")
         next_plan = rollout.next_step(self.plan)
-        write_directory(self._directory, self.plan, next_plan, quiet=True)
+        self._target.revise(next_plan)
         printing.say()
         rollout.announce_step(self._directory, next_plan, self.plan)
 
@@ -432,5 +403,5 @@ class _Round:
             status = patronictl("status")
             printing.say(f"Warning: the cluster is still paused, so it has no automatic failover. See: {status}")
         if not self._awaits_restore and not all(report.installed for report in self._reports.values()):
-            ca, root = self._directory / "ca.pem", validation.company_root(self._directory)
+            ca, root = self._directory / "ca.pem", own_certificate.company_root(self._directory)
             clients.show_connection(self.plan, ca, self._directory / "secrets" / "pgpass", root)

@@ -2,15 +2,18 @@
 
 from typing import Literal
 
+import click
+import msgspec
 from msgspec import Struct
 
 from ..bundle import Bundle
 from ..installing import company_certificate
+from ..ledger import Holdings
 from ..plan import Plan
 from ..printing import NextStep
 from ..readers import UNKNOWN_DIRECTORY
 
-Step = Literal["check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension"]
+Step = Literal["read", "hold", "check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension"]
 
 NEEDS_ROOT = "The installation needs root. Add --sudo, or --ssh-user root"
 REPORT_PREFIX = "patronictl-report: "
@@ -22,7 +25,7 @@ class Request(Struct, frozen=True, kw_only=True):
 
     name: str
     cluster: str
-    cas: tuple[str, ...]
+    cas: tuple[str, ...] = ()
     """The identities of the cluster's present and former CAs."""
     bundle: Bundle | None = None
     config_dir: str
@@ -77,3 +80,11 @@ class Report(Struct, frozen=True, kw_only=True):
     """The system locale of an empty machine."""
     irreversible: bool = False
     """One of the warnings names an effect that cannot be undone."""
+    holdings: Holdings | None = None
+    """The result of `read` and `hold` on an installed machine."""
+    is_locked: bool = False
+    """Another command holds the machine."""
+
+
+def send(report: Report) -> None:
+    click.echo(REPORT_PREFIX + msgspec.json.encode(report).decode())

@@ -18,16 +18,18 @@ from ....domain.dynamic import Dynamic
 from ....domain.member_status import read_status
 from ....domain.values import format_lsn, is_true
 from ....system.worker_pool import map_in_parallel
-from .. import bundle, clients, fence, printing, readers, revisions
+from .. import bundle, clients, fence, ledger, printing, readers, revisions
+from ..authority import Authority
 from ..bundle import Bundle, SecretName
 from ..configuration import Layout
 from ..host import running, service
 from ..installing.installer import install
 from ..installing.job import InstallOptions
 from ..plan import DAEMON, ETCD, VOTER, Member, Plan, SetupError
-from ..planning import next_steps
-from ..planning.directory import Issuance, Supplied, new_password, read_plan, write_directory
+from ..planning import contents, next_steps, rebuild
+from ..planning.directory import Issuance, Supplied, write_directory
 from ..record import Record
+from ..state import new_password
 
 
 def recover(
@@ -35,7 +37,8 @@ def recover(
 ) -> None:
     """Recover the cluster from the member that `record` describes. A repetition continues an interrupted run."""
     readers.address_machine(config_dir, record.plan.cluster, readers.option_for(directory))
-    stored, layout, member = _read_current_plan(directory, record), record.layout, record.member
+    current, layout, member = _current_contents(directory, record), record.layout, record.member
+    stored = current.plan()
     _check_survivor(stored, member, layout)
     plan = _plan_recovery(stored, record, confirm=not (force or dry_run))
     if dry_run:
@@ -44,7 +47,7 @@ def recover(
     needs_raft_password = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
     passwords: dict[SecretName, str] = {"raft": new_password()} if needs_raft_password else {}
     plan = plan.of_existing_cluster()  # No member may run initdb any more.
-    issuance, supplied = Issuance(days), Supplied(passwords=passwords)
+    issuance, supplied = Issuance(days), Supplied(passwords=passwords, contents=current)
     if not write_directory(directory, stored, plan, issuance, supplied, dry_run=dry_run, quiet=not dry_run, lost=True):
         return  # This was a dry run.
     final_bundle = bundle.read(str(directory / f"{member.name}.bundle"))
@@ -84,19 +87,29 @@ def _without_password_change(wanted: Bundle, record: Record) -> Bundle:
     return replace(wanted, plan=replace(wanted.plan, password_serial=serial))
 
 
-def _read_current_plan(directory: Path, record: Record) -> Plan:
-    """Return the directory's plan. Raises SetupError if it lacks this member, or a change that the member has."""
-    plan, installed = read_plan(directory), record.plan
-    outdated = plan is not None and (not revisions.includes(plan, installed) or plan.recoveries < installed.recoveries)
-    if plan is None or plan.cluster != installed.cluster or outdated:
-        raise SetupError(
-            f"{directory} is not the current setup directory of {installed.cluster}. Copy that directory to this "
-            "machine and name it with --directory. If it is lost or outdated, run: "
-            f"{patronictl('setup rebuild-directory', '--cluster', installed.cluster)}"
+def _current_contents(directory: Path, record: Record) -> contents.Contents:
+    """Return the directory's contents. Raises SetupError if they lack this member, or a change that the member has.
+
+    Another copy of the directory may have applied the same description, so the member's state replaces an older one."""
+    stored, installed = contents.read(directory), record.plan
+    if stored is not None and stored.description.keys.cluster == installed.cluster:
+        if record.name not in stored.description.keys.addresses:
+            raise SetupError(f"{record.name} was removed from the cluster, so it may lack any amount of data")
+        known = stored.cached and stored.cached.plan
+        if known and revisions.includes(known, installed) and known.recoveries >= installed.recoveries:
+            return stored
+        current, holdings = rebuild.from_member(directory, stored, record), ledger.read(record)
+        applied = holdings.ledger.applied if holdings.ledger else ()
+        is_applied = (
+            applied and stored.description.data == applied[-1] and Authority.read(directory).knows(holdings.installed)
         )
-    if plan.member(record.name) is None:
-        raise SetupError(f"{record.name} was removed from the cluster, so it may lack any amount of data")
-    return plan
+        if is_applied and stored.description.keys.revision >= installed.description_revision:
+            return current
+    raise SetupError(
+        f"{directory} is not the current setup directory of {installed.cluster}. Copy that directory to this "
+        "machine and name it with --directory. If it is lost or outdated, run: "
+        f"{patronictl('setup rebuild-directory', '--cluster', installed.cluster)}"
+    )
 
 
 def _check_survivor(plan: Plan, member: Member, layout: Layout) -> None:

@@ -4,6 +4,7 @@ import os
 import shlex
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -21,6 +22,58 @@ _SSH_FAILURE = 255
 _NOT_FOUND = 127
 _OPTIONS = ("-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=10", "-o", "RemoteCommand=none")
 _LOGIN_FILE = "login.json"
+
+
+class Session:
+    """The process of one step. Each message is one line of JSON."""
+
+    def __init__(self, show: Callable[[str], None]) -> None:
+        self.lines: list[str] = []
+        """The output so far, without the reports."""
+        self.is_root = False
+        """The step has run as root."""
+        self._show, self._sending = show, threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self, command: list[str]) -> None:
+        self._process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            cwd="/" if command[0] == sys.executable else None,  # Python would import from the working directory.
+        )  # fmt: skip
+
+    def send(self, message: msgspec.Struct | None) -> None:
+        """Send a message, or else an empty line. If the step has ended, `receive` shows that."""
+        with self._sending, suppress(BrokenPipeError):
+            if self._process and self._process.stdin and not self._process.stdin.closed:
+                self._process.stdin.write((b"" if message is None else msgspec.json.encode(message)) + b"\n")
+                self._process.stdin.flush()
+
+    def end_input(self) -> None:
+        with self._sending, suppress(BrokenPipeError):
+            if self._process and self._process.stdin:
+                self._process.stdin.close()
+
+    def receive(self) -> Report | None:
+        """Return the next report, or None if the step has ended without one."""
+        output = self._process.stdout if self._process else None
+        for raw in output if output and not output.closed else ():
+            line, _, encoded = raw.decode(errors="replace").rstrip().partition(REPORT_PREFIX)
+            if line:
+                self.lines.append(line)
+                self._show(line)
+            with suppress(msgspec.DecodeError):
+                return msgspec.json.decode(encoded, type=Report)
+        return None
+
+    def close(self) -> int:
+        """Wait for the end of the step, and return its exit status."""
+        if self._process is None or self._process.stdout is None:
+            return _NOT_FOUND
+        self.end_input()
+        while self.receive():
+            pass
+        self._process.stdout.close()
+        return self._process.wait()
 
 
 @dataclass(frozen=True)
@@ -53,41 +106,38 @@ class Login:
 
     def run(self, member: Member, step: Step, request: Request, show: Callable[[str], None]) -> Report:
         """Run a step, and pass each line of its output to `show`. The report has the error of any failure."""
-        report, ran_as_root = self._attempt(member, step, request, show)
-        if self.remembered and not ran_as_root:
-            report_without_options, ran_as_root = Login()._attempt(member, step, request, show)
-            return report_without_options if ran_as_root else report
+        report, session = self.open(member, step, request, show)
+        session.close()
         return report
+
+    def open(
+        self, member: Member, step: Step, request: Request, show: Callable[[str], None] = lambda _: None
+    ) -> tuple[Report, Session]:
+        """Start a step, and return its first report with the session, which the caller must close."""
+        report, session = self._attempt(member, step, request, show)
+        if self.remembered and not session.is_root:
+            other_report, other_session = Login()._attempt(member, step, request, show)
+            if other_session.is_root:
+                return other_report, other_session
+        return report, session
 
     def _attempt(
         self, member: Member, step: Step, request: Request, show: Callable[[str], None]
-    ) -> tuple[Report, bool]:
-        """Return the report, and whether the step has run as root."""
-        command = [*self._patronictl(member), "setup", "apply-step", step]
+    ) -> tuple[Report, Session]:
+        command, session = [*self._patronictl(member), "setup", "apply-step", step], Session(show)
         try:
-            process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                cwd="/" if command[0] == sys.executable else None,  # Python would import from the working directory.
-            )  # fmt: skip
+            session.start(command)
         except OSError as error:
-            return Report(error=f"{command[0]} cannot be run on this machine: {error.strerror}. Install it"), False
-        assert process.stdin is not None
-        assert process.stdout is not None
-        with suppress(BrokenPipeError), process.stdin:
-            process.stdin.write(msgspec.json.encode(request))
-        report, lines = None, []
-        with process.stdout:
-            for raw in process.stdout:
-                line, _, encoded = raw.decode(errors="replace").rstrip().partition(REPORT_PREFIX)
-                with suppress(msgspec.DecodeError):
-                    report = msgspec.json.decode(encoded, type=Report)
-                if line:
-                    lines.append(line)
-                    show(line)
-        code = process.wait()
-        if report is None:
-            return Report(error=self._explain(member, code, lines)), False
-        return report, report.error != NEEDS_ROOT
+            return Report(error=f"{command[0]} cannot be run on this machine: {error.strerror}. Install it"), session
+        session.send(request)
+        if step != "hold":
+            session.end_input()
+        report = session.receive()
+        session.is_root = report is not None and report.error != NEEDS_ROOT
+        if report is None or not session.is_root:
+            code = session.close()
+            return report or Report(error=self._explain(member, code, session.lines)), session
+        return report, session
 
     def _ssh(self) -> list[str]:
         return [

@@ -2,23 +2,19 @@
 
 A step reads a `Request` from standard input, checks or changes this machine, and prints a `Report`. A member gets the
 steps `check` (a dry run), `install` and, if that reports `pending`, `wait`. Its *record* has the plan that was last
-installed. The *receipt*, the file `applied`, has the hash of a bundle, and shows how far that bundle has come:
-1. Before the installation on a *ready* member (one that is the leader or streams), it gets the prefix `begun`.
-2. When the member is ready with the new bundle, `_finish` writes the plain hash. Until then, `check` says `pending`.
+installed. The *receipt* shows whether that
+installation is in effect.
 """
 
 import dataclasses
-import fcntl
-import hashlib
 import io
 import os
 import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
-from pathlib import Path
+from collections.abc import Callable
+from contextlib import redirect_stdout
 
 import click
 import msgspec
@@ -31,19 +27,19 @@ from ....domain.timing import Deadline
 from ....domain.values import is_true, lookup
 from .. import bundle, printing, readers
 from ..bundle import Bundle
-from ..changes import read_text, write_now
 from ..host import installed_locales, machine, running, service
-from ..installing import buffercache, checks, company_certificate, installer, pgbackrest_file, trust
+from ..installing import buffercache, checks, company_certificate, installer, pgbackrest_file, receipt, trust
 from ..installing.etcd_servers import EtcdServers
 from ..installing.job import InstallOptions
 from ..installing.services import daemon, witness
 from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, SetupError
 from ..planning import rollout
-from ..record import Record, directory_of, read_record
-from .messages import NEEDS_ROOT, REPORT_PREFIX, Report, Request
+from ..record import Record
+from . import holding
+from .exclusion import exclusive
+from .holding import record_of
+from .messages import NEEDS_ROOT, Report, Request, send
 from .order import departing, successor
-
-_BEGUN = "begun "  # A receipt has this prefix while its bundle is being installed on a member that was ready.
 
 
 class _Output(io.TextIOWrapper):
@@ -61,7 +57,7 @@ class _Output(io.TextIOWrapper):
 def main(step: str) -> None:
     """Run a step and print its report. The step outlives an interrupted `apply`, so it leaves no cluster paused."""
     try:
-        run, request = _STEPS[step], msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
+        run, request = _STEPS[step], msgspec.json.decode(sys.stdin.buffer.readline(), type=Request)
     except KeyError, msgspec.DecodeError, UnicodeError:
         raise SetupError("The request is not from this version of `patronictl setup apply`") from None
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
@@ -75,51 +71,12 @@ def main(step: str) -> None:
         except click.ClickException as error:
             report = Report(error=error.message)
         report = replace(report, next_steps=printing.take_steps(click.get_current_context(silent=True)))
-        click.echo(REPORT_PREFIX + msgspec.json.encode(report).decode())
-
-
-@contextmanager
-def _exclusive(request: Request) -> Iterator[None]:
-    """Wait for the step of an interrupted `apply`, and keep other steps out."""
-    with ExitStack() as stack:
-        if os.path.isdir(request.config_dir):
-            descriptor = os.open(request.config_dir, os.O_RDONLY)
-            stack.callback(os.close, descriptor)
-
-            def acquire() -> bool:
-                with suppress(BlockingIOError):
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    return True
-                return False
-
-            if not service.wait_for(acquire, request.timeout):
-                raise SetupError("An earlier `patronictl setup apply` is still working there. Wait until it has ended")
-        yield
-
-
-def _record(request: Request) -> Record | None:
-    return read_record(directory_of(Path(request.config_dir), request.cluster) / machine.RECORD)
+        send(report)
 
 
 def _bundle(request: Request) -> Bundle:
     assert request.bundle is not None
     return bundle.verified(request.bundle, "The bundle")
-
-
-def _receipt(request: Request, record: Record) -> tuple[Path, str]:
-    """Return the receipt's path and wanted content. The record cannot serve as one, because it precedes the reload."""
-    digest = hashlib.sha256(msgspec.json.encode(request.bundle)).hexdigest()
-    return Path(record.layout.config_dir, "applied"), f"{digest}\n"
-
-
-def _has_begun(request: Request, record: Record) -> bool:
-    path, receipt = _receipt(request, record)
-    return read_text(path) == _BEGUN + receipt
-
-
-def _write_receipt(request: Request, record: Record, prefix: str = "") -> None:
-    path, receipt = _receipt(request, record)
-    write_now(path, prefix + receipt)
 
 
 def _status(record: Record) -> MemberStatus:
@@ -157,8 +114,8 @@ def _install_options(request: Request, installed: Record | None, warn: Callable[
 
 def _check(request: Request) -> Report:
     """Describe the machine, and run the checks of `install` as a dry run. `pending` means that it needs the bundle."""
-    with _exclusive(request):
-        record, wanted = _record(request), _bundle(request)
+    with exclusive(request):
+        record, wanted = record_of(request), _bundle(request)
         # The machine joins as new if it is empty, has missed a recovery, or changes between witness and member.
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
@@ -176,14 +133,13 @@ def _check(request: Request) -> Report:
 
 def _describe(request: Request, record: Record) -> Report:
     plan, member, layout, status = record.plan, record.member, record.layout, _status(record)
-    path, receipt = _receipt(request, record)
     has_etcd, is_running = plan.runs_etcd(member), _is_running(record)
     warnings = []
     if has_etcd and not request.restart_etcd and service.runs_replaced_program(layout.etcd_unit):
         warnings.append("etcd was updated, but still runs the previous program. To restart it, add --restart-etcd")
     unfinished = installer.unfinished(record)
     return Report(
-        pending=read_text(path) != receipt or bool(unfinished),
+        pending=receipt.is_open(layout) or bool(unfinished),
         installed=plan,
         data_dir="" if layout.data_dir == checks.default_data_dir(plan.cluster) else layout.data_dir,
         running=is_running,
@@ -195,7 +151,7 @@ def _describe(request: Request, record: Record) -> Report:
             former.ip for former in departing(_bundle(request).plan, [plan]) if _is_active(former, request, record)
         ),
         warnings=tuple(warnings),
-        begun=_has_begun(request, record),
+        begun=receipt.has_begun(layout, _bundle(request)),
         certificate_step=company_certificate.next_step(_bundle(request), layout),
     )
 
@@ -215,15 +171,16 @@ def _install(request: Request) -> Report:
 
     The wait is left to the step `wait` if the member may need the bundles of other members. That is so if there is no
     leader, or if the member was running without being ready before this bundle was first tried."""
-    with _exclusive(request):
-        prior = _record(request)
+    with exclusive(request):
+        prior = record_of(request)
         was_ready = prior and (witness.has_vote(prior) if prior.is_witness else _is_ready(_status(prior)))
         if prior and was_ready:  # If the bundle breaks the member, a repetition must stop here too.
-            _write_receipt(request, prior, _BEGUN)
-        was_running_unready = prior is not None and _is_running(prior) and not _has_begun(request, prior)
+            receipt.begin(prior.layout, _bundle(request))
+        has_begun = prior is not None and receipt.has_begun(prior.layout, _bundle(request))
+        was_running_unready = prior is not None and _is_running(prior) and not has_begun
         options = _install_options(request, prior, warn=lambda _: None)  # The check has reported the warnings.
         installer.install(_bundle(request), options)
-        record = _record(request)
+        record = record_of(request)
     assert record is not None
     has_leader = (not record.is_witness and running.runs_primary(record.layout)) or any(
         map(running.is_leader, running.other_statuses(record.plan, record.member, record.layout).values())
@@ -233,7 +190,7 @@ def _install(request: Request) -> Report:
 
 def _wait(request: Request) -> Report:
     """Wait for a member after all bundles are installed. It stays pending if the operator has to restore a backup."""
-    record = _record(request)
+    record = record_of(request)
     assert record is not None
     if record.is_witness:
         return _finish(request, record)
@@ -241,9 +198,9 @@ def _wait(request: Request) -> Report:
         raise SetupError(reason)
     if reason := pgbackrest_file.reason_to_wait(record, machine.os_user()):
         printing.add_step("afterwards", reason)
-        with _exclusive(request):  # The bundle is in effect, so nothing is left to install after the restore.
-            if _record(request) == record:
-                _write_receipt(request, record)
+        with exclusive(request):  # The bundle is in effect, so nothing is left to install after the restore.
+            if record_of(request) == record:
+                receipt.close(record.layout, _bundle(request))
         return Report(pending=True)
     return _finish(request, record)
 
@@ -252,18 +209,18 @@ def _finish(request: Request, record: Record) -> Report:
     """Wait until the machine is ready, make the changes of the DCS that its bundle needs, and write the receipt."""
     wait = witness.await_vote if record.is_witness else _await_ready
     wait(record, request.timeout)
-    with _exclusive(request):
-        if _record(request) != record:
+    with exclusive(request):
+        if record_of(request) != record:
             raise SetupError("Another bundle has been installed there in the meantime")
         if not record.is_witness:
             daemon.update_dcs(record, EtcdServers(_bundle(request), record.layout, request.timeout), request.timeout)
-        _write_receipt(request, record)
+        receipt.close(record.layout, _bundle(request))
     has_buffercache = not record.is_witness and buffercache.is_available(record)
     return Report(leader=running.is_leader(_status(record)), has_buffercache=has_buffercache)
 
 
 def _create_extension(request: Request) -> Report:
-    if (record := _record(request)) and buffercache.create(record):
+    if (record := record_of(request)) and buffercache.create(record):
         click.echo("Created the extension pg_buffercache in the database postgres, for warm_cache.")
     return Report()
 
@@ -311,14 +268,14 @@ def _confirm(request: Request) -> Report:
 
 
 def _former_record(request: Request) -> Record:
-    record = _record(request)
+    record = record_of(request)
     if record is None or record.name != request.name or record.ca not in request.cas:
         raise SetupError(f"The machine at this address is not {request.name} of this cluster")
     return record
 
 
 def _check_former(request: Request) -> Report:
-    with _exclusive(request):
+    with exclusive(request):
         record = _former_record(request)
         leader = running.is_leader(_status(record))
         return Report(installed=record.plan, leader=leader, successor=_successor(request, record) if leader else "")
@@ -345,7 +302,7 @@ def _switch_over(request: Request, record: Record) -> None:
 
 def _stop_former(request: Request) -> Report:
     """Stop and disable the services of a member that leaves the cluster. Its files are kept."""
-    with _exclusive(request):
+    with exclusive(request):
         record = _former_record(request)
         layout = record.layout
         if running.is_leader(_status(record)):
@@ -360,6 +317,8 @@ def _stop_former(request: Request) -> Report:
 
 
 _STEPS: dict[str, Callable[[Request], Report]] = {
+    "read": holding.read,
+    "hold": holding.hold,
     "check": _check,
     "install": _install,
     "wait": _wait,

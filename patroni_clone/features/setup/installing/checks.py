@@ -50,7 +50,8 @@ def check_machine(
             "another name"
         )
     layout = before.layout if before else _new_layout(bundle, cluster_dir, data_dir, bin_dir, user, instance)
-    record = Record(bundle.name, certificates.ca_identity(bundle.ca), plan, layout, tuple(bundle.secrets))
+    secrets = before.secrets if before and set(before.secrets) == set(bundle.secrets) else tuple(bundle.secrets)
+    record = Record(bundle.name, certificates.ca_identity(bundle.ca), plan, layout, secrets)
     if before is None:  # This is a new machine.
         check_other_clusters(top_dir, plan, bundle.member)
         _check_new(bundle, layout, user)
@@ -172,7 +173,7 @@ def _check_rule_order(before: Record, bundle: Bundle, *, force: bool) -> None:
     settings = validation.bundled(bundle.secrets)
     if before.plan.own_rules_first and not force and own_rules.are_bypassed(settings, bundle.plan):
         raise SetupError(
-            f"The bundle would exempt the members' machines from pg_hba in {validation.FILE}, because an earlier "
+            f"The bundle would exempt the members' machines from pg_hba in {validation.PLACE}, because an earlier "
             f"release has written the setup directory. With this release, run: {patronictl('setup enforce-hba')}"
         )
 

@@ -85,7 +85,7 @@ def check(bundle: Bundle, user: pwd.struct_passwd) -> None:
     if wanted.certificate and not problems:
         problems += _tls_problems(wanted, bundle.member.host)
     if lines := "".join(f"\n    {problem}." for problem in problems):
-        raise SetupError(f"{bundle.name} cannot use the certificate files that {validation.FILE} names:{lines}")
+        raise SetupError(f"{bundle.name} cannot use the certificate files that {validation.PLACE} names:{lines}")
 
 
 def _file_problems(wanted: company_certificate.Files, user: pwd.struct_passwd) -> Iterator[str]:

@@ -17,7 +17,7 @@ from ..changes import Action, Changes, read_text
 from ..host import machine, service
 from ..record import Record
 from ..sites import link
-from . import checks, company_certificate, trust
+from . import checks, company_certificate, receipt, trust
 from .job import InstallOptions, Job
 from .services import witness
 from .services.backup_server import BackupServer
@@ -95,7 +95,7 @@ def _actions(job: Job, changes: Changes) -> Iterator[Action]:
         yield from each.before_files()
     certificate = changes.content(job.record.layout.certificate)
     is_renewed = read_text(job.record.layout.certificate) not in (None, certificate)
-    yield Action(show=changes.show, make=changes.make)
+    yield Action(show=changes.show, make=lambda: _write_files(job, changes))
     yield Action(make=lambda: _finish_files(job, changed=bool(changes)))
     if certificate and is_renewed:
         expiry = certificates.validity(certificate)[1]
@@ -123,7 +123,7 @@ def _add_files(changes: Changes, job: Job, services: Sequence[Service]) -> None:
     _add_secrets(changes, job)
     for each in _in_start_order(services):
         each.add_files(changes)
-    if job.before is not None:
+    if job.before not in (None, job.record):  # The text may differ, because an earlier release has written it.
         changes.file(record_file, encode(job.record), 0o640, job.shared)
     if job.restart_etcd:
         trust.request_etcd_restart(changes, layout)
@@ -140,7 +140,8 @@ def _add_secrets(changes: Changes, job: Job) -> None:
     for name, content in bundle.secrets.items():
         if name in (*repository_secrets(bundle.plan), "settings", "pgbackrest"):
             continue  # It follows the configuration file that is made from it.
-        if name in overwrite:
+        is_renamed = job.before is not None and job.before.plan.secret_name(name) != bundle.plan.secret_name(name)
+        if name in overwrite or is_renamed:  # A supplied secret gets a new name with each new value.
             changes.file(layout.secret(name), content, 0o600, job.own)
         elif changes.secret(layout.secret(name), content, job.own) != content:
             click.echo(f"Warning: {layout.secret(name)} differs from the bundle's, and is kept.")
@@ -148,6 +149,13 @@ def _add_secrets(changes: Changes, job: Job) -> None:
         superuser = changes.content(layout.secret("superuser")) or ""
         passwords = clients.password_file(superuser, bundle.plan.roles.superuser)
         changes.file(layout.secret("pgpass"), passwords, 0o600, job.own)
+
+
+def _write_files(job: Job, changes: Changes) -> None:
+    if changes:
+        receipt.reopen(job.record.layout)
+        changes.make()
+        receipt.reopen(job.record.layout)
 
 
 def _finish_files(job: Job, *, changed: bool) -> None:

@@ -216,7 +216,7 @@ def _check_options(program: str, bundle: Bundle, repository: Repository, user: p
         if complaint := re.search(r"(?:ERROR: \[\d+\]|WARN): (.*)", messages):
             raise SetupError(
                 f"pgBackRest rejects its configuration: {complaint[1].partition(' at line ')[0]}. Correct "
-                f"{pgbackrest_options.FILE} in the setup directory, which must not repeat an option of set-repository"
+                f"{pgbackrest_options.PLACE}, which must not repeat an option of set-repository"
             )
 
 
@@ -358,7 +358,7 @@ def _listing_problem(program: str, bundle: Bundle, repository: Repository, user:
     reason = f"no answer in {_CHECK_SECONDS} s" if done is None else done.stderr.strip().partition("\n")[0]
     name, place = repository.location, "the options of `patronictl setup set-repository`"
     if number != 1:
-        name, place = f"repo{number}", f"{pgbackrest_options.FILE} in the setup directory"
+        name, place = f"repo{number}", pgbackrest_options.PLACE
     return (
         f"pgBackRest cannot read the repository {name}: {reason.rstrip(':.')}. Correct the network, "
         f"pgBackRest's other files or {place}"

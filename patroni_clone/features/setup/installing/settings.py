@@ -29,7 +29,7 @@ def _installed_settings(record: Record) -> dict[str, Any]:
 
 
 def _wanted(bundle: Bundle) -> dict[str, Any]:
-    return _parse_without_files(bundle.secrets.get("settings", ""), validation.FILE)
+    return _parse_without_files(bundle.secrets.get("settings", ""), validation.PLACE)
 
 
 def new_config(bundle: Bundle, record: Record) -> dict[str, Any]:
@@ -49,8 +49,8 @@ def previous_config(before: Record, current: Mapping[str, Any]) -> dict[str, Any
 def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapping[str, Any]) -> dict[str, Any]:
     """Return the member's patroni.yml, `current`, as it must be after this bundle, with the operator's edits kept.
 
-    The file has three layers: the values generated from the plan, settings.yml, and the edits on this member. `before`
-    records the installed plan, and `record` the new one. Two three-way merges follow each other:
+    The file has three layers: the values generated from the plan, the shared settings, and this member's edits.
+    `before` records the installed plan, and `record` the new one. Two three-way merges follow each other:
     1. From the old plan to the new one, both with the old settings. A changed value, except a list, replaces an edit.
     2. From the old settings to the new ones. An edit takes precedence."""
     # `own_rules_first` decides the order of pg_hba. Only step 2 can reorder rules, so step 1 keeps the old value.
@@ -59,7 +59,7 @@ def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapp
     config = configuration.merge(current, previous_config(before, current), planned)
     if before.member.founder and not record.member.founder:  # The operator's keys would still allow a bootstrap.
         config = {**config, "bootstrap": planned["bootstrap"]}
-    # The bundle is from `enforce-hba`, so the members' rules for all roles move behind those of settings.yml.
+    # The bundle is from `enforce-hba`, so the members' rules for all roles move behind those of the shared settings.
     if in_old_order != record.plan and record.plan.own_rules_first and lookup(_wanted(bundle), "postgresql.pg_hba"):
         rules = lookup(config, "postgresql.pg_hba")
         config, planned = (own_rules.with_narrowed_rules(each, rules, record.plan) for each in (config, planned))
@@ -79,7 +79,7 @@ def check(bundle: Bundle, before: Record | None, record: Record) -> list[str]:
     if edits := ", ".join(merging.edits(config, new_config(bundle, record), wanted)):
         warnings.append(
             f"A new or replaced member would lack these edits of {layout.config_file}: {edits}. Add what all "
-            f"members need to {validation.FILE} in the setup directory"
+            f"members need to {validation.PLACE}"
         )
     old, new = dict(merging.leaves(current)), dict(merging.leaves(config))
     for path in dict((*merging.leaves(wanted), *merging.leaves(_installed_settings(before)))):
@@ -96,6 +96,6 @@ def confirm_reload(bundle: Bundle, layout: configuration.Layout) -> None:
     refusals = "".join(f"\n{remark}" for remark in remarks if "postgresql.pg_hba was not applied" in remark)
     if failed or refusals:
         raise SetupError(
-            f"The daemon has not applied all settings. Correct {validation.FILE} in the setup directory, and repeat "
+            f"The daemon has not applied all settings. Correct {validation.PLACE}, and repeat "
             f"the command. See the log: {Logs(unit=layout.unit)}{refusals}"
         )

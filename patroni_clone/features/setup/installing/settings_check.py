@@ -53,7 +53,7 @@ def check(job: Job) -> None:
     A problem that the member already has is only a warning, because the bundle may repair something else."""
     bundle, before, layout = job.bundle, job.before, job.record.layout
     if before and bundle.secrets.get("settings", "") == (read_text(layout.secret("settings")) or ""):
-        return  # settings.yml has not changed.
+        return  # the shared settings has not changed.
     old_config, new_config = job.record.config(), settings.new_config(bundle, job.record)
     if before and (content := read_text(layout.config_file)):
         old_config = parse_config(content, layout.config_file)
@@ -69,7 +69,7 @@ def check(job: Job) -> None:
         job.warn(f"The settings could not be tried: {error}")
         return
     if not job.force and (lines := "".join(f"\n    {each}." for each in problems if each not in old_problems)):
-        raise SetupError(f"The settings fail here. Correct {validation.FILE} or this machine, or add --force:{lines}")
+        raise SetupError(f"The settings fail here. Correct {validation.PLACE} or this machine, or add --force:{lines}")
     for problem in problems:
         job.warn(problem)
 

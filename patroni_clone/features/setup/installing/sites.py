@@ -19,7 +19,7 @@ from ..configuration import Layout
 from ..host import running
 from ..plan import SITE_SLOT, OtherSite, SetupError
 from ..record import Record
-from ..sites.link import SHARED_SECRETS
+from ..state import SHARED_PASSWORDS
 from . import company_certificate, pgbackrest_file, requirements
 from .job import Job
 
@@ -40,7 +40,7 @@ def _logged_in(bundle: Bundle, layout: Layout, site: OtherSite, *, own_site: boo
             server = {**options, "host": member.host, "port": port}
             superuser, replication, rewind = (
                 {**server, "user": getattr(plan.roles, name), "password": bundle.secrets[name].strip()}
-                for name in SHARED_SECRETS
+                for name in SHARED_PASSWORDS
             )
             try:
                 run_once({**replication, "replication": "1"}, "IDENTIFY_SYSTEM", timeout=_LOGIN_SECONDS)

@@ -17,7 +17,7 @@ from ..record import Record
 from ..settings import basebackup, validation
 from .job import Job
 
-_KEY = f"postgresql.basebackup.waldir in {validation.FILE}"
+_KEY = f"postgresql.basebackup.waldir in {validation.PLACE}"
 
 
 def wanted_directory(bundle: Bundle, record: Record) -> str:

@@ -11,12 +11,15 @@ from msgspec.structs import asdict, replace
 
 from ....domain.advice import patronictl
 from .. import clients, locale_names, printing, readers, record
+from ..authority import CA_FILE
+from ..description.keys import FILE
 from ..host import installed_locales, machine
-from ..plan import Plan, SetupError, check
-from ..settings import validation
+from ..plan import Plan, SetupError
+from ..plan_checks import check
 from . import two_members
-from .directory import CA_FILE, PLAN_FILE, Issuance, Supplied, check_unused, read_plan, write_directory
+from .directory import Issuance, Supplied, check_unused, read_plan, write_directory
 from .next_steps import show_next_steps
+from .own_certificate import company_root
 from .set_repository import check_same_repository
 
 _ALWAYS_GIVEN = (
@@ -48,7 +51,7 @@ def create(
     stored, other_machine = read_plan(directory), options.other_machine
     if stored is None:
         check_unused(directory)
-        plan = replace(plan, memory=plan.memory or "auto", hides_statements=True)
+        plan = replace(plan, memory=plan.memory or "auto", hides_statements=True, certificate_days=options.days)
     else:
         plan = _as_revision_of(stored, plan, directory, force=options.force)
         check_same_repository(directory, stored, plan, supplied.repository_secrets, force=options.force)
@@ -120,7 +123,7 @@ def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
         printing.add_step("afterwards", "Fill the copy:", patronictl("restore", "--to", "latest"))
     elif plan.repository and not plan.pending_follow and not (stored and stored.repository == plan.repository):
         printing.add_step("afterwards", "Check the backup repository:", patronictl("backup enable"))
-    root = validation.company_root(directory)
+    root = company_root(directory)
     if stored is None:
         printing.add_step(
             "connect",
@@ -175,7 +178,7 @@ def _as_revision_of(stored: Plan, plan: Plan, directory: Path, *, force: bool) -
     different = [name.replace("_", " ") for name, value in asdict(plan).items() if value != getattr(stored, name)]
     if different and not force:
         raise SetupError(
-            f"{directory / PLAN_FILE} has other values for: {', '.join(different)}. To replace them, add --force. "
+            f"{directory / FILE} has other values for: {', '.join(different)}. To replace them, add --force. "
             "For a running cluster, `patronictl setup` has add-member, remove-member and replace-member to change the "
             "members, and add-clients and remove-clients to change the networks"
         )

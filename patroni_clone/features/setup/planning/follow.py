@@ -23,11 +23,14 @@ from ....postgresql.copies.source_inventory import Login, column, current_settin
 from ....postgresql.server.connection import QueryError
 from .. import certificates, printing
 from ..changes import Changes, read_text
+from ..description.keys import FILE
 from ..follow import access, parameters, scripts, source
 from ..host import machine
-from ..plan import Follow, Plan, Roles, SetupError, addresses_of, check, parse_host
-from ..settings import merging, validation
+from ..plan import Follow, Plan, Roles, SetupError, addresses_of, parse_host
+from ..plan_checks import check
+from ..settings import merging
 from . import creation
+from .contents import local_settings
 from .directory import Supplied, read_plan
 from .former_rules import MOVE_HEADER
 
@@ -42,7 +45,7 @@ class _Move:
     plan: Plan
     settings: Mapping[str, str]
     """The source's current value of every parameter."""
-    carried: dict[str, str]  # These parameters go into settings.yml.
+    carried: dict[str, str]  # These parameters go into the key `local`.
     omitted: dict[str, list[str]]
     """The parameters that are not carried over, with most of their values, by reason."""
     rules: access.Access
@@ -65,7 +68,7 @@ def create(conninfo: str, directory: Path, plan: Plan, supplied: Supplied, optio
     except QueryError as error:
         raise SetupError(f"The source cannot be read: {error}. Correct that, and repeat the command") from None
     settings = _settings_file(move, directory, repeated=stored is not None)
-    _show_carried(move, directory / validation.FILE, kept=settings is None)
+    _show_carried(move, directory / FILE, kept=settings is None)
     for warning in _warnings(move, directory):
         printing.say(f"Warning: {warning}.")
     supplied = replace(supplied, settings=settings)
@@ -166,8 +169,8 @@ def _ca(login: Login) -> str:
 
 
 def _settings_file(move: _Move, directory: Path, *, repeated: bool) -> str | None:
-    """Return the text of settings.yml, in which the operator's own settings take precedence, or None to keep it."""
-    existing = validation.parse(validation.read(directory, move.plan)).data
+    """Return the text of `local`, in which the operator's own settings take precedence, or None to keep it."""
+    existing = local_settings(directory)
     if existing and repeated:
         return None
     rules = {
@@ -190,7 +193,10 @@ def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
 
     _show("These parameters go into the dynamic configuration", assignments(parameters.shared(move.settings)))
     if kept:
-        printing.say(f"{path} is kept. To read the source's settings again, delete it and repeat this command.\n")
+        printing.say(
+            f"The key local of {path} is kept. To read the source's settings again, delete that key, and "
+            "repeat this command.\n"
+        )
         return
     _show(f"These parameters are carried over into {path}", assignments(move.carried))
     _show(

@@ -1,43 +1,41 @@
-"""Finds the rules of pg_hba in settings.yml that admit only the address of a member that leaves the cluster."""
+"""Finds the rules of pg_hba in the description that admit only the address of a member that leaves the cluster."""
 
 import ipaddress
 from collections.abc import Collection
 from contextlib import suppress
-from pathlib import Path
+
+import yaml
 
 from ....config.redact import without_secrets
 from ....domain.hba_fields import fields
 from ....domain.values import lookup, patched
 from .. import printing
-from ..plan import Member, Plan, SetupError, is_ip
-from ..settings import merging, validation
+from ..description.keys import FILE
+from ..description.reading import Description
+from ..plan import Member, Plan, is_ip
 
 MOVE_HEADER = "# Carried over from the source by patronictl setup. After an edit, run: patronictl setup apply\n"
 
 
-def revise_settings(directory: Path, stored: Plan, plan: Plan, *, lost: bool) -> str | None:
-    """Return the text of settings.yml without such rules, or None to keep it, and print the rules.
+def revised_settings(description: Description, stored: Plan, plan: Plan, *, lost: bool) -> str | None:
+    """Return the settings without such rules as YAML, or None to keep them, and print the rules.
 
-    The file is changed only if `create --follow` has written it, and only for a `lost` machine, because any other may
+    They are changed only if `create --follow` has written them, and only for a `lost` machine, because any other may
     still run an application. Otherwise the rules get a warning."""
-    text = validation.read(directory, plan)
-    data = validation.parse(text).data
+    data = description.local.data
     rules = lookup(data, "postgresql.pg_hba")
     gone = _addresses(stored, stored.members) - _addresses(plan, plan.machines)
     stale = [rule for rule in rules if _admits_only(str(rule), gone)] if isinstance(rules, list) else []
     if not stale:
         return None
     listed = "".join(f"\n  - {without_secrets(rule)}" for rule in stale)
-    wanted = patched(data, {"postgresql": {"pg_hba": [rule for rule in rules if rule not in stale] or None}})
-    entries = [["-", *fields(rule)] for rule in stale]
-    revised = "".join(line for line in text.splitlines(keepends=True) if fields(line) not in entries)
-    with suppress(SetupError):  # The operator may have changed the layout of the list.
-        if lost and MOVE_HEADER in text and validation.parse(revised).data == merging.without_empty(wanted):
-            printing.say(f"These rules for a former member are removed from {validation.FILE}:{listed}")
-            return revised
+    if lost and MOVE_HEADER in description.text:
+        printing.say(f"These rules for a former member are removed from {FILE}:{listed}")
+        remaining = [rule for rule in rules if rule not in stale] or None
+        return yaml.safe_dump(patched(data, {"postgresql": {"pg_hba": remaining}}), sort_keys=False)
     printing.say(
-        f"Warning: these rules in {directory / validation.FILE} admit the address of a former member. Delete them "
-        f"unless a client needs them:{listed}"
+        f"Warning: these rules in {FILE} admit the address of a former member. Delete them unless a client needs "
+        f"them:{listed}"
     )
     return None
 

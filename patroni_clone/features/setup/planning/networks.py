@@ -6,8 +6,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from .. import printing
+from ..description.keys import FILE
 from ..plan import parse_clients
-from ..settings import own_rules, validation
+from ..settings import own_rules
+from .contents import local_settings
 from .directory import require_plan, write_directory
 from .next_steps import show_next_steps
 
@@ -35,10 +37,10 @@ def enforce_hba(directory: Path, *, dry_run: bool) -> None:
     plan = replace(stored, own_rules_first=True)
     if plan != stored:
         printing.say(
-            "Warning: the rules in settings.yml will also apply to clients on the members' machines, and to those of "
+            f"Warning: the rules in {FILE} will also apply to clients on the members' machines, and to those of "
             "a proxy or pooler there. Check that the rules admit them from the members' addresses."
         )
-        for rule in own_rules.trusting_members(validation.parse(validation.read(directory, plan)).data, plan):
+        for rule in own_rules.trusting_members(local_settings(directory), plan):
             printing.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
     if write_directory(directory, stored, plan, dry_run=dry_run):
         show_next_steps(plan)

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from ....domain.advice import patronictl
 from .. import printing
+from ..description.keys import FILE
 from ..plan import KEEPALIVED, Member, Plan
 
 
@@ -16,19 +17,24 @@ def show_next_steps(plan: Plan, order: str = "", last: str = "") -> None:
     printing.add_step("install", f"Install the bundles{whose}:", patronictl("setup apply"), note=note)
 
 
-def report_written(directory: Path, stored: Plan | None, plan: Plan, *, changed: bool) -> None:
+def report_written(directory: Path, stored: Plan | None, plan: Plan, *, changed: bool, has_bundles: bool) -> None:
     """Report that the setup directory is written, and add the steps that follow from the change of the plan."""
     if stored is None:
-        printing.say(f"Created the setup directory {directory}.")
-        printing.add_step(
-            "afterwards",
-            "Back up the setup directory, and keep it private. It has the only copy of the CA's key. A bundle contains "
-            "passwords and a private key too.",
-        )
+        printing.say(f"Created the setup directory {directory}. Its {FILE} describes the cluster.")
+        advise_backup()
     else:
         printing.say(f"Updated the setup directory {directory}." if changed else f"{directory} is already up to date.")
-    if stored is not None or not plan.former_cas:  # A rebuilt directory describes machines that are installed.
-        _install_programs(stored, plan)
+    if not has_bundles:
+        printing.say("This copy of the directory has no passwords, and therefore no bundles to install without SSH.")
+    _install_programs(stored, plan)
+
+
+def advise_backup() -> None:
+    printing.add_step(
+        "afterwards",
+        "Back up the setup directory, and keep it private. It has the only copy of the CA's key. A bundle contains "
+        "passwords and a private key too.",
+    )
 
 
 def _install_programs(stored: Plan | None, plan: Plan) -> None:

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from .. import clients, printing
 from ..plan import PoolMode, new_pooler
-from ..settings.validation import company_root
 from .directory import require_plan, write_directory
 from .next_steps import show_next_steps
+from .own_certificate import company_root
 
 
 def set_pooler(

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from ....domain.advice import patronictl
 from .. import printing, repository
 from ..bundle import SecretName
-from ..changes import read_text
 from ..plan import Plan, SetupError
+from . import contents
 from .directory import Supplied, require_plan, write_directory
 from .next_steps import show_next_steps
 
@@ -39,7 +39,7 @@ def check_same_repository(
     old, new = stored.repository, plan.repository
     if old is None or new is None:
         return False
-    passphrase = read_text(directory / "secrets" / "backup-passphrase")
+    passphrase = contents.require(directory).secret(stored.secret_name("backup-passphrase"))
     same_passphrase = passphrase in (None, secrets.get("backup-passphrase", passphrase))
     if (old.location, old.host, old.encrypted) == (new.location, new.host, new.encrypted) and same_passphrase:
         return False

@@ -6,21 +6,25 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import yaml
 from msgspec.structs import replace
 
 from ....config.redact import masked_values
 from ....domain.advice import patronictl, printed
 from ....domain.dynamic import Dynamic
 from ....domain.values import mapping_at
-from .. import locale_names, pgbackrest_options, printing, probes, readers
+from .. import locale_names, printing, probes, readers
 from ..bundle import repository_secrets
+from ..description import secret_names
+from ..description.keys import FILE
 from ..host import running
-from ..plan import SITE_SLOT, Follow, Plan, Replication, SetupError, check
-from ..settings import validation
+from ..plan import SITE_SLOT, Follow, Plan, Replication, SetupError
+from ..plan_checks import check
 from ..sites import link
-from . import creation
+from . import contents, creation
 from .directory import Supplied, read_plan, require_plan, write_directory, write_other_site
 from .next_steps import show_next_steps
+from .own_certificate import company_root
 
 _OWN_PARAMETERS = ("archive_", "synchronous_standby_names")
 """The prefixes of the parameters that would make the second site use the first one's archive or standbys."""
@@ -43,16 +47,18 @@ def create(
     check(plan)
     readers.address_directory(directory, plan)
     version, dynamic = _read_running(first, first_directory)
-    secrets = dict(supplied.repository_secrets)
+    secrets, first_contents = dict(supplied.repository_secrets), contents.require(first_directory)
     if plan.repository is None:  # The second site shares the first one's repository, so it needs those secrets.
         names = repository_secrets(replace(first, source=None))
-        secrets |= {name: link.read_file(first_directory / "secrets" / name) for name in names}
+        secrets |= {name: first_contents.require_secret(first.secret_name(name)) for name in names}
     plan = _inherit(replace(plan, version=version), first, dynamic, given)
-    settings = None if stored or validation.read(directory, plan) else validation.read(first_directory, first)
+    first_settings = _resolved(first_contents, first_contents.description.local.data)
+    has_own_settings = stored or contents.local_settings(directory)
+    settings = yaml.safe_dump(first_settings, sort_keys=False) if first_settings and not has_own_settings else None
     if settings:  # The same clients must be able to connect after the sites swap roles.
         plan = replace(plan, own_rules_first=first.own_rules_first)
     _show_inherited(plan, first, settings=bool(settings))
-    _warn_of_pgbackrest_options(first_directory, directory)
+    _warn_of_pgbackrest_options(first_contents, directory)
 
     def update_first_site() -> None:
         linked = link.updated(first, first_directory, require_plan(directory), directory)[0]
@@ -63,15 +69,18 @@ def create(
     supplied = Supplied(secrets=site_secrets, repository_secrets=secrets, settings=settings)
     creation.create(directory, plan, supplied, options, update_first_site)
     if not options.dry_run:
-        roots = dict.fromkeys(
-            validation.company_root(d) or str(directory / link.BOTH_CAS) for d in (directory, first_directory)
-        )
+        roots = dict.fromkeys(company_root(d) or str(directory / link.BOTH_CAS) for d in (directory, first_directory))
         printing.add_step("connect", f"Give {' and '.join(roots)} to applications that connect to either site.")
         printing.add_step(
             "connect",
             f"{plan.cluster} is read-only. Whenever it should take over the writes, run:",
             patronictl("swap-cluster", "--with", str(first_directory / readers.CTL_FILE)),
         )
+
+
+def _resolved(stored: contents.Contents, data: Mapping[str, Any]) -> Any:
+    names = secret_names.references(data).values()
+    return secret_names.resolved(data, {name: stored.require_secret(name) for name in names})
 
 
 def _check_pair(first: Plan, first_directory: Path, plan: Plan, stored: Plan | None, directory: Path) -> None:
@@ -142,23 +151,24 @@ def _show_inherited(plan: Plan, first: Plan, *, settings: bool) -> None:
     printing.say(
         f"{plan.cluster} becomes the second site of {first.cluster}:\n"
         f"    Replication within the site: {plan.replication}\n"
-        f"    Clients: {', '.join(plan.clients) or f'those of {validation.FILE}'}\n"
+        f"    Clients: {', '.join(plan.clients) or f'those of {FILE}'}\n"
         f"    Backups while it has the primary: {backups}\n"
         f"    Copied parameters: {', '.join(name for name, _ in plan.follow.parameters) or 'none'}\n"
-        f"    Copied {validation.FILE}: {'yes' if settings else 'no'}\n"
+        f"    Copied local settings: {'yes' if settings else 'no'}\n"
         "Other dynamic settings, such as logical slots and the times of backups, are not copied. Make later changes "
-        f"with edit-config or in {validation.FILE} in both sites.\n"
+        f"with edit-config or in {FILE} in both sites.\n"
     )
 
 
-def _warn_of_pgbackrest_options(first_directory: Path, directory: Path) -> None:
-    """Warn that pgbackrest.conf is not copied, because it names storage that the second site may not reach."""
-    first, second = (each / pgbackrest_options.FILE for each in (first_directory, directory))
-    if first.exists() and not second.exists():
+def _warn_of_pgbackrest_options(first: contents.Contents, directory: Path) -> None:
+    """Warn that pgBackRest's options are not copied, because they name storage that the second site may not reach."""
+    second = contents.read(directory)
+    has_options = (second and second.description.keys.pgbackrest) or (directory / contents.FORMER_OPTIONS).exists()
+    if first.description.keys.pgbackrest and not has_options:
         printing.say(
-            f"Warning: {first} is not copied, so its repositories get no WAL or backups while the second site has the "
-            f"primary. Write {second} before you apply, and after the first swap, run: "
-            f"{patronictl('backup enable')}\n"
+            f"Warning: the key pgbackrest of {first.directory / FILE} is not copied, so its repositories get no WAL or "
+            f"backups while the second site has the primary. Add that key to {directory / FILE} before you apply, and "
+            f"after the first swap, run: {patronictl('backup enable')}\n"
         )
 
 

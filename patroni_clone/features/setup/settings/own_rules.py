@@ -1,4 +1,4 @@
-"""Places the operator's rules of pg_hba (`own`, from settings.yml) among the generated ones.
+"""Places the operator's rules of pg_hba (`own`, from the description) among the generated ones.
 
 With `Plan.own_rules_first`, they also apply to connections from the members' machines, except for the daemon's roles.
 That affects the pooler, which logs in from a member's address with its client's password. A *password rule* is one that
@@ -190,7 +190,7 @@ def pooler_warnings(settings: Mapping[str, Any], plan: Plan) -> list[str]:
         )
         warnings.setdefault(
             refusal.text,
-            f'In settings.yml, the rule "{refusal.text}" refuses pooled connections of clients that "{admission.text}" '
+            f'In cluster.yml, the rule "{refusal.text}" refuses pooled connections of clients that "{admission.text}" '
             f"admits, because the server sees them under a member's address. {remedy}, or connect those clients to "
             f"port {plan.ports.postgresql}.",
         )

@@ -1,7 +1,7 @@
 """Checks the settings with the checks of `patroni --validate-config`, before any member gets them."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -14,17 +14,16 @@ from ....config.document import MAX_BYTES, ConfigError, Document, decode, parse_
 from ....config.finding import Finding, error
 from ....config.keys.dcs import DCS_NAMES
 from ....configtool import content, machine
-from ....domain.advice import patronictl
 from ....domain.values import lookup, patched
 from ....system.addresses import is_address
 from .. import configuration
 from ..bundle import SecretName
-from ..changes import entries
+from ..description.keys import FILE
 from ..plan import Plan, SetupError
 from . import company_certificate
 from .merging import combine, leaves, without_empty
 
-FILE = "settings.yml"
+PLACE = f"the key local of {FILE}"
 
 _ANY_MACHINE = configuration.Layout("/etc/patroni", "/var/lib/postgresql", "/usr/bin", "/run/postgresql", "postgres")
 _OVERRIDABLE = (  # The operator may set these keys although setup generates them.
@@ -48,7 +47,7 @@ _METHODS = (
 )
 
 
-def parse(text: str, source: str = FILE) -> Document:
+def parse(text: str, source: str = PLACE) -> Document:
     """Parse the settings. Raises SetupError."""
     try:
         document = parse_document(text.encode(), source)
@@ -76,53 +75,24 @@ def file_text(path: Path) -> str:
         raise SetupError(str(problem)) from None
 
 
-def read(directory: Path, plan: Plan) -> str:
-    """Return the text of a setup directory's settings, or an empty string if there are none. Raises SetupError."""
-    path = directory / FILE
-    text = file_text(path)
-    if path.is_symlink() and not path.exists():
-        raise SetupError(f"{path} is a link to a file that does not exist. Restore that file, or delete the link")
-    for name in entries(directory):
-        if name != FILE and re.fullmatch(r"settings\.ya?ml(\.txt)?", name.lower()):
-            raise SetupError(f"{directory / name} would be ignored. Rename it to {FILE}")
-    document = parse(text, str(path))
+def check(document: Document, plan: Plan, secrets: Collection[str] = ()) -> None:
+    """Check the settings without a machine. The values at the paths `secrets` are not known here. Raises SetupError."""
     _refuse(_duplicate_keys(document), document)
     if not document.data:
-        return ""
+        return
     generated = configuration.daemon(plan, plan.members[0], _ANY_MACHINE, ())
     _refuse(_reserved_keys(company_certificate.without_files(document.data), generated), document)
     _refuse(company_certificate.findings(document.data), document)
     config = patched(generated, document.data)  # The rules of pg_hba keep their numbers, which locate them in the file.
     found = [*file_findings(document), *content.findings(config), *_unknown_methods(config)]
+    found = [finding for finding in found if finding.path not in secrets]
     ineffective = {finding.path for finding in unused_keys(config)}
     _refuse((f for f in found if f.level == "error" or f.refused or f.path in ineffective), document)
-    return text
-
-
-def company_root(directory: Path) -> str:
-    """Return the root CA's file if the members present the operator's certificate, and otherwise an empty string."""
-    given = _own_files(directory)
-    return given.roots[0] if given.certificate and given.roots else ""
-
-
-def _own_files(directory: Path) -> company_certificate.Files:
-    return company_certificate.files(parse(file_text(directory / FILE), str(directory / FILE)).data)
-
-
-def check_other_site(directory: Path, plan: Plan) -> None:
-    """Refuse a certificate that one of two sites could not verify, if both setup directories are here."""
-    other = (directory / plan.other_site.directory).resolve() if plan.other_site else None
-    for server, client in ((directory, other), (other, directory)) if other and other.is_dir() else ():
-        if company_root(server) and not _own_files(client).roots:
-            raise SetupError(
-                f"The replication between the sites would fail, because {server / FILE} names a certificate, but "
-                f"{client / FILE} has no sslrootcert. Add its root CA there, and apply that directory first"
-            )
 
 
 def check_machine(text: str, generated: Mapping[str, Any], plan: Plan) -> list[str]:
     """Check the settings against this machine's programs and files, and return the warnings. Raises SetupError."""
-    document = parse(text)
+    document = Document(parse(text).data)  # The lines of this text are not those of the description.
     try:
         config = version_placeholder.of_this_machine(combine(generated, document.data, plan))
     except ConfigError as problem:
@@ -149,7 +119,7 @@ def _reserved_keys(settings: Mapping[str, Any], generated: Mapping[str, Any]) ->
     reserved = [*_RESERVED, *(path for path, _ in leaves(generated) if not _is_within(path, _OVERRIDABLE))]
     for path, _ in leaves(settings):
         if _is_within(path, reserved):
-            remedy = f"use {patronictl('edit-config')}" if _is_within(path, ["bootstrap.dcs"]) else "remove it"
+            remedy = "move it to the key dynamic" if _is_within(path, ["bootstrap.dcs"]) else "remove it"
             yield error(path, None, "is managed by `patronictl setup`", remedy)
 
 
@@ -175,4 +145,4 @@ def _refuse(findings: Iterable[Finding], document: Document) -> None:
     for finding in findings:
         first.setdefault(finding.path, finding)
     if lines := "".join(f"\n    {_line(finding, document)}" for finding in first.values()):
-        raise SetupError(f"Correct the following in {FILE}, and repeat the command:{lines}")
+        raise SetupError(f"Correct the following settings, and repeat the command:{lines}")

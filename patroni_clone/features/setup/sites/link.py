@@ -14,8 +14,8 @@ from .. import certificates, configuration, printing, readers
 from ..bundle import SecretName
 from ..changes import Changes, read_text
 from ..plan import OtherSite, Plan, SetupError
+from ..state import SHARED_PASSWORDS
 
-SHARED_SECRETS: tuple[SecretName, ...] = ("superuser", "replication", "rewind")
 BOTH_CAS = "sites-ca.pem"
 
 
@@ -26,15 +26,7 @@ def read_file(path: Path) -> str:
 
 
 def shared_passwords(directory: Path) -> dict[SecretName, str]:
-    return {name: read_file(directory / "secrets" / name) for name in SHARED_SECRETS}
-
-
-def with_new_passwords(plan: Plan, names: Collection[str]) -> Plan:
-    """Return the plan that passes these changed passwords on, if the other site needs any of them."""
-    site = plan.other_site
-    if site is None or not set(names) & set(SHARED_SECRETS):
-        return plan
-    return replace(plan, other_site=replace(site, password_changes=site.password_changes + 1))
+    return {name: read_file(directory / "secrets" / name) for name in SHARED_PASSWORDS}
 
 
 def is_linked(plan: Plan, other: Plan, other_directory: Path) -> bool:

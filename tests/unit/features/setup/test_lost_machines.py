@@ -11,7 +11,8 @@ from patroni_clone.features.setup import configuration
 from patroni_clone.features.setup.apply.recovery import describe_loss
 from patroni_clone.features.setup.host.machine import check_addresses
 from patroni_clone.features.setup.installing import founding
-from patroni_clone.features.setup.plan import Plan, SetupError, check
+from patroni_clone.features.setup.plan import Plan, SetupError
+from patroni_clone.features.setup.plan_checks import check
 from testbed.clusters.setup_directory import ADDED, CREATE, LAYOUT, V4, files, generated, read, run
 
 ALL = ["db1", "db2", "db3"]

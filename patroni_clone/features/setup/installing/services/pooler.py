@@ -18,6 +18,7 @@ from ...host import machine, service
 from ...plan import PGBOUNCER, SetupError
 from ...pooler import files
 from ...record import Record, parse_config
+from ...settings import validation
 from .. import settings
 from .base import Service
 
@@ -91,7 +92,7 @@ def _check_own_entries(bundle: Bundle, record: Record) -> None:
     """Refuse a `poolers.list` of the operator, because only one of the two lists could apply."""
     path = record.layout.config_file
     configs = {
-        "settings.yml": settings.new_config(bundle, record),
+        validation.PLACE: settings.new_config(bundle, record),
         str(path): parse_config(read_text(path) or "", path),
     }
     for place, config in configs.items():

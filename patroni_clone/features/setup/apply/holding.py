@@ -1,0 +1,130 @@
+"""Reads what each machine has, and locks the machines against a second command until this one ends.
+
+The lock lasts as long as the SSH session of the step `hold`. That session also brings each new ledger to the machine.
+If the operator's machine fails, the step misses its heartbeats and ends, so no lock is ever left behind.
+"""
+
+import fcntl
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from ....system.threads import Thread
+from .. import ledger
+from ..host import machine, running
+from ..ledger import Holdings, Ledger
+from ..plan import Member, SetupError, check_name
+from ..record import Record, directory_of, read_record
+from .exclusion import exclusive
+from .messages import Report, Request, send
+from .ssh import Login, Session
+
+_HEARTBEAT_SECONDS = 10
+_SILENCE_SECONDS = 60
+
+
+# ---------------------------------------------------------------- on each machine
+
+
+def record_of(request: Request) -> Record | None:
+    return read_record(directory_of(Path(request.config_dir), request.cluster) / machine.RECORD)
+
+
+def read(request: Request) -> Report:
+    """The step that reports what this machine has, which includes the passwords and its key."""
+    with exclusive(request):
+        record = record_of(request)
+        if record is None or record.name != request.name:  # The checks refuse a machine that has another name.
+            return Report(empty=record is None)
+        has_data = not record.is_witness and record.layout.config_file.exists() and running.has_data(record.layout)
+        return Report(holdings=replace(ledger.read(record), has_data=has_data))
+
+
+def hold(request: Request) -> Report:
+    """The step that locks this machine, reports as `read` does, and then stores each ledger that it receives."""
+    name = f"{check_name(request.cluster, 'cluster name')}.{check_name(request.name, 'member name')}"
+    with open(f"/run/patroni-setup.{name}.lock", "w", opener=_private) as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return Report(
+                error="Another `patronictl setup` command is working on it. Wait until that ends", is_locked=True
+            )
+        send(read(request))
+        signal.alarm(_SILENCE_SECONDS)
+        for line in sys.stdin.buffer:
+            signal.alarm(_SILENCE_SECONDS)
+            if line.strip():
+                if (record := record_of(request)) and not record.is_witness:
+                    ledger.write(record, msgspec.json.decode(line, type=Ledger))
+                send(Report())
+    return Report()
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+# ---------------------------------------------------------------- on the operator's machine
+
+
+@dataclass(frozen=True)
+class Held:
+    """The machines as they were when the command began. A dry run has no sessions, because it locks nothing."""
+
+    reports: Mapping[Member, Report]
+    sessions: Mapping[Member, Session]
+
+    @property
+    def errors(self) -> dict[Member, str]:
+        return {member: report.error for member, report in self.reports.items() if report.error}
+
+    @property
+    def holdings(self) -> dict[str, Holdings]:
+        return {member.name: report.holdings for member, report in self.reports.items() if report.holdings}
+
+    def store(self, new: Ledger) -> None:
+        """Give the ledger to all installed members, which also proves that the locks are held. Raises SetupError."""
+        for member, session in self.sessions.items():
+            session.send(new)
+            report = session.receive()
+            if report is None or report.error:
+                problem = report.error if report else "The connection that locks it was lost"
+                raise SetupError(f"{member.name} ({member.host}): {problem}\nRepeat the command.")
+
+
+@contextmanager
+def held(
+    login: Login, machines: Iterable[Member], request: Callable[[Member], Request], *, lock: bool
+) -> Iterator[Held]:
+    """Log in to the machines one at a time, because ssh may ask questions. `Held.errors` has the failures."""
+    reports: dict[Member, Report] = {}
+    sessions: dict[Member, Session] = {}
+    ended = threading.Event()
+
+    def send_heartbeats() -> None:
+        while not ended.wait(_HEARTBEAT_SECONDS):
+            for session in list(sessions.values()):
+                session.send(None)
+
+    with ExitStack() as stack:
+        Thread(target=send_heartbeats, name="heartbeats").start()
+        stack.callback(ended.set)
+        for member in sorted(machines, key=lambda member: member.name):  # Of two commands, one must get all locks.
+            if not lock:
+                reports[member] = login.run(member, "read", request(member), lambda _: None)
+                continue
+            reports[member], session = login.open(member, "hold", request(member))
+            stack.callback(session.close)
+            sessions[member] = session
+            if reports[member].is_locked:
+                break
+        yield Held(reports, sessions)

@@ -1,0 +1,178 @@
+"""Derives the state that `apply` installs from the description and from what the machines have."""
+
+from collections.abc import Collection
+from typing import Any
+
+from msgspec.structs import replace
+
+from ....domain.advice import patronictl
+from .. import ledger, printing, revisions
+from ..authority import Authority
+from ..bundle import Bundle, generated_secrets
+from ..changes import Changes
+from ..description import guards, history, plans, secret_names
+from ..description.keys import FILE
+from ..ledger import Ledger
+from ..plan import Member, Plan, SetupError
+from ..planning import contents as stored_contents
+from ..planning import directory as setup_directory
+from ..planning.contents import Contents
+from ..state import State, advanced
+from .holding import Held
+
+
+class Target:
+    """The state that the machines are to reach. It exists only in memory until `store` is called."""
+
+    def __init__(self, contents: Contents, held: Held, skip: Collection[str], *, force: bool) -> None:
+        """Raises SetupError if the description is outdated, or needs a secret that is missing."""
+        self.description, self.warnings = contents.description, list[str]()
+        self._contents, self._held, self._skip = contents, held, skip
+        self._authority = Authority.read(contents.directory)
+        own = {name: each for name, each in held.holdings.items() if self._authority.knows(each.installed)}
+        self._ledger = ledger.newest_ledger(own.values())
+        self._installed_pairs = {name: each.installed.pairs[name] for name, each in own.items()}
+        self.installed = ledger.newest_state(list(own.values()))
+        """The newest state on the machines, or None if they are empty."""
+        if self.installed is not None:
+            guards.check_generations(self.description, self.installed.plan)
+            guards.check_omissions(self.description, self.installed)
+            if not force:
+                self._check_current(self.installed)
+        elif skip and contents.cached is None:
+            raise SetupError("The other machines are empty, so only the skipped ones may know the cluster. Omit --skip")
+        base = self._base(has_member=any(not each.is_witness for each in own.values()))
+        self._supplied = {name: self._supplied_secret(name) for name in sorted(self.description.secret_names)}
+        empty = {member.name for member, report in held.reports.items() if report.empty}
+        plan = plans.to_plan(self.description, base.plan if base else contents.known, resolve_again=empty)
+        if any(each.has_data for each in own.values()) and any(m.founder and m.name in empty for m in plan.members):
+            plan = plan if plan.pending_follow else plan.of_existing_cluster()  # A founder's machine was replaced.
+        stored_contents.check_sections(self.description, plan)
+        self.state = self._advanced(base, plan)
+        if base is not None:
+            guards.check_repository(self.description, base, self.state)
+
+    @property
+    def applied(self) -> tuple[dict[str, Any], ...]:
+        """The data of the descriptions that were applied so far, oldest first."""
+        return self._ledger.applied if self._ledger else ()
+
+    def resolved(self, data: Any) -> Any:
+        """Return a part of this or an applied description with the secrets in place of their names."""
+        return secret_names.resolved(data, self.state.all_supplied)
+
+    def bundles(self) -> dict[Member, Bundle]:
+        return {m: self.state.bundle(m.name) for m in self.state.plan.machines if m.name not in self._skip}
+
+    def revise(self, plan: Plan) -> None:
+        """Make a change of the plan that the description does not name, such as the next step to a new CA."""
+        self.state = self._advanced(self.state, plan)
+
+    def _advanced(self, previous: State | None, plan: Plan) -> State:
+        plan, ca = self._authority.chosen(previous, plan, plan.certificate_days)
+        state = advanced(previous, plan, ca, self.description, self._supplied)
+        machines = [machine for machine in plan.machines if machine.name not in self._skip]
+        return self._authority.certified(state, machines, plan.certificate_days, self._installed_pairs)
+
+    def _base(self, *, has_member: bool) -> State | None:
+        """Return the state to build on. The directory's copy counts only if it continues that of the members."""
+        cached, installed = self._contents.cached, self.installed
+        if cached is None:
+            return installed
+        if installed is None:
+            return cached
+        new, old = cached.plan, installed.plan
+        is_ahead = ledger.progress(new) > ledger.progress(old) or (not has_member and new.serial == old.serial)
+        # A directory of an earlier release may have got its plan through git, without the new passwords.
+        same_passwords = all(cached.secrets.get(name) == installed.secrets.get(name) for name in generated_secrets(old))
+        lacks_passwords = new.password_serial > old.password_serial and same_passwords
+        is_withdrawn = bool(guards.lowered_generations(self.description, new))
+        if is_ahead and revisions.includes(new, old) and not (lacks_passwords or is_withdrawn):
+            return replace(cached, supplied=cached.supplied | installed.all_supplied)
+        return replace(installed, pairs=cached.pairs, seen=cached.seen)
+
+    def _check_current(self, installed: State) -> None:
+        """Refuse a description that would undo a change which another copy of the directory has applied."""
+        description, contents, plan = self.description, self._contents, installed.plan
+        last = self.applied[-1] if self.applied else {}
+        revision = max(plan.description_revision, last.get("revision", 0))
+        insist = f"If you mean to go back, set revision to {max(revision, description.keys.revision) + 1}"
+        if description.keys.revision < revision:
+            problem = f"This file is outdated, because the cluster has revision {revision}"
+            description.refuse("revision", f"{problem}. {guards.OUTDATED}. {insist}")
+        is_imported = not self.applied or stored_contents.FORMER_PLAN in contents.replaced
+        is_known = description.data == last or plan.description_revision
+        if is_imported and not is_known and self._lacks_change(installed):
+            raise SetupError(
+                f"{contents.directory} lacks a change that the members have installed. Use the current setup "
+                f"directory, or describe the cluster in a new one with: {patronictl('setup import')}"
+            )
+        seen = contents.cached.seen if contents.cached else ()
+        # The commands raise the revision. That proves nothing if they have never met the applied description.
+        is_uninformed = history.digest(description.data) in seen and history.digest(last) not in seen
+        undone = history.undone_keys(description.data, self.applied)
+        if undone and (description.keys.revision == revision or is_uninformed):
+            problem = f"This file may be outdated, because it undoes the last change of {', '.join(undone)}"
+            description.refuse("revision", f"{problem}. {guards.OUTDATED}. {insist}")
+
+    def _lacks_change(self, installed: State) -> bool:
+        """Judge a directory of an earlier release. A copy from git lacks the files that have secrets."""
+        contents, keys = self._contents, self.description.data
+        lacks_file = any(name in installed.secrets and key not in keys for name, key in _FORMER_FILES.items())
+        is_behind = contents.known is not None and not revisions.includes(contents.known, installed.plan)
+        return is_behind or (lacks_file and contents.cached is None)
+
+    def _supplied_secret(self, name: str) -> str:
+        """Return the members' value of a secret, so that an outdated copy of it cannot replace a newer one."""
+        installed = self.installed.all_supplied.get(name) if self.installed else None
+        if installed is None:
+            return self._contents.require_secret(name)
+        path = self._contents.directory / "secrets" / name
+        if (self._contents.secret(name) or installed).strip() != installed.strip():
+            self.warnings.append(
+                f"{path} is ignored, because the members have another value. A new value needs a new name in {FILE}"
+            )
+        return installed
+
+    def store(self) -> None:
+        """Write the state to the directory and to the members, before any machine is changed. Raises SetupError."""
+        contents, changes = self._contents, Changes()
+        # Only the directory that creates the cluster gets secrets. A copy from git stays without them.
+        keeps_copy = contents.cached is not None or self.installed is None
+        state = setup_directory.remembering(self.state, self.description.data)
+        try:
+            setup_directory.add_files(changes, contents, self._authority, state if keeps_copy else None)
+            if not keeps_copy:
+                self._authority.add_files(changes, state.ca)
+            previous = contents.known or (self.installed.plan if self.installed else None)
+            setup_directory.add_client_files(changes, contents.directory, previous, state.plan)
+            changes.make()
+        except SetupError as error:
+            if self.installed is None:  # The CA's key would be lost.
+                raise
+            printing.say(f"Warning: {contents.directory} was not updated: {error.message}.")
+        else:
+            setup_directory.show_import(contents)
+            self._contents = Contents(
+                contents.directory, contents.description, state if keeps_copy else None, state.plan
+            )
+            if keeps_copy and contents.known != state.plan:
+                setup_directory.update_other_site(contents.directory, state.plan)
+        self._write_ledger(self.applied)
+
+    def record_success(self) -> None:
+        """Tell the members that the description is in effect."""
+        is_new = self.applied[-1:] != (self.description.data,)
+        self._write_ledger((*self.applied, self.description.data)[-history.LENGTH :] if is_new else self.applied)
+
+    def _write_ledger(self, applied: tuple[dict[str, Any], ...]) -> None:
+        old, state = self._ledger, replace(self.state, pairs={}, seen=())
+        is_same = old is not None and (old.state, old.applied) == (state, applied)
+        self._ledger = (
+            old if old and is_same else Ledger(serial=old.serial + 1 if old else 1, state=state, applied=applied)
+        )
+        self._held.store(self._ledger)
+
+
+_FORMER_FILES = {"settings": "local", "pgbackrest": "pgbackrest"}
+"""The secrets of a bundle that had their own files, each with the key that has replaced that file."""

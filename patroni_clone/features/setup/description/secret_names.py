@@ -1,0 +1,106 @@
+"""Replaces the secrets in a description's data by their names, and the names by the secrets.
+
+The file writes `!secret NAME` as a YAML tag. In the parsed data, such a *reference* is a string with the same text."""
+
+import itertools
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import yaml
+
+from ....config.redact import redacted
+
+TAG = "!secret"
+NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")
+_SECRET_OPTION = re.compile(r"-(pass|passphrase|key|key-secret|token|customer-key)\Z")
+
+
+def reference(name: str) -> str:
+    return f"{TAG} {name}"
+
+
+def name_in(value: object) -> str | None:
+    """Return the name in a reference, or None for any other value."""
+    return value.removeprefix(f"{TAG} ") if isinstance(value, str) and value.startswith(f"{TAG} ") else None
+
+
+def as_strings(text: str) -> str:
+    """Return the YAML text with each reference as a quoted string on the same line. Raises YAMLError."""
+    tokens: list[Any] = list(yaml.scan(text, yaml.SafeLoader))
+    for tag, name in reversed(list(itertools.pairwise(tokens))):
+        if tag.id == "<tag>" and "".join(map(str, tag.value)) == TAG:
+            has_name = name.id == "<scalar>" and name.end_mark.line == tag.start_mark.line
+            end = (name if has_name else tag).end_mark.index
+            text = text[: tag.start_mark.index] + json.dumps(reference(name.value if has_name else "")) + text[end:]
+    return text
+
+
+def as_tags(text: str) -> str:
+    """Return a text that PyYAML has written with a tag in place of each reference."""
+    return re.sub(rf"'({TAG} {NAME.pattern})'$", r"\1", text, flags=re.MULTILINE)
+
+
+def mapped(data: Any, change: Callable[[str, Any], Any], path: str = "") -> Any:
+    """Return the data with `change(path, value)` in place of each value that is neither a mapping nor a list."""
+    prefix = f"{path}." if path else ""
+    if isinstance(data, Mapping):
+        return {name: mapped(value, change, f"{prefix}{name}") for name, value in data.items()}
+    if isinstance(data, list):
+        return [mapped(value, change, f"{prefix}{number}") for number, value in enumerate(data)]
+    return change(path, data)
+
+
+def scalars(data: Any) -> Iterator[tuple[str, Any]]:
+    found: list[tuple[str, Any]] = []
+    mapped(data, lambda path, value: found.append((path, value)))
+    return iter(found)
+
+
+def references(data: Any) -> dict[str, str]:
+    """Return the name of the secret at each path that has one."""
+    return {path: name for path, value in scalars(data) if (name := name_in(value)) is not None}
+
+
+def resolved(data: Any, supplied: Mapping[str, str]) -> Any:
+    """Return the data with the secrets in place of their references."""
+    return mapped(data, lambda _, value: value if (name := name_in(value)) is None else supplied[name].rstrip("\r\n"))
+
+
+def is_literal_secret(path: str, value: object) -> bool:
+    """Return True if a value of `local`, `dynamic` or `pgbackrest` must not be in git. `path` begins with that key."""
+    section, _, inner = re.sub(r"(\.\d+)+\Z", "", path).partition(".")
+    if (
+        value in (None, "", True, False)
+        or name_in(value) is not None
+        or section not in ("local", "dynamic", "pgbackrest")
+    ):
+        return False
+    return bool(section == "pgbackrest" and _SECRET_OPTION.search(inner)) or redacted(value, inner) != value
+
+
+def extracted(data: Mapping[str, Any], known: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the data with references in place of its secrets, and those secrets by name.
+
+    A name of the `known` secrets is used again only for the same content."""
+    found: dict[str, str] = {}
+
+    def extract(path: str, value: Any) -> Any:
+        if not is_literal_secret(path, value):
+            return value
+        content, stem = f"{value}\n", re.sub(r"[^A-Za-z0-9_-]+", "-", "-".join(path.split(".")[-2:]))[:80].strip("-_")
+        name = name_for(content, stem, {**known, **found})
+        found[name] = content
+        return reference(name)
+
+    return mapped(data, extract), found
+
+
+def name_for(content: str, stem: str, known: Mapping[str, str]) -> str:
+    """Return the first of the names `stem`, `stem-2` and so on that is not known with another content."""
+    name, number = stem, 1
+    while known.get(name, content) != content:
+        number += 1
+        name = f"{stem}-{number}"
+    return name

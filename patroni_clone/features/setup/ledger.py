@@ -1,0 +1,94 @@
+"""What a machine knows about its cluster: the state that it has installed, and the *ledger* that `apply` has left.
+
+`apply` writes the ledger to all members before it changes any. Whoever repeats an interrupted command therefore
+installs the same passwords, from any copy of the setup directory.
+"""
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, get_args
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from . import certificates, revisions
+from .bundle import SecretName, encode
+from .changes import read_text, write_now
+from .plan import Plan, SetupError
+from .record import Record
+from .state import Pair, State
+
+
+class Ledger(Struct, frozen=True, kw_only=True):
+    """It is stored as JSON, so its fields keep their names."""
+
+    serial: int
+    """Increases with each write."""
+    state: State
+    """The state that the last `apply` has begun to install. It has no machine's key."""
+    applied: tuple[dict[str, Any], ...] = ()
+    """The data of the descriptions that were applied completely, oldest first."""
+
+
+class Holdings(Struct, frozen=True, kw_only=True):
+    """What one installed machine has."""
+
+    installed: State
+    ledger: Ledger | None = None
+    is_witness: bool = False
+    is_complete: bool = True
+    """`installed` has the CA and all secrets of the machine's bundle."""
+    has_data: bool = False
+
+
+def _file(record: Record) -> Path:
+    return Path(record.layout.config_dir, "ledger.json")
+
+
+def write(record: Record, ledger: Ledger) -> None:
+    write_now(_file(record), encode(ledger))
+
+
+def read(record: Record) -> Holdings:
+    """Read this machine's files, which needs root. A file that is missing is left out. Raises SetupError."""
+    layout, plan = record.layout, record.plan
+    files = {name: read_text(layout.secret(name)) for name in get_args(SecretName) if name in record.secrets}
+    pair = Pair(read_text(layout.certificate) or "", read_text(layout.key) or "", plan.generation("certificates"))
+    secrets = {name: content for name, content in files.items() if content}
+    installed = State(plan=plan, ca=read_text(layout.ca) or "", secrets=secrets, pairs={record.name: pair})
+    try:
+        text = read_text(_file(record))
+        ledger = None if text is None else msgspec.json.decode(text, type=Ledger)
+    except msgspec.DecodeError:
+        raise SetupError(f"{_file(record)} is damaged. Delete it, because the other members have a copy") from None
+    is_complete = len(secrets) == len(files) and bool(certificates.split(installed.ca))
+    return Holdings(installed=installed, ledger=ledger, is_witness=record.is_witness, is_complete=is_complete)
+
+
+def progress(plan: Plan) -> tuple[int, int]:
+    return plan.recoveries, plan.serial
+
+
+def newest_ledger(holdings: Iterable[Holdings]) -> Ledger | None:
+    ledgers = (each.ledger for each in holdings if each.ledger)
+    return max(ledgers, key=lambda ledger: (ledger.state.plan.recoveries, ledger.serial), default=None)
+
+
+def newest_state(holdings: list[Holdings]) -> State | None:
+    """Return the latest state that a machine has installed, or that `apply` has begun to install."""
+    ledger = newest_ledger(holdings)
+    complete = [each for each in holdings if each.is_complete]  # The first installation may have been interrupted.
+    best = max(complete, key=lambda each: (not each.is_witness, progress(each.installed.plan)), default=None)
+    if best is None:
+        return ledger.state if ledger else None
+    installed = replace(best.installed, pairs={})
+    if ledger is None:
+        return installed
+    if progress(ledger.state.plan) < progress(installed.plan) or not revisions.includes(
+        ledger.state.plan, installed.plan
+    ):
+        return replace(installed, supplied=ledger.state.supplied)  # A bundle was installed by hand since.
+    # The operator may have edited the record, to change a port, or one member's password.
+    is_installed = progress(ledger.state.plan) == progress(installed.plan)
+    return replace(ledger.state, plan=installed.plan) if is_installed else ledger.state
